@@ -19,8 +19,8 @@ from bench.options import Options
 from bench.proxies import PLAIN_GRPC, Proxy
 from bench.rig import Daemon, Usage, until
 from nodegate.common.model import Seconds
-from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import RelayProcess
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.tools.lab.lab import Lab, LabOptions
 
 STREAMS, CALLS = 1000, 2000

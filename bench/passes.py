@@ -29,8 +29,8 @@ from nodegate.core.health import criteria_of, evaluate_health
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.steps import assign_roles, plan_changes
 from nodegate.gateway.wiring import GC_THRESHOLDS
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.static_config import build_static_config
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.iri import Iri
 
 NODES = 10_000

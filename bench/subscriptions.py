@@ -20,8 +20,8 @@ from bench.rig import Daemon, Usage, until
 from bench.subscribers import Subscribers, log_filter
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Seconds
-from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import RelayProcess
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions.topics import parse_filter
 from nodegate.tools.lab.evm import logs_of
 from nodegate.tools.lab.lab import Lab, LabOptions

@@ -33,6 +33,7 @@ from nodegate.haproxy.config import firewall
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import BLOCK_UNAVAILABLE
 from nodegate.haproxy.config.providers.quotas import PERMANENT_RULES
+from nodegate.haproxy.contract import errors
 from nodegate.monitoring.telemetry import catalog
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.app import create_app
@@ -337,7 +338,7 @@ _EXAMPLE_MESSAGES = {
 
 def _rpc_code(status: int) -> int:
     """The JSON-RPC code of an error that HAProxy generates."""
-    return json.loads(error_responses.body(error_responses.Style.JSON_RPC, status, ""))["error"]["code"]
+    return json.loads(errors.body(errors.Style.JSON_RPC, status, ""))["error"]["code"]
 
 
 def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]:
@@ -360,13 +361,11 @@ def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]
     )
 
     failures = [
-        (name, status, status, _rpc_code(status), error_responses.MESSAGES[status])
+        (name, status, status, _rpc_code(status), errors.MESSAGES[status])
         for status, expression in error_responses.NODE_ERROR_RULES.items()
         for name in expression.rpartition("(")[2].rstrip(")]").split(",")
     ]
-    failures += [
-        (name, status, status, *rest) for name, (status, *rest) in error_responses.LARGE_BODY_ERRORS.items()
-    ]
+    failures += [(name, status, status, *rest) for name, (status, *rest) in errors.LARGE_BODY_ERRORS.items()]
     failures.append(
         (BLOCK_UNAVAILABLE, "", 200, INTERNAL_ERROR, "block … is not available yet, try again soon")
     )
@@ -376,7 +375,7 @@ def _refusals() -> Iterator[tuple[str, list[tuple[str, object, int, int, str]]]]
         "Validator registrations",
         [
             (name, status, status, code, text.format("…"))
-            for name, (status, code, text) in error_responses.REGISTRATION_ERRORS.items()
+            for name, (status, code, text) in errors.REGISTRATION_ERRORS.items()
         ],
     )
 

@@ -115,7 +115,7 @@ class Registrations(Protocol):
 
 
 class Subscriptions(Protocol):
-    """Clients' open WebSockets, subscriptions and filters (`nodegate.relay.monitor`)."""
+    """Clients' open WebSockets, subscriptions and filters (`nodegate.gateway.relay.monitor`)."""
 
     def view(self) -> SubscriptionsView | None:
         """The relay's state and counters as last read; None if no pool accepts subscriptions."""
@@ -137,7 +137,7 @@ class Reloader:
 
 
 class PersistentCache(Protocol):
-    """The cache of finalized data (`nodegate.relay.cache.service`)."""
+    """The cache of finalized data (`nodegate.gateway.relay.cache_service`)."""
 
     async def figures(self) -> PersistentFigures | None:
         """Its state; None if it is disabled."""

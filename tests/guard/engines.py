@@ -19,10 +19,10 @@ from nodegate.core.policy.values import Policy
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.dry_run import GuardRequest
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.config.firewall.policies import GUARD, MAX_BUFFERED_BYTES
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
+from nodegate.haproxy.contract.decision import CachedFor, Decision, Outcome
+from nodegate.haproxy.contract.paths import GUARD, map_reference
 from nodegate.haproxy.guard import library
-from nodegate.haproxy.guard.decision import CachedFor, Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.protocol import wire
 from support import PATIENCE, free_port, until_sync

@@ -7,7 +7,7 @@ import pytest
 from nodegate.common.documents import parse
 from nodegate.core.policy.values import key_hash
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.guard.decision import Decision, Outcome
+from nodegate.haproxy.contract.decision import Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
 from nodegate.nodes.kinds.policies import load_policy
 

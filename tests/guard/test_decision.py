@@ -15,7 +15,7 @@ from guard.strategies import bodies, heads, heights
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.program import program_parts
-from nodegate.haproxy.guard.decision import (
+from nodegate.haproxy.contract.decision import (
     CachedFor,
     Decision,
     DecisionField,

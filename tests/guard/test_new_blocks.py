@@ -9,7 +9,7 @@ import pytest
 from guard.policies import shipped
 from nodegate.common.model import Heights
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.guard.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK, Outcome
+from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK, Outcome
 from nodegate.haproxy.guard.library import Guard
 
 SENDER, HASH = "0x" + "1" * 40, "0x" + "2" * 64

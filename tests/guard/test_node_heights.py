@@ -13,7 +13,7 @@ from guard.policies import shipped
 from nodegate.common.model import Seconds, Server, ServerState
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
-from nodegate.haproxy.guard.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK
+from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK
 from nodegate.haproxy.guard.library import FILE
 from nodegate.haproxy.runtime.node_heights import MAX_LISTED_NODES, encode
 

@@ -17,8 +17,8 @@ from nodegate.common.documents import parse
 from nodegate.core.api_keys import KeyRecord, KeySettings
 from nodegate.core.policy.values import key_hash
 from nodegate.enforcement.program import program_parts
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.kinds.policies import load_policy

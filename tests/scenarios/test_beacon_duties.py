@@ -16,8 +16,8 @@ import aiohttp
 import pytest
 
 from nodegate.core.policy.values import key_hash
-from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import RelayProcess
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.tools.lab.beacon import GENESIS_BALANCE, BeaconNode
 from nodegate.tools.lab.beacon_validators import error
 from nodegate.tools.lab.lab import Lab

@@ -27,7 +27,7 @@ from nodegate.common.model.runtime_maps import SECRETS, STANDBY
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.backend.affinity import MAX_REQUESTS_10S
 from nodegate.haproxy.config.language.syntax import Config, Frontend, to_text, words
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import changes as server_changes
 from nodegate.haproxy.runtime import listeners
 from nodegate.haproxy.runtime.binary import find_haproxy

@@ -7,8 +7,8 @@ import asyncio
 import aiohttp
 import pytest
 
-from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import RelayProcess
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from support import freeze, is_running, until
 from support.gateway import Gateway, quick_lab
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, WSCloseCode, WSMsgType
 
-from nodegate.haproxy.config.paths import Paths
-from nodegate.relay.process import RelayProcess
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from support import until
 from support.anvil import SharedChain, needs_anvil
 from support.gateway import AFFINE, Gateway

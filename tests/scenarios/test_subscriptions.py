@@ -19,9 +19,9 @@ from aiohttp import ClientSession, WSCloseCode
 from web3 import AsyncWeb3, WebSocketProvider
 from websockets import ConnectionClosed
 
-from nodegate.haproxy.config.paths import Paths
-from nodegate.relay import process
-from nodegate.relay.process import RelayProcess
+from nodegate.gateway.relay import process
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from support import until
 from support.anvil import Anvil, SharedChain, needs_anvil
 from support.gateway import AFFINE, Gateway, ids

@@ -12,8 +12,8 @@ import psutil
 import pytest
 from aiohttp import ClientSession
 
+from nodegate.gateway.relay.process import KNOWN_MODULES
 from nodegate.haproxy.runtime.alive import find_processes
-from nodegate.relay.process import KNOWN_MODULES
 from nodegate.relay.validators.formats import (
     BUILDER_REGISTRATIONS,
     COMMITTEE_SUBSCRIPTIONS,

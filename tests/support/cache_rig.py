@@ -28,10 +28,11 @@ from nodegate.common.model import (
 )
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
+from nodegate.gateway.relay import cache_service
+from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.haproxy.runtime import changes
 from nodegate.monitoring.telemetry.events import Event
-from nodegate.relay.cache import admission, anchors, rechecks, service, state, store
-from nodegate.relay.cache.service import CacheService
+from nodegate.relay.cache import admission, anchors, rechecks, state, store
 from support import until
 from support.dataplane_support import Request, Response, http
 from support.policy_rig import BEHIND, PolicyRig, running_relay
@@ -250,5 +251,5 @@ def without_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(anchors, "LOOKUP_WAIT", 30.0)
     monkeypatch.setattr(rechecks, "HITS_PER_RECHECK", 10**9)
     monkeypatch.setattr(changes, "HEIGHTS_INTERVAL", 0.0)
-    monkeypatch.setattr(service, "MAINTENANCE_INTERVAL", 0.0)
+    monkeypatch.setattr(cache_service, "MAINTENANCE_INTERVAL", 0.0)
     monkeypatch.setattr(state.StateFile.read, "__defaults__", (math.inf,))  # no daemon renews the file

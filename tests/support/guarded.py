@@ -10,7 +10,7 @@ from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.policies import load_policy
 
 

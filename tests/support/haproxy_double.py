@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from zlib import crc32
 
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol.wire import SESSION_SETUP
 
 NO_MAP = "[3]: Unknown map identifier.\n"

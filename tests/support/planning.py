@@ -11,8 +11,8 @@ from nodegate.common.model import FleetHealth, Instant, Inventory, Node, Routing
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.lanes import main_lane
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
+from nodegate.haproxy.contract.paths import Paths
 
 NOW = Instant(1000.0)
 BARE = replace(

@@ -15,8 +15,8 @@ from nodegate.common.model import Change, ChangeKind, Plan, Routing
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapters
 from nodegate.relay.server import serve

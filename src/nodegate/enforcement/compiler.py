@@ -18,9 +18,7 @@ from nodegate.common.model.lanes import (
 from nodegate.core.policy.reasons import GATEWAY_RESPONSES, REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import UNLISTED, ClassLimits, Cors, Method, Policy
 from nodegate.enforcement.program import guard_entries, request_buffer_bytes
-from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.firewall.policies import (
-    GUARD,
     LIMITS,
     MESSAGES,
     PROXY,
@@ -30,6 +28,8 @@ from nodegate.haproxy.config.firewall.policies import (
 )
 from nodegate.haproxy.config.frontend.client_address import ipv4_lookalikes
 from nodegate.haproxy.config.relay.subscriptions import limit_key
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.paths import GUARD
 
 BUFFER_RESERVE_BYTES = 2048
 """Bytes of HAProxy's buffer beyond head and body: its rewrite reserve and the request line."""

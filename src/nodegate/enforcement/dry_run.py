@@ -11,7 +11,7 @@ from nodegate.common.addresses import limit_key_of
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import CLASS_ORDER, Class, Policy, Rate
 from nodegate.enforcement.program import program_parts
-from nodegate.haproxy.guard.decision import AllowedCall, CachedFor, Decision, Outcome
+from nodegate.haproxy.contract.decision import AllowedCall, CachedFor, Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
 
 

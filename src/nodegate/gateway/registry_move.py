@@ -33,7 +33,7 @@ from nodegate.gateway.cluster.records import (
 )
 from nodegate.gateway.daemon import policy_history
 from nodegate.gateway.daemon.state import StateDir
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
 from nodegate.nodes.consul.kv import KeyValues as ConsulKeys

@@ -10,8 +10,12 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 - `memory`: the budget that everything held for a client counts against.
 - `reads`: the relay's own calls to nodes. `announcements`: the blocks that it shows to clients.
 - `jsonrpc`: messages and WebSocket frames.
-- `process` and `monitor` run in the daemon: they supervise the relay, and poll its state.
+
+The daemon supervises it with `nodegate.gateway.relay`. What it shares with HAProxy is in `nodegate.haproxy.contract`.
 """
+
+BACKLOG = 4096
+"""The listen backlog for connections from HAProxy."""
 
 REVISION = 3
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay

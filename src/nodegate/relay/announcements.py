@@ -8,7 +8,7 @@ from pathlib import Path
 
 import aiohttp
 
-from nodegate.haproxy.config.relay.headers import ANNOUNCED, CLIENT, POOL, REORG, SHOWN_TO
+from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, POOL, REORG, SHOWN_TO
 from nodegate.relay.reads import URL
 
 MAX_HASH_DIGITS = 9_600

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 import aiohttp
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.relay.headers import CLIENT, NODE, POOL, RESPONDER, SERVER
+from nodegate.haproxy.contract.headers import CLIENT, NODE, POOL, RESPONDER, SERVER
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.jsonrpc import json_field, to_bytes
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from nodegate.common.model.api_keys import KEY_PREFIX
-from nodegate.haproxy.config.relay.headers import ROUTE
+from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.guard.library import key_refusal, refresh_keys
 
 CHECK_INTERVAL = 0.2

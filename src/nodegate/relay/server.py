@@ -18,8 +18,7 @@ from aiohttp import web
 from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_KEY,
     CONNECTION,
@@ -32,7 +31,8 @@ from nodegate.haproxy.config.relay.headers import (
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
-from nodegate.relay import REVISION
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.relay import BACKLOG, REVISION
 from nodegate.relay.grpc.server import GrpcProxy
 from nodegate.relay.jsonrpc import (
     NO_RESPONSE,
@@ -48,7 +48,6 @@ from nodegate.relay.jsonrpc import (
 )
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
-from nodegate.relay.process import BACKLOG
 from nodegate.relay.requests.block_ranges import TOO_LARGE, result_items
 from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.responses import CHUNK_BYTES, REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter

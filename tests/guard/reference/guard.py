@@ -22,7 +22,7 @@ from nodegate.enforcement import dry_run as product
 from nodegate.enforcement.dry_run import Client, DryRunResult, GuardRequest
 from nodegate.enforcement.program import lists_with_gaps, milliseconds
 from nodegate.haproxy.config.firewall.policies import MAX_TRANSACTIONS
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

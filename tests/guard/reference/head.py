@@ -11,7 +11,7 @@ from guard.reference.refusal import Refusal
 from guard.reference.rpc import admit
 from nodegate.core.policy.patterns import parse_path, parse_pattern
 from nodegate.core.policy.values import HeaderRule, Policy
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
 
 MAX_PATH = 2048
 _PERCENT = re.compile(rb"%([0-9A-Fa-f]{2})?")

@@ -11,7 +11,7 @@ from nodegate.common.model import Heights, Retention
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE
 from nodegate.core.policy.values import Policy
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
 from nodegate.nodes.kinds.policies import load_policy
 
 INFO = b'{"command":"getNodeInfo"}'

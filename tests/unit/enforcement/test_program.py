@@ -12,8 +12,8 @@ from nodegate.core.policy.reasons import describe_arg
 from nodegate.core.policy.values import ArgRule, Policy, key_hash
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.program import guard_entries, program_parts, request_buffer_bytes
-from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, UNLIMITED
+from nodegate.haproxy.contract.errors import Style
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 

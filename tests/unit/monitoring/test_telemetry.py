@@ -37,13 +37,13 @@ from nodegate.common.model.call_stats import CallOutcome, MethodStats
 from nodegate.core.views.api_keys import KeyRow
 from nodegate.core.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
+from nodegate.gateway.relay.monitor import parse_relay_state
 from nodegate.haproxy.runtime.tables import Ban, MethodCount, RuleCount, Tables
 from nodegate.monitoring.telemetry.catalog import METRICS
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_reconciliation, record
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.monitoring.telemetry.state import Figures, LabelValues
-from nodegate.relay.monitor import parse_relay_state
 from support.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
 HELD = Withheld(

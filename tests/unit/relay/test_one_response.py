@@ -20,9 +20,8 @@ from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.config.firewall.policies import GUARD
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, POOL, ROUTE, WORKER
+from nodegate.haproxy.contract.headers import CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, POOL, ROUTE, WORKER
+from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.server import Server
 from support import PATIENCE, remove_folder, until

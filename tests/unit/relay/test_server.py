@@ -15,8 +15,7 @@ import pytest
 from aiohttp import web
 
 from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_KEY,
     CONNECTION,
@@ -26,6 +25,7 @@ from nodegate.haproxy.config.relay.headers import (
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.__main__ import LOG_REPEAT_INTERVAL, RepeatFilter
 from nodegate.relay.server import Server, serve
 from nodegate.relay.subscriptions.calls import SubscriptionCalls

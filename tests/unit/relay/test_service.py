@@ -13,8 +13,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     CLIENT,
     CLIENT_KEY,
@@ -26,6 +25,7 @@ from nodegate.haproxy.config.relay.headers import (
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.server import Server
 from nodegate.relay.subscriptions import follower
 from support import remove_folder, until

@@ -15,9 +15,8 @@ from aiohttp import web
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.config.firewall.policies import GUARD
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, ROUTE
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, ROUTE
+from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.memory.budget import TOTAL_BYTES, MemoryBudget
 from nodegate.relay.requests.dispatch import Dispatcher

@@ -27,7 +27,7 @@ from nodegate.core.views.models import StatusDocument
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.replay import Replay
 from nodegate.gateway.daemon.state import default_state_dir
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import refresh_keys
 from nodegate.monitoring.telemetry.access_log import raw_lines
 from nodegate.nodes.kinds import conventions_of

@@ -1,7 +1,7 @@
 """Refusals: the message for the client, the cost, and which ones lead to a ban. Pure.
 
 `RULES` has the message, HTTP status and JSON-RPC code of each guard rule, for whole requests and for calls in a batch.
-`rpc_error` in `haproxy.config.backend.error_responses` builds each refused call's error from them. Messages never echo
+`rpc_error` in `haproxy.contract.errors` builds each refused call's error from them. Messages never echo
 client input except a plain method name: `{}` is filled with names and limits from the policy.
 """
 

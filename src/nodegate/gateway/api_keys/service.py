@@ -28,7 +28,7 @@ from nodegate.core.views.api_keys import Dimension, IssuedKey, KeyRow, UsageDocu
 from nodegate.gateway.api_keys.shared_usage import SharedUsage
 from nodegate.gateway.api_keys.store import KeyStore
 from nodegate.gateway.api_keys.usage import UsageStore
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 

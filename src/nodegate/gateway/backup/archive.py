@@ -28,7 +28,7 @@ from nodegate import __version__
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Unavailable
 from nodegate.common.systemfile.private import owner_for
 from nodegate.gateway.daemon.state import StateDir
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 
 FORMAT = 1
 MANIFEST, STATE, CONFIG, SHARED_KEYS = "manifest.json", "state", "config", "consul.json"

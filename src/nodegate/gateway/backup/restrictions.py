@@ -19,7 +19,7 @@ from nodegate.core.health.formats import listed
 from nodegate.gateway.api_keys.store import PREFIX, parse_record
 from nodegate.gateway.audit import spool
 from nodegate.gateway.daemon.state import StateDir
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.monitoring.alerting.store import MAX_ROWS, EventStore, Query
 from nodegate.monitoring.telemetry.events import Event, Kind

@@ -54,6 +54,7 @@ from nodegate.gateway.daemon.pools import (
     seen_pools,
 )
 from nodegate.gateway.daemon.quotas import Quotas
+from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.haproxy.config.firewall.generations import trust_of
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
@@ -65,7 +66,6 @@ from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.target import upstreams_of
 from nodegate.nodes.probe.worker import Prober
 from nodegate.nodes.registry.records.pools import enforce_pool_kinds
-from nodegate.relay.cache.service import CacheService
 
 log = logging.getLogger("nodegate.daemon")
 

@@ -16,10 +16,10 @@ from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import write_private
 from nodegate.gateway.daemon.config_source import ConfigSource
 from nodegate.gateway.daemon.state import StateDir
+from nodegate.gateway.relay.process import RelayProcess
 from nodegate.gateway.wiring.daemon import Announce
 from nodegate.gateway.wiring.supervisor import Supervisor
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.relay.process import RelayProcess
 
 GC_THRESHOLDS = (20_000, 20, 20)
 """Thresholds that make Python's garbage collector run rarely. With 10,000 nodes there are some 300,000 objects, hardly any

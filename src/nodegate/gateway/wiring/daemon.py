@@ -37,6 +37,9 @@ from nodegate.gateway.daemon.reconciler import Reconciler
 from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
+from nodegate.gateway.relay.cache_service import CacheService
+from nodegate.gateway.relay.monitor import RelayMonitor
+from nodegate.gateway.relay.process import RelayProcess
 from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
 from nodegate.gateway.validators.replay import Replay
 from nodegate.gateway.validators.sharing import MAX_KUBERNETES_BYTES, MAX_TOTAL_BYTES, SharedRegistrations
@@ -62,9 +65,6 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
-from nodegate.relay.cache.service import CacheService
-from nodegate.relay.monitor import RelayMonitor
-from nodegate.relay.process import RelayProcess
 from nodegate.relay.validators.store import RegistrationStore
 from nodegate.web.portal.service import portal_jobs
 

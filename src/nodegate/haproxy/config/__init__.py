@@ -9,5 +9,5 @@ change, and `rendering` adds the servers. To follow a request, start with `front
 - `relay`: requests that go through the relay: WebSockets, large bodies, split batches, gRPC
 - `providers`: nodes at RPC providers: request rewriting, quotas, key masking
 - `service_routes`: Fabio-compatible routes, access rules and basic authentication
-- `language`: HAProxy's syntax, condition builders, and the table of all variables
+- `language`: HAProxy's syntax, and condition builders
 """

@@ -12,10 +12,10 @@ from nodegate.haproxy.config.backend.server_names import named_pools, node_sampl
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, GuardedPools
 from nodegate.haproxy.config.language.conditions import if_equals, if_found
 from nodegate.haproxy.config.language.syntax import Words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.pools import pool_names
 from nodegate.haproxy.config.service_routes.maps import Services
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.contract.variables import Var
 
 
 @dataclass(frozen=True)

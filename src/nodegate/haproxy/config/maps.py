@@ -8,8 +8,8 @@ from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.firewall import tokens
 from nodegate.haproxy.config.frontend import client_address
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.paths import METHODS, ROUTES
 from nodegate.haproxy.config.service_routes.maps import CATCH_ALL, maps_of
+from nodegate.haproxy.contract.paths import METHODS, ROUTES
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:

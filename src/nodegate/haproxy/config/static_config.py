@@ -17,9 +17,9 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Config, hash_config
 from nodegate.haproxy.config.maps import map_entries
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.rendering import is_writable, render
 from nodegate.haproxy.config.service_routes.maps import Services, Users, services_of
+from nodegate.haproxy.contract.paths import Paths
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

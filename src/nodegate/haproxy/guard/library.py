@@ -10,7 +10,7 @@ from pathlib import Path
 
 from nodegate.common.model import Heights, Retention
 from nodegate.common.model.call_stats import CallOutcome
-from nodegate.haproxy.guard.decision import BatchCall, Decision, parse_batch
+from nodegate.haproxy.contract.decision import BatchCall, Decision, parse_batch
 
 FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
 """Built with nodegate (`scripts/build_guard.py`)."""

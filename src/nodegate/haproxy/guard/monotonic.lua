@@ -24,7 +24,7 @@ do
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
-  local NODE, SHOWN_NODE = "x-nodegate-node", "x-nodegate-shown-node" -- as in config/relay/headers.py
+  local NODE, SHOWN_NODE = "x-nodegate-node", "x-nodegate-shown-node" -- as in contract/headers.py
   local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
 
   local function check_input(txn)

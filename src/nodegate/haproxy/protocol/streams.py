@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from nodegate.common.model.lanes import EVENTS_LANE, pool_and_lane
 from nodegate.haproxy.config.relay import grpc
-from nodegate.haproxy.config.relay.headers import STREAM
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
+from nodegate.haproxy.contract.headers import STREAM
 from nodegate.haproxy.protocol.wire import check_reply
 
 SHOW_STREAMS = "show sess all"

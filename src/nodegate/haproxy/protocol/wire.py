@@ -14,7 +14,7 @@ from nodegate.common.model import Heights, Server
 from nodegate.haproxy.config.backend.server_names import node_entries, server_name
 from nodegate.haproxy.config.backend.servers import Transport, address_of, server_options, target_address
 from nodegate.haproxy.config.language.syntax import section_name
-from nodegate.haproxy.config.paths import NODES, map_reference
+from nodegate.haproxy.contract.paths import NODES, map_reference
 
 SESSION_SETUP = ("prompt", "set severity-output number")
 """The first commands of a session; both have an empty reply."""

@@ -12,7 +12,7 @@ from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Se
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.config.backend.servers import Transport, Transports
-from nodegate.haproxy.config.paths import MAPS, NODES
+from nodegate.haproxy.contract.paths import MAPS, NODES
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.silence import SHOW_SERVERS
 from nodegate.haproxy.runtime.socket import RuntimeSocket

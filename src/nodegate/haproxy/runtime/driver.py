@@ -33,12 +33,12 @@ from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
-from nodegate.haproxy.config.firewall.policies import GUARD, GuardedPools, reload_reason
+from nodegate.haproxy.config.firewall.policies import GuardedPools, reload_reason
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
-from nodegate.haproxy.config.paths import MAPS, Paths
 from nodegate.haproxy.config.relay import subscriptions
 from nodegate.haproxy.config.rendering import parse_config_hash, server_lines
 from nodegate.haproxy.config.static_config import StaticConfig, StaticConfigBuilder, build_static_config
+from nodegate.haproxy.contract.paths import GUARD, MAPS, Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.latency import SHOW_LATENCY, parse_votes
 from nodegate.haproxy.runtime.binary import Binary, find_haproxy

@@ -24,7 +24,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.model.api_keys import CallTotals, EnforcedKey, UsageCount, UsagePart
 from nodegate.common.systemfile.private import write_private
 from nodegate.haproxy.config.firewall.counters import TUNNELS
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.streams import SHOW_STREAMS
 from nodegate.haproxy.runtime.socket import RuntimeSocket

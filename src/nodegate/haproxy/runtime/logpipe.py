@@ -19,7 +19,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.programs import spawn_detached
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import logwriter
 from nodegate.haproxy.runtime.alive import alive, find_processes, send_signal
 from nodegate.haproxy.runtime.watchdog import HangDetector

@@ -16,7 +16,7 @@ from typing import NoReturn
 from nodegate.common.errors import Conflict, Malformed, Refused, Unavailable, Unsafe
 from nodegate.common.programs import spawn_detached
 from nodegate.haproxy.config.frontend.log_format import DESCRIPTOR
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive, end_processes, gone, send_signal, until

@@ -20,7 +20,7 @@ from nodegate.common.model import FailureKind, FleetHealth, Instant, Routing, Se
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.backend.server_names import server_name
-from nodegate.haproxy.config.paths import HUNG_SERVERS
+from nodegate.haproxy.contract.paths import HUNG_SERVERS
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, moves_requests, parse_streams
 from nodegate.haproxy.runtime.changes import Key, key_of

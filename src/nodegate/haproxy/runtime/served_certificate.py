@@ -8,7 +8,7 @@ import logging
 from nodegate.common.errors import BadDocument, Refused
 from nodegate.common.settings import GatewaySettings
 from nodegate.common.systemfile.text import is_missing
-from nodegate.haproxy.config.paths import Paths, certificate_name
+from nodegate.haproxy.contract.paths import Paths, certificate_name
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.certificate import PLACEHOLDER_HEADER, make_placeholder, read_certificate
 from nodegate.haproxy.runtime.socket import RuntimeSocket

@@ -11,11 +11,11 @@ from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.haproxy.config.firewall import program
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
-from nodegate.haproxy.config.paths import HUNG_SERVERS, MAPS, NODES, Paths
 from nodegate.haproxy.config.providers import key_mask
 from nodegate.haproxy.config.rendering import parse_node_map
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import Users
+from nodegate.haproxy.contract.paths import HUNG_SERVERS, MAPS, NODES, Paths
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.protocol import wire
 

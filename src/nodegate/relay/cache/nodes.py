@@ -9,8 +9,8 @@ from pathlib import Path
 import aiohttp
 from yarl import URL
 
-from nodegate.haproxy.config.relay.finalized import EVIDENCE_TIMEOUT
-from nodegate.haproxy.config.relay.headers import POOL, SERVER, SOURCE
+from nodegate.haproxy.contract.headers import POOL, SERVER, SOURCE
+from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.relay.cache.calls import result_of
 from nodegate.relay.cache.evidence import Query, pack_document
 from nodegate.relay.cache.state import PoolState

@@ -15,9 +15,8 @@ import h11
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
-from nodegate.haproxy.config.backend.error_responses import GRPC_CODES
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.errors import GRPC_CODES
+from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT_KEY,
     GRPC,
@@ -25,6 +24,7 @@ from nodegate.haproxy.config.relay.headers import (
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body

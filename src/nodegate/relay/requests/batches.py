@@ -17,9 +17,9 @@ from operator import attrgetter
 import aiohttp
 from aiohttp import web
 
-from nodegate.haproxy.config.backend.error_responses import Style, retry_after
-from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
-from nodegate.haproxy.guard.decision import NO_ID, BatchCall, Decision, Outcome
+from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Outcome
+from nodegate.haproxy.contract.errors import Style, retry_after
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.responses import MISSING_RESPONSE, BodyWriter, Responses, failure

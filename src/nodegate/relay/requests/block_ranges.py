@@ -21,7 +21,7 @@ from aiohttp import web
 from nodegate.common.errors import Malformed
 from nodegate.common.model import BlockRef, Heights
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.jsonrpc import CallFailed, error_object, error_responses, json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import fetch_block, requiring

@@ -10,8 +10,8 @@ from aiohttp import web
 
 from nodegate.common.model import BlockRef
 from nodegate.common.offload import offload
-from nodegate.haproxy.config.relay.headers import FLOOR
-from nodegate.haproxy.guard.decision import REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.headers import FLOOR
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
 from nodegate.relay.requests.responses import HttpResponse

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 from aiohttp import web
 
-from nodegate.haproxy.guard.decision import NO_ID, Decision
+from nodegate.haproxy.contract.decision import NO_ID, Decision
 from nodegate.relay.jsonrpc import OVER_BUDGET, json_field
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.reads import NodeClient

@@ -9,11 +9,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 
-from nodegate.haproxy.config.firewall.cache import HITS_PER_UNIT
-from nodegate.haproxy.config.relay.finalized import HITS, UNFINALIZED
-from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
-from nodegate.haproxy.config.relay.headers import RATED, SOURCE
-from nodegate.haproxy.guard.decision import Decision, Outcome
+from nodegate.haproxy.contract.decision import Decision, Outcome
+from nodegate.haproxy.contract.headers import HITS, RATED, SOURCE, UNFINALIZED
+from nodegate.haproxy.contract.limits import HITS_PER_UNIT, MAX_BUFFERED_BODY_BYTES
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.calls import Call

@@ -13,7 +13,7 @@ from typing import Any
 import aiohttp
 import msgspec
 
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Call, canonical, parse_calls, result_of
 from nodegate.relay.cache.evidence import Query

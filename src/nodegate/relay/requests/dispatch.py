@@ -17,11 +17,10 @@ from aiohttp import web
 
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.offload import offload
-from nodegate.haproxy.config.backend.error_responses import LARGE_BODY_ERRORS
-from nodegate.haproxy.config.firewall.policies import GUARD
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
-from nodegate.haproxy.guard.decision import NO_ID, BatchCall, CachedFor, Decision, Outcome, Refusal
+from nodegate.haproxy.contract.decision import NO_ID, BatchCall, CachedFor, Decision, Outcome, Refusal
+from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
+from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.haproxy.guard.library import Guard, refresh_keys
 from nodegate.relay.jsonrpc import parsed_size
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation

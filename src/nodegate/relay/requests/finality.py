@@ -10,8 +10,8 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model import BlockRef
-from nodegate.haproxy.config.relay.headers import CLIENT
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.relay.jsonrpc import json_field, to_bytes
 from nodegate.relay.requests.blocks import block_in_response
 from nodegate.relay.requests.responses import MISSING_RESPONSE, HttpResponse, failure

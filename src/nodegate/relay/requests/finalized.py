@@ -15,10 +15,9 @@ from http import HTTPStatus
 import aiohttp
 from aiohttp import web
 
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.finalized import UNITS
-from nodegate.haproxy.config.relay.headers import RATED
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import RATED, UNITS
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission, Candidate, is_likely_stored
 from nodegate.relay.cache.anchors import Anchors

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from nodegate.haproxy.config.relay.headers import LOGGED, TRIED
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import LOGGED, TRIED
 from nodegate.relay.requests.sender import attempts_for, avoiding, identity_headers, is_retryable
 
 CHUNK_BYTES = 65_536

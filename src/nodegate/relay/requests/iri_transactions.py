@@ -13,8 +13,8 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.haproxy.config.relay.headers import PICK
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import PICK
 from nodegate.relay.jsonrpc import json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.responses import BodyWriter

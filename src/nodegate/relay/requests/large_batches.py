@@ -16,8 +16,8 @@ from http import HTTPStatus
 import aiohttp
 from aiohttp import web
 
-from nodegate.haproxy.config.relay.headers import CLIENT_KEY, METERED
-from nodegate.haproxy.guard.decision import BatchCall, Decision, Outcome
+from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome
+from nodegate.haproxy.contract.headers import CLIENT_KEY, METERED
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import BatchWriter, Validate, handle_batch

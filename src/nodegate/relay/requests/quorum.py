@@ -15,8 +15,8 @@ from aiohttp import web
 
 from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
-from nodegate.haproxy.config.relay.headers import CLIENT, PICK, QUORUM, RESPONDER
-from nodegate.haproxy.guard.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.headers import CLIENT, PICK, QUORUM, RESPONDER
 from nodegate.haproxy.guard.library import classify
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import OVER_BUDGET, error_object, error_responses, hash_prefix, parsed_size

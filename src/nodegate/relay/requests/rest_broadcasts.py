@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp
 
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.sender import Sender

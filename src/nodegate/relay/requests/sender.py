@@ -14,8 +14,8 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model import Heights, Retention
-from nodegate.haproxy.config.relay.handover import MAX_BUFFERED_BODY_BYTES
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
     CONNECTION,
@@ -28,7 +28,7 @@ from nodegate.haproxy.config.relay.headers import (
     ROUTE,
     TRIED,
 )
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.responses import CHUNK_BYTES, HttpResponse, Responses, chunks_of, receive
 

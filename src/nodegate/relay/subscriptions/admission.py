@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import aiohttp
 
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions.connection import Connection
 
 CHECK_INTERVAL = 1.0

@@ -36,8 +36,8 @@ from nodegate.common.errors import (
 from nodegate.common.settings import GatewaySettings, Settings, load_settings, relative_files
 from nodegate.common.systemfile.private import read_private
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.rendering import parse_binds
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.binary import find_haproxy
 from nodegate.haproxy.runtime.listeners import wait_for_addresses
 from nodegate.tools.host.provision.variables import COMMAND, COMMAND_TEXT, GATEWAY, HAPROXY_SYSTEMS

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_request
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
 from nodegate.nodes.kinds.policies import load_policy
 
 POLICY = load_policy("evm").policy

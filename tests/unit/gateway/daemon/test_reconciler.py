@@ -38,12 +38,12 @@ from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.pools import MAX_NODES_WITH_LANES, pools_of
 from nodegate.gateway.daemon.reconciler import Reconciler, only_adds
+from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.monitoring.telemetry.events import Kind
-from nodegate.relay.cache.service import CacheService
 from support.daemon_double import DaemonDouble
 
 

@@ -17,7 +17,7 @@ from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import hash_config, split_servers, to_text
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds import adapters
 from support.guarded import guarded, policy
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 from support.guarded import gateway, guarded, policy
 
 IRI, EVM = policy("iri"), policy("evm")

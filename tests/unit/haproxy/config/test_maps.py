@@ -11,7 +11,7 @@ from nodegate.common.model import Traffic
 from nodegate.common.settings import Settings, routes_of
 from nodegate.haproxy.config import maps
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.protocol.wire import map_lines
 
 

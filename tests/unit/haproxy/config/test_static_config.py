@@ -8,9 +8,9 @@ from nodegate.common.routes import PlacedRoute, Variant
 from nodegate.common.settings import Settings
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.rendering import parse_config_hash
 from nodegate.haproxy.config.static_config import StaticConfigBuilder, build_static_config
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.policies import load_policy
 
 IRI = Traffic(method_key="command")

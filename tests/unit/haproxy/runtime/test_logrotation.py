@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import logpipe
 from nodegate.haproxy.runtime.alive import alive
 from nodegate.haproxy.runtime.logpipe import AccessLog, is_held, rotate

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.errors import Conflict, Refused, Unavailable, Unsafe
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import process
 from nodegate.haproxy.runtime.alive import alive
 from nodegate.haproxy.runtime.binary import find_haproxy

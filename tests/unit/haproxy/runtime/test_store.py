@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.runtime_maps import SECRETS
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.store import Store, make_private, read_text, write_text

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime import watchdog
 from nodegate.haproxy.runtime.watchdog import (
     FROZEN_SAMPLES,

@@ -10,7 +10,7 @@ import pytest
 from nodegate.core.policy.check import check
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_request
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
 from nodegate.nodes.kinds.policies import idempotent_methods, load_policy
 
 LOADED = load_policy("rebased")

@@ -12,8 +12,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT_KEY,
     GRPC,
@@ -21,6 +20,7 @@ from nodegate.haproxy.config.relay.headers import (
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds.protobuf import field, number
 from nodegate.relay.grpc.server import (
     CALL_BYTES,

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.guard.decision import BatchCall
+from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.relay.requests.batches import BatchWriter, group_by_cache
 from nodegate.relay.requests.responses import CHUNK_BYTES
 

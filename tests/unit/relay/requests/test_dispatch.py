@@ -16,9 +16,8 @@ from aiohttp import web
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.config.firewall.policies import GUARD
-from nodegate.haproxy.config.paths import Paths
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.memory import budget, uploads
 from nodegate.relay.memory.budget import MemoryBudget

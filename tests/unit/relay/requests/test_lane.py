@@ -10,8 +10,8 @@ from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
 from nodegate.haproxy.config.firewall.failover import NO_SUCH_NODE
-from nodegate.haproxy.config.relay.headers import CLIENT, CLIENT_KEY, ID, PICK, ROUTE
-from nodegate.haproxy.guard.decision import Decision, internal_call_line
+from nodegate.haproxy.contract.decision import Decision, internal_call_line
+from nodegate.haproxy.contract.headers import CLIENT, CLIENT_KEY, ID, PICK, ROUTE
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.validators.lane import NO_NODE, Lane
 

@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from nodegate.haproxy.config.relay.headers import RESPONDER
+from nodegate.haproxy.contract.headers import RESPONDER
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.responses import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane

@@ -6,7 +6,7 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from nodegate.common.model import Heights, Retention
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
     CLIENT_KEY,

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import ClientConnectionError, WSCloseCode, web
 
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions import admission
 from nodegate.relay.subscriptions.admission import OLD_WORKER_SPREAD_SECONDS, Admission, count_to_drop
 from nodegate.relay.subscriptions.connection import Connection

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from nodegate.haproxy.config.relay.headers import CLIENT, NODE
+from nodegate.haproxy.contract.headers import CLIENT, NODE
 from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions import node_socket
 from nodegate.relay.subscriptions.feed import Feed, Filter

@@ -13,7 +13,7 @@ import pytest
 
 from nodegate.core.api_keys import day_of
 from nodegate.gateway.api_keys.service import ApiKeyService
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.web.api.app import create_app
 from support.daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble
 

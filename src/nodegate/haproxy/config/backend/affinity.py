@@ -24,8 +24,8 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import SERVER_WITH_BLOCK, Words, stick_table, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 MAX_IN_FLIGHT, MAX_REQUESTS_10S = 20, 1000
 """Limits for one sticky client: requests in flight, and per 10 s. A client above both is a busy back end or a proxy for

@@ -33,10 +33,11 @@ from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import METHODS, Paths, map_reference
 from nodegate.haproxy.config.providers import quotas
-from nodegate.haproxy.config.relay.headers import SERVER
+from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.haproxy.contract.paths import METHODS, Paths, map_reference
+from nodegate.haproxy.contract.variables import Var
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 RETRY_ON = ("conn-failure", "empty-response", "junk-response", "502", "503")
@@ -200,7 +201,7 @@ def _retry_lines(repeatable: tuple[Words, ...]) -> tuple[Words, ...]:
 
 
 def _no_websocket(traffic: Traffic) -> Words:
-    body = error_responses.body(error_responses.style_of(traffic), 403, "this pool does not allow WebSockets")
+    body = errors.body(error_responses.style_of(traffic), 403, "this pool does not allow WebSockets")
     return words(
         "http-request", "return", "status", 403, "content-type", "application/json", "string", body,
         "if", *cond("req.hdr(upgrade)", "-m", "found"),

@@ -13,8 +13,8 @@ from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import HUNG_SERVERS, map_reference
+from nodegate.haproxy.contract.paths import HUNG_SERVERS, map_reference
+from nodegate.haproxy.contract.variables import Var
 
 CHECK_DELAY = "2s"
 """When a waiting request is checked for the last time. A hung node is suspected within a second, or two with 1,000 nodes

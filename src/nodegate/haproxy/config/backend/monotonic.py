@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.affinity import block_unavailable, routes_by_height
-from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import subscriptions
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.variables import Var
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
 """The sample that is present if the response may be older than the client's floor. `syntax.GUARD` explains the form."""

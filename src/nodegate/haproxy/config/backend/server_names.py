@@ -17,9 +17,9 @@ from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.node_alias import alias
 from nodegate.common.settings import GatewaySettings, Settings
 from nodegate.haproxy.config.language.syntax import section_name
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import NODES, map_reference
 from nodegate.haproxy.config.service_routes.maps import Services
+from nodegate.haproxy.contract.paths import NODES, map_reference
+from nodegate.haproxy.contract.variables import Var
 
 
 def named_pools(settings: Settings, pools: Iterable[str], services: Services | None) -> frozenset[str]:

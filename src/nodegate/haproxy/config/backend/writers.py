@@ -9,7 +9,7 @@ from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 WRITE_LANE = "write"
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 
 from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
-from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.counters import TRACK_TUNNEL, TUNNELS
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -25,8 +24,9 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
 
@@ -98,7 +98,7 @@ def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:
         yield set_var(Var.RULE, "str(key-required)", *here)
     refused = if_found(Var.RULE)
     reason = "an API key is required, but this pool has no policy that could check one"
-    body = error_responses.body(error_responses.Style.PLAIN, 401, f"{reason} (rule key-required)")
+    body = errors.body(errors.Style.PLAIN, 401, f"{reason} (rule key-required)")
     response = ("status", 401, "content-type", "application/json", "string", body)
     headers = ("hdr", "Cache-Control", "no-store", "hdr", "X-Nodegate-Rule", "key-required")
     yield set_var_fmt(Var.REASON, reason, *refused)

@@ -28,10 +28,11 @@ from nodegate.haproxy.config.language.syntax import (
     Words,
     words,
 )
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.handover import CALLS, COMPRESSION, identity_headers, peer_line
-from nodegate.haproxy.config.relay.headers import DECISION, FILL, RESPONDER, SOURCE
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.headers import DECISION, FILL, RESPONDER, SOURCE
+from nodegate.haproxy.contract.limits import HITS_PER_UNIT
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND, FILL_BACKEND = "answered", "cache_fill"
 
@@ -43,8 +44,6 @@ IF_FILL = (
     *cond(f"be_conn({FILL_BACKEND})", "lt", MAX_FILLS),
 )
 
-HITS_PER_UNIT = 10
-"""Cache hits that cost a client one unit."""
 
 LARGE_HIT_BYTES = 16_384
 """A larger hit costs one unit."""

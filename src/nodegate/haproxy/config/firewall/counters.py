@@ -10,8 +10,8 @@ from nodegate.haproxy.config.frontend.client_address import connection_rule, is_
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 COUNTERS = 8
 """Stick counters: connections, account in two windows, method, rates in two scopes, rule, ban."""

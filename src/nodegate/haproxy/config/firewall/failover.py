@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
-from nodegate.haproxy.config.backend.error_responses import Style
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import PICK, QUORUM, RESPONDER, TRIED
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.headers import PICK, QUORUM, RESPONDER, TRIED
+from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
 """The sample that is present if the response is known not to be the node's fault. `syntax.GUARD` explains the form."""

@@ -12,7 +12,7 @@ from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HI
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 FRONTEND = "history"
 

@@ -11,9 +11,9 @@ from nodegate.common.model.lanes import (
     LaneConfig,
     Lanes,
 )
-from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.sharing import Sharing
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.paths import GUARD, map_reference
 
 POOL_SEPARATOR = ":"
 """Separates the kind from the pool in the name of a pool-specific policy."""
@@ -21,7 +21,6 @@ POOL_SEPARATOR = ":"
 MAX_POOL_CHARS = 24
 """Limit for the pool's name within a policy name, which is part of every account key."""
 
-GUARD = "guard"
 
 LIMITS = "limits"
 
@@ -58,7 +57,7 @@ class EnforcedPolicy:
     """
 
     name: str
-    style: error_responses.Style
+    style: errors.Style
     version: str
     lanes: Mapping[str, LaneConfig]
     refused_units: int

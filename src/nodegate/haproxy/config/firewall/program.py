@@ -7,11 +7,10 @@ from hashlib import sha256
 from importlib import resources
 
 from nodegate.haproxy.config.firewall.counters import COUNTERS
-from nodegate.haproxy.config.firewall.policies import GUARD
 from nodegate.haproxy.config.firewall.sharing import localpeer_line
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract.paths import GUARD, map_reference
 from nodegate.haproxy.guard import library
 
 MAX_STREAMS = 20

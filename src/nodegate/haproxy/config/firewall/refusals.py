@@ -27,9 +27,10 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.guard.decision import NO_ID, Outcome, RefusalField
+from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.decision import NO_ID, Outcome, RefusalField
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 STATUSES = (400, 401, 403, 404, 405, 408, 411, 413, 414, 415, 429, 431)
 """The HTTP statuses of refusals."""
@@ -63,7 +64,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.CODE, _field(RefusalField.CODE), *by_guard),
         set_var(Var.REASON, from_guard("reason"), *by_guard),
         set_var(Var.RULE, _field(RefusalField.RULE), *by_guard),
-        *(empty_get_lines() if policy.style is error_responses.Style.JSON_RPC else ()),
+        *(empty_get_lines() if policy.style is errors.Style.JSON_RPC else ()),
         # Refusals by HAProxy's own rules take their message from a map.
         set_var(Var.REASON, f"var({Var.RULE}),map_str({map_reference(MESSAGES)})", *by_rule),
         set_var(Var.STATUS, f"var({Var.REASON}),field(1,|),add(0)", *by_rule),
@@ -88,31 +89,31 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),
         words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL)),
         words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL)),
-        *(_grpc_responses() if speaks_grpc else _rpc_responses() if policy.style is error_responses.Style.JSON_RPC else _responses(policy.style)),
+        *(_grpc_responses() if speaks_grpc else _rpc_responses() if policy.style is errors.Style.JSON_RPC else _responses(policy.style)),
     )  # fmt: skip
 
 
-def _responses(style: error_responses.Style) -> tuple[Words, ...]:
+def _responses(style: errors.Style) -> tuple[Words, ...]:
     """One response per status, with 503 as the fallback."""
     return (
         *(
             _response(
                 style,
                 status,
-                error_responses.body(style, status, _MESSAGE),
+                errors.body(style, status, _MESSAGE),
                 *cond(f"var({Var.STATUS})", "eq", status),
             )
             for status in STATUSES
         ),
-        _response(style, 503, error_responses.body(style, 503, _MESSAGE)),
+        _response(style, 503, errors.body(style, 503, _MESSAGE)),
     )
 
 
 def _rpc_responses() -> tuple[Words, ...]:
     """JSON-RPC: a response with the call's id, or one per call if a whole batch is refused. A single refused call of a batch
     arrives here on its own, because the relay splits such batches (`nodegate.relay.requests.batches`)."""
-    style = error_responses.Style.JSON_RPC
-    error = error_responses.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
+    style = errors.Style.JSON_RPC
+    error = errors.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
     is_batch, no_id = (if_equals(Var.ID, own_id) for own_id in ("[", NO_ID))
     text = f'{{"jsonrpc":"2.0","id":%[var({Var.ID})],"error":%[var({Var.ERROR})]}}'
     return (
@@ -147,7 +148,7 @@ def _rpc_responses() -> tuple[Words, ...]:
 
 def _grpc_responses() -> tuple[Words, ...]:
     """gRPC: a trailers-only response with a gRPC status."""
-    codes = error_responses.GRPC_CODES
+    codes = errors.GRPC_CODES
     response = (
         "http-request", "return", "status", 200,
         "hdr", "grpc-status", f"%[var({Var.CODE})]",
@@ -174,8 +175,8 @@ def _field(field: RefusalField) -> str:
 _MESSAGE = f"%[var({Var.REASON}),json(utf8s)] (rule %[var({Var.RULE}),json(utf8s)])"
 
 
-def _response(style: error_responses.Style, status: int, text: str, *when: str) -> Words:
-    after = error_responses.retry_after(style, f"%[var({Var.RETRY},1)]")
+def _response(style: errors.Style, status: int, text: str, *when: str) -> Words:
+    after = errors.retry_after(style, f"%[var({Var.RETRY},1)]")
     retry = ("hdr", "Retry-After", after) if status in {429, 503} else ()
     return words(
         "http-request", "return", "status", status, "content-type", "application/json",

@@ -38,9 +38,9 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_OFFSET, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
-from nodegate.haproxy.guard.decision import CachedFor, DecisionField, Outcome
+from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 EXPOSED_HEADERS = "X-Request-Id, X-Nodegate-Rule, X-Cache, Retry-After, *"
 """Response headers that cross-origin pages may read: the gateway's, and all that nodes send. A node's own list would not

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from nodegate.haproxy.config.language.conditions import set_var
 from nodegate.haproxy.config.language.syntax import Peers, Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 SECTION = "gateways"
 SUCCESSOR = "successor"

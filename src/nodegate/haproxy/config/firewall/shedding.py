@@ -23,7 +23,8 @@ from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall.counters import BACKLOGS, THROUGHPUT_SECONDS, TRACK_BACKLOG, TRACK_SHORT
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.variables import Var
 
 MAX_BULK_CLIENTS = 8
 """A bulk client has more requests in flight than the lane has at nodes, and more than 1/N of the lane's total. Many busy
@@ -33,7 +34,7 @@ TARGET_DELAY_SHARE = 0.1
 """The target delay as a share of the lane's queue timeout. It is at least `THROUGHPUT_SECONDS`."""
 
 
-def shedding_lines(style: error_responses.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
+def shedding_lines(style: errors.Style, pool: str, queue_timeout: float) -> Iterator[Words]:
     """The rules of a lane in which requests wait for at most `queue_timeout` seconds. They must be the backend's last
     `http-request` rules: a request that finds no queue leaves at the first."""
     target_delay = max(THROUGHPUT_SECONDS, round(queue_timeout * TARGET_DELAY_SHARE))

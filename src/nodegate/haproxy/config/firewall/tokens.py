@@ -16,8 +16,8 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 
 def is_enabled(guarded: GuardedPools) -> bool:

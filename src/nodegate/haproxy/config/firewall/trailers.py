@@ -10,8 +10,8 @@ from __future__ import annotations
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, if_outcome, set_var
 from nodegate.haproxy.config.language.syntax import Words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.variables import Var
 
 _HEADER_OVERHEAD = len(": \r\n")
 """Bytes that `req.hdrs` has for each header and the buffer does not. Its final empty line equals the buffer's two end markers."""

@@ -6,7 +6,7 @@ from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.frontend.client_address import proxy_protocol_lines
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "challenges"
 """Its server is the ACME client, not a node, so the planner ignores it."""

@@ -10,8 +10,8 @@ from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 TRUSTED_PROXIES = "trusted-proxies"
 PROXY_PROTOCOL = "proxy-protocol"

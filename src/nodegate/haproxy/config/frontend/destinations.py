@@ -24,10 +24,10 @@ from nodegate.haproxy.config.language.conditions import (
     if_pools,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import METHODS, map_reference
 from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
-from nodegate.haproxy.guard.decision import DecisionField, Outcome
+from nodegate.haproxy.contract.decision import DecisionField, Outcome
+from nodegate.haproxy.contract.paths import METHODS, map_reference
+from nodegate.haproxy.contract.variables import Var
 
 DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
 """The pool's backend as a dynamic name, for lanes that some pools lack: HAProxy rejects a static name without a backend."""

@@ -16,7 +16,7 @@ from nodegate.haproxy.config.frontend.client_address import speaks_proxy_protoco
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 MAX_CONNECTIONS = 20
 """Health checks are infrequent. This leaves the clients' connections alone."""

@@ -16,10 +16,10 @@ from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import certificate_name
 from nodegate.haproxy.config.relay import finalized, grpc, handover
-from nodegate.haproxy.config.relay.headers import DECISION, RESPONDER, SERVER, STREAM
+from nodegate.haproxy.contract.headers import DECISION, RESPONDER, SERVER, STREAM
+from nodegate.haproxy.contract.paths import certificate_name
+from nodegate.haproxy.contract.variables import Var
 
 RESERVED_CONNECTIONS = 50
 """Connections on top of `gateway.maxconn`, so that a full gateway can still be measured."""

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import from_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 DESCRIPTOR = 3
 """The file descriptor that HAProxy inherits. It survives reloads, because the master re-executes itself."""

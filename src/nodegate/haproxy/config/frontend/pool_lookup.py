@@ -10,8 +10,8 @@ from nodegate.haproxy.config.frontend import proxy_headers
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import if_equals, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.service_routes import rules
+from nodegate.haproxy.contract.variables import Var
 
 STRIP_DEPTH = 4
 """Path segments that can be stripped by changing only the routes map. Deeper prefixes need a reload."""

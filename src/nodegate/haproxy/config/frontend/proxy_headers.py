@@ -12,7 +12,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 REQUEST_ID = "%[date(0,us),hex]%[rand,hex]"
 """The time in µs and a random number, as 32 hex digits. It costs half as much as a UUID."""

@@ -8,7 +8,7 @@ from nodegate.common.addresses import local_host_port
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "registration"
 """Its server is the page's listener, not a node, so the planner ignores it."""

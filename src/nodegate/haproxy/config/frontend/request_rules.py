@@ -15,9 +15,9 @@ from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import grpc
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
+from nodegate.haproxy.contract.variables import Var
 
 
 def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False) -> Iterator[Words]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.guard.decision import DecisionField, Outcome
+from nodegate.haproxy.contract.decision import DecisionField, Outcome
+from nodegate.haproxy.contract.variables import Var
 
 POOLS_PER_LINE = 50
 """Pool names per condition: a line has at most `syntax.MAX_WORDS` words."""

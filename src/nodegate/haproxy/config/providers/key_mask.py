@@ -13,7 +13,7 @@ from importlib import resources
 from nodegate.common.model.runtime_maps import MASK_KEY
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.variables import Var
 
 MASKED = ":masked"
 """The suffix of the backends that have the filter."""

@@ -13,7 +13,7 @@ from enum import IntEnum
 
 from nodegate.common.model import Answer
 from nodegate.common.model.runtime_maps import NO_POLICY, QUOTA, TERMS
-from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL, Style, body, retry_after
+from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -25,7 +25,8 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
-from nodegate.haproxy.config.language.variables import Var
+from nodegate.haproxy.contract.errors import Style, body, retry_after
+from nodegate.haproxy.contract.variables import Var
 
 CALLS, COOLDOWNS, METHODS = "st_provider_calls", "st_provider_rests", "st_provider_methods"
 """Stick tables: calls by node and process, so that processes do not overwrite each other's counts; the end of each node's

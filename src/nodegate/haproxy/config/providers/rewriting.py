@@ -23,10 +23,10 @@ from nodegate.haproxy.config.frontend.listeners import CLEAR_HTTP2
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.config.providers import key_mask, quotas
-from nodegate.haproxy.config.relay.headers import SERVER
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 FRONTEND = "providers"
 

@@ -19,27 +19,18 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import DECISION, POOL, SERVER, SOURCE
-from nodegate.haproxy.guard.decision import DecisionField, Outcome, internal_call_line
+from nodegate.haproxy.contract.decision import DecisionField, Outcome, internal_call_line
+from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
+from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "bodies:finalized."
 """The name prefix of the backends, one per policy: those for large bodies, with a fallback."""
 
-HITS = "x-nodegate-hits"
-"""From the relay: the decision on the calls that it has served from the cache, in base64."""
-
-UNFINALIZED = "x-nodegate-unfinalized"
-"""From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""
-
-UNITS = "x-nodegate-units"
-"""To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""
 
 MAX_REQUEST_BYTES = {"req.body_len": 10_240, "req.hdrs,length": 2048, "url,length": 512}
 """By part. A larger request would not fit into HAProxy's buffer with the fallback's headers, so it is handled as a large body."""
 
-EVIDENCE_TIMEOUT = 30
-"""Seconds that a node may take for one of the cache's own requests."""
 
 MAX_EVIDENCE_CONNECTIONS = 1000
 

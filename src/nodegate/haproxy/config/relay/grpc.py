@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE
-from nodegate.haproxy.config.backend.error_responses import Style, http_errors
+from nodegate.haproxy.config.backend.error_responses import http_errors
 from nodegate.haproxy.config.firewall.policies import limit
 from nodegate.haproxy.config.firewall.rules import is_banned
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
@@ -26,9 +26,11 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.config.relay.subscriptions import limit_key
+from nodegate.haproxy.contract.decision import Outcome, RefusalField
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.headers import (
     CALL,
     CLIENT,
     CLIENT_KEY,
@@ -37,8 +39,7 @@ from nodegate.haproxy.config.relay.headers import (
     STREAM,
     SUBSCRIPTION_LIMIT,
 )
-from nodegate.haproxy.config.relay.subscriptions import limit_key
-from nodegate.haproxy.guard.decision import Outcome, RefusalField
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "grpc:"
 """The relay's backend. Its server is not a node."""

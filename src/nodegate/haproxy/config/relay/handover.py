@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.relay.headers import CHARGED, CLIENT, CONNECTION, ID, PEER, ROUTE
+from nodegate.haproxy.contract.headers import CHARGED, CLIENT, CONNECTION, ID, PEER, ROUTE
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.contract.variables import Var
 
 CALLS = "calls"
 """The frontend for returning requests."""
@@ -20,9 +21,6 @@ CALLS = "calls"
 COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type", "application/json"))
 """Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
 this filter would slow down every request."""
-
-MAX_BUFFERED_BODY_BYTES = 8192
-"""A body up to this size always fits into HAProxy's buffer."""
 
 
 def relay_backend(

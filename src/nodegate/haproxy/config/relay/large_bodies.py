@@ -14,10 +14,10 @@ from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
 from nodegate.haproxy.config.language.syntax import Backend, words
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
     CLIENT_KEY,
     FLOOR,
@@ -26,7 +26,7 @@ from nodegate.haproxy.config.relay.headers import (
     METERED,
     RATED,
 )
-from nodegate.haproxy.guard.decision import Outcome
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "bodies:"
 """The name prefix of the relay's backends, one per policy. Their servers are not nodes."""

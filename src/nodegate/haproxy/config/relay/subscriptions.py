@@ -24,9 +24,9 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.language.variables import Var
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.config.relay.headers import (
+from nodegate.haproxy.contract.decision import Outcome, internal_call_line
+from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     CLIENT,
     CLIENT_KEY,
@@ -39,7 +39,7 @@ from nodegate.haproxy.config.relay.headers import (
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
-from nodegate.haproxy.guard.decision import Outcome, internal_call_line
+from nodegate.haproxy.contract.variables import Var
 
 BACKEND = "subscriptions:"
 """The name prefix of the relay's backends, one per policy. Their servers are not nodes."""

@@ -9,10 +9,10 @@ from importlib import resources
 from nodegate.common.settings import FabioSettings
 from nodegate.haproxy.config.language.conditions import cond, if_equals, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Userlist, Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
 from nodegate.haproxy.config.service_routes import maps
 from nodegate.haproxy.config.service_routes.maps import Services, Users, treatment_of
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 MAX_FORWARDED_HOPS = 8
 """X-Forwarded-For addresses that an access rule checks. A request with more is denied."""

@@ -30,8 +30,8 @@ from nodegate.common.routes import (
 )
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.firewall.policies import GuardedPools
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import map_reference
+from nodegate.haproxy.contract.paths import map_reference
+from nodegate.haproxy.contract.variables import Var
 
 SERVICES = "services"
 SERVICE_GLOBS = "service_globs"

@@ -12,10 +12,10 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import ROUTES, Paths, map_reference
 from nodegate.haproxy.config.service_routes import access, maps
 from nodegate.haproxy.config.service_routes.maps import Services, treatment_of
+from nodegate.haproxy.contract.paths import ROUTES, Paths, map_reference
+from nodegate.haproxy.contract.variables import Var
 
 FULL_HOST = "req.hdr(host),lower"
 _HOST = "req.hdr(host),host_only,lower,rtrim(.)"

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 from aiohttp import web
 
-from nodegate.haproxy.guard.decision import Decision
+from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.requests.responses import HttpResponse
 from nodegate.relay.requests.sender import Sender, heights_of
 from nodegate.relay.requests.validators.lane import Lane

@@ -12,9 +12,9 @@ import aiohttp
 from aiohttp import web
 
 from nodegate.common.model.refusals import SERVER_ERROR
-from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.relay.headers import CLIENT_KEY, PICK, RATED
-from nodegate.haproxy.guard.decision import Decision, Refusal
+from nodegate.haproxy.contract import errors
+from nodegate.haproxy.contract.decision import Decision, Refusal
+from nodegate.haproxy.contract.headers import CLIENT_KEY, PICK, RATED
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.responses import HttpResponse, receive
 from nodegate.relay.requests.sender import call_headers
@@ -34,7 +34,7 @@ class RelayRefusal(Exception):
 
 def error_response(status: int, message: str) -> HttpResponse:
     """An error in the format of the beacon API."""
-    body = error_responses.body(error_responses.Style.BEACON, int(status), message)
+    body = errors.body(errors.Style.BEACON, int(status), message)
     return HttpResponse(status=status, headers={"content-type": "application/json"}, body=body.encode())
 
 
@@ -114,7 +114,7 @@ class Lane:
             ):
                 return response
         except (aiohttp.ClientError, OSError):
-            return error_response(HTTPStatus.BAD_GATEWAY, error_responses.MESSAGES[HTTPStatus.BAD_GATEWAY])
+            return error_response(HTTPStatus.BAD_GATEWAY, errors.MESSAGES[HTTPStatus.BAD_GATEWAY])
 
 
 async def first_accepted(copies: Sequence[asyncio.Task[HttpResponse]]) -> HttpResponse | None:

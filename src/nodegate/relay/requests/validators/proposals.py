@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Any
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.relay.headers import RESPONDER
+from nodegate.haproxy.contract.headers import RESPONDER
 from nodegate.relay.requests.responses import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, error_response
 from nodegate.relay.validators.formats import (

@@ -18,7 +18,7 @@ from nodegate.core.policy.reasons import RULES
 from nodegate.core.policy.values import UNLISTED, Policy, Price, Rate
 from nodegate.core.views.formats import plural
 from nodegate.core.views.policy import PolicyPreview
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import refresh_keys
 from nodegate.haproxy.runtime.tables import MethodCount, RuleCount
 from nodegate.web.api.policy import dry_run_request, ordinary_request, preview

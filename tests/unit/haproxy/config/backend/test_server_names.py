@@ -16,7 +16,7 @@ from nodegate.haproxy.config.backend import server_names
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 
 PATHS = Paths(directory=Path("/state/haproxy"))
 BODY = Traffic(method_key="method")

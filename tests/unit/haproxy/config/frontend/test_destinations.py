@@ -9,7 +9,7 @@ from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 

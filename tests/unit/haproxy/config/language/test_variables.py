@@ -17,9 +17,9 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
-from nodegate.haproxy.config.language.variables import Var
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes.maps import services_of
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.contract.variables import Var
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 

@@ -10,9 +10,9 @@ from nodegate.common.model import Answer, Seconds, Traffic
 from nodegate.common.model.runtime_maps import transport_name
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.providers.quotas import calls_of, is_throttled, request_lines
 from nodegate.haproxy.config.providers.rewriting import BACKEND, backends
+from nodegate.haproxy.contract.paths import Paths
 
 
 @pytest.mark.parametrize("http2", [False, True])

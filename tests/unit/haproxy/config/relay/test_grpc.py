@@ -11,8 +11,8 @@ from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Config, to_text
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.relay.grpc import relay_lines
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 

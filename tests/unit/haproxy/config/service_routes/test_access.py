@@ -8,9 +8,9 @@ from nodegate.common.settings import Settings
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes import access
 from nodegate.haproxy.config.service_routes.maps import services_of
+from nodegate.haproxy.contract.paths import Paths
 
 APR1 = "$apr1$TqI9WECO$LHZB2DqRlk9nObiB6vJG9."
 MIXED = (("staff", (("anna", "$6$a$b"), ('o"]]=', APR1))),)

@@ -16,7 +16,6 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import to_text
 from nodegate.haproxy.config.maps import route_entries
-from nodegate.haproxy.config.paths import Paths
 from nodegate.haproxy.config.service_routes.maps import (
     BUCKET_COUNT,
     BUCKETS,
@@ -27,6 +26,7 @@ from nodegate.haproxy.config.service_routes.maps import (
     maps_of,
     services_of,
 )
+from nodegate.haproxy.contract.paths import Paths
 from support.fabio_lookup import lookup
 
 

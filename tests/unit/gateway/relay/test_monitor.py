@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 
 from nodegate.common.errors import Unavailable
-from nodegate.relay import monitor
-from nodegate.relay.monitor import RelayMonitor, parse_relay_state
+from nodegate.gateway.relay import monitor
+from nodegate.gateway.relay.monitor import RelayMonitor, parse_relay_state
 from support import running, until
 
 

@@ -16,10 +16,11 @@ import pytest
 
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.config.paths import Paths
+from nodegate.gateway.relay import process
+from nodegate.gateway.relay.process import RelayProcess
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import alive
-from nodegate.relay import REVISION, process
-from nodegate.relay.process import RelayProcess
+from nodegate.relay import REVISION
 from support import freeze, remove_folder, running, until
 
 

@@ -18,8 +18,9 @@ from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.active import ActivePolicy
 from nodegate.core.views.cache import PersistentFigures
+from nodegate.gateway.relay import cache_sources
 from nodegate.monitoring.telemetry.events import Event, Kind, event
-from nodegate.relay.cache import logs, reports, sources
+from nodegate.relay.cache import logs, reports
 from nodegate.relay.cache.backend import Backend, Selection, Usage, node_id_of
 from nodegate.relay.cache.state import (
     FORMER_STATE_FILE,
@@ -82,7 +83,7 @@ class CacheService:
         policies = {
             pool: each.loaded.policy
             for each in self._policies()
-            if self._settings.enabled and sources.cacheable_methods(each.loaded.policy)
+            if self._settings.enabled and cache_sources.cacheable_methods(each.loaded.policy)
             for pool in each.pools
         }
         members = by_pool(node for node in facts.inventory.nodes if node.pool in policies)
@@ -90,7 +91,7 @@ class CacheService:
         for pool, policy in policies.items():
             before = self._pools.get(pool)
             identity = before.identity if before else None
-            state = sources.pool_state(
+            state = cache_sources.pool_state(
                 pool,
                 policy,
                 members.get(pool, ()),
@@ -170,13 +171,15 @@ class CacheService:
         if not self._settings.enabled:
             return
         inventory = facts.inventory
-        self._nodes |= frozenset(map(sources.label_of, cached))
+        self._nodes |= frozenset(map(cache_sources.label_of, cached))
         is_complete = inventory.nodes and all(source.read_at is not None for source in inventory.sources)
         if self._nodes and is_complete:
-            removed = self._nodes - frozenset(map(sources.label_of, inventory.nodes))
+            removed = self._nodes - frozenset(map(cache_sources.label_of, inventory.nodes))
             self._nodes -= removed
             self._purging |= removed
-        wrong = frozenset(sources.label_of(node) for node in cached if sources.has_wrong_data(node, facts))
+        wrong = frozenset(
+            cache_sources.label_of(node) for node in cached if cache_sources.has_wrong_data(node, facts)
+        )
         self._purging |= wrong - self._wrong
         self._wrong = wrong
 

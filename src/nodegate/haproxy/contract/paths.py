@@ -19,6 +19,9 @@ NODES = "nodes"
 HUNG_SERVERS = "silent"
 """The map of servers whose nodes hang (`backend.hedging`). It is empty when HAProxy starts."""
 
+GUARD = "guard"
+"""The map with the guard's programs, one per policy."""
+
 CERTIFICATE = "certificate.pem"
 
 

@@ -102,3 +102,12 @@ HISTORY_RETRY = "x-nodegate-older"
 
 SUBSCRIPTION_LIMIT = "x-nodegate-most"
 """How many subscriptions and filters the client may have."""
+
+HITS = "x-nodegate-hits"
+"""From the relay: the decision on the calls that it has served from the cache, in base64."""
+
+UNFINALIZED = "x-nodegate-unfinalized"
+"""From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""
+
+UNITS = "x-nodegate-units"
+"""To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""

@@ -16,10 +16,10 @@ import aiohttp
 from nodegate import __version__
 from nodegate.common.errors import Unavailable
 from nodegate.common.programs import spawn_detached
-from nodegate.haproxy.config.paths import Paths
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.alive import alive, end_processes, find_processes, until
 from nodegate.haproxy.runtime.watchdog import HangDetector
-from nodegate.relay import REVISION
+from nodegate.relay import BACKLOG, REVISION
 
 MODULE = "nodegate.relay"
 
@@ -40,9 +40,6 @@ STOP_TIMEOUT = 8.0
 
 KILL_TIMEOUT = 1.0
 """Seconds to wait for a killed relay. One that is stuck in the kernel is replaced all the same."""
-
-BACKLOG = 4096
-"""The listen backlog for connections from HAProxy."""
 
 QUERY_TIMEOUT = 5.0
 """Seconds for a response to `query`."""

@@ -34,7 +34,7 @@ class Var(StrEnum):
     SESS_CONNECTIONS = "sess.connections"  # the client's open connections
 
     # `firewall.rules`.
-    DECISION = "txn.line"  # the guard's decision (`nodegate.haproxy.guard.decision`)
+    DECISION = "txn.line"  # the guard's decision (`nodegate.haproxy.contract.decision`)
     CORS = "txn.cors"  # the value for Access-Control-Allow-Origin
     CLIENT_KEY = "txn.who"  # the key by which the client is counted, if proxies are trusted
     SIZE = "txn.size"  # bytes of the buffered request without its trailers

@@ -1,0 +1,9 @@
+"""Everything on which HAProxy, the guard and the relay must agree. Pure.
+
+- `decision`: the guard's decision on a request, and its text format
+- `headers`: the internal headers between HAProxy and the relay
+- `variables`: HAProxy's variables, which its rules, Lua and Zig share
+- `paths`: the sockets and files
+- `errors`: the gateway's own error responses
+- `limits`: sizes, prices and timeouts
+"""

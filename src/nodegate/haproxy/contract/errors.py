@@ -1,0 +1,83 @@
+"""The gateway's own error responses, which are the same whether HAProxy or the relay sends them."""
+
+from __future__ import annotations
+
+import json
+from enum import Enum
+
+from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_REQUEST, LIMIT_EXCEEDED, SERVER_ERROR
+
+
+class Style(Enum):
+    PLAIN = "plain"  # {"error": TEXT}, as IRI does
+    BEACON = "beacon"  # {"code": STATUS, "message": TEXT} of the beacon API, beside the plain field
+    JSON_RPC = "json-rpc"  # {"jsonrpc": "2.0", "id": null, "error": {"code", "message"}}
+    GRPC = "grpc"  # status 200 without a body, and headers: grpc-status, grpc-message
+
+
+MESSAGES = {
+    400: "the request is not valid HTTP",
+    403: "not allowed here",
+    404: "no pool serves this host and path",
+    405: "this HTTP method is not allowed here",
+    408: "the request did not arrive in time",
+    413: "the request is too large",
+    500: "the gateway could not handle the request",
+    501: "the gateway does not support this request",
+    502: "invalid response from the node",
+    503: "no node can take the request now, try again soon",
+    504: "no node responded in time",
+}
+
+_CODES = {
+    400: INVALID_REQUEST, 405: INVALID_REQUEST, 408: INVALID_REQUEST, 413: INVALID_REQUEST,
+    429: LIMIT_EXCEEDED, 502: INTERNAL_ERROR, 503: INTERNAL_ERROR,
+}  # fmt: skip
+"""JSON-RPC codes by HTTP status; the default is a server error. viem retries after an internal error, which is right if no
+node took the call, and wrong if one worked on it until the timeout (504)."""
+
+LARGE_BODY_ERRORS = {
+    "body-room": (503, INTERNAL_ERROR, "too many large requests at once, try again soon"),
+    "body-late": (408, INVALID_REQUEST, MESSAGES[408]),
+}
+"""Errors for a large body that was not read (`relay.large_bodies`). By rule: HTTP status, JSON-RPC code and message."""
+
+REGISTRATION_ERRORS = {
+    "registration-invalid": (400, INVALID_REQUEST, "the validator registrations are malformed: {}"),
+    "registration-limit": (413, INVALID_REQUEST, "too many validator registrations: the limit is {}"),
+}
+"""The same for validator registrations that the relay refuses."""
+
+GRPC_CODES = {
+    400: 3, 401: 16, 403: 7, 404: 12, 405: 12, 408: 4, 411: 8, 413: 8, 414: 8, 415: 12, 425: 14, 429: 8, 431: 8, 500: 13,
+    501: 12, 502: 14, 503: 14, 504: 4,
+}  # fmt: skip
+"""gRPC codes by HTTP status. Clients retry at once after UNAVAILABLE (14), which is right if no node took the call and wrong
+at a limit. Limits therefore use RESOURCE_EXHAUSTED (8)."""
+
+
+def retry_after(style: Style, seconds: str) -> str:
+    """The Retry-After value for a number or log-format string. ethers 6 reads a plain number as milliseconds and spends all
+    its retries within a second. With a leading zero it uses its own backoff, and other clients read the same seconds."""
+    return f"0{seconds}" if style is Style.JSON_RPC else seconds
+
+
+def body(style: Style, status: int, text: str) -> str:
+    if style is Style.BEACON:
+        return json.dumps({"code": status, "message": text, "error": text})
+    if style is not Style.JSON_RPC:
+        return json.dumps({"error": text})
+    return f'{{"jsonrpc": "2.0", "id": null, "error": {status_error(status, text)}}}'
+
+
+def rpc_error(code: int | str, message: str) -> str:
+    """The `error` field of a gateway-generated JSON-RPC response, for a single call or each call of a batch. `message` is
+    JSON-escaped, without the quotes. Both arguments may be log-format strings.
+
+    Other errors are built elsewhere: refusals by `provider-*` rules (`firewall/provider_terms.lua`), oversized history
+    responses (`firewall/history.lua`), and the relay's own responses (`nodegate.relay`)."""
+    return f'{{"code":{code},"message":"{message}"}}'
+
+
+def status_error(status: int, text: str) -> str:
+    return rpc_error(_CODES.get(status, SERVER_ERROR), json.dumps(text)[1:-1])
