@@ -52,6 +52,11 @@ BENCHMARKS = {
     "mainnet": Benchmark(
         module="mainnet.compare", title="node load and tail latency at mainnet sizes", entry_point="run"
     ),
+    "indexers": Benchmark(
+        module="indexers.compare",
+        title="the cost of the persistent cache's misses and hits",
+        entry_point="run",
+    ),
     "consistency": Benchmark(
         module="consistency", title="violations of the guarantees, beside other proxies", entry_point="run"
     ),
@@ -133,6 +138,13 @@ def _arguments() -> tuple[list[str], Options]:
         help="an additional proxy for `peers`",
     )
     defaults = Options()
+    parser.add_argument(
+        "--workload",
+        action="append",
+        choices=defaults.workloads,
+        dest="workloads",
+        help="only this workload of `indexers`; can be repeated",
+    )
     size = parser.add_argument_group("the size of `consistency`")
     size.add_argument("--kinds", default=",".join(defaults.kinds), help="default: %(default)s")
     size.add_argument(
@@ -157,6 +169,7 @@ def _arguments() -> tuple[list[str], Options]:
     return chosen, Options(
         quick=arguments.quick,
         peers=peers,
+        workloads=list(dict.fromkeys(arguments.workloads or defaults.workloads)),
         kinds=list(dict.fromkeys(arguments.kinds.split(","))),
         seeds=arguments.seeds,
         operations=arguments.operations,

@@ -53,7 +53,8 @@ PRODUCTION = _builtin("HAProxy with log and retries", "haproxy -db -f {config:ha
 NGINX = _builtin("nginx, tuned", "nginx -p {dir} -c {config:nginx.conf}", "apt install nginx-light")
 PLAIN_POOL = replace(PLAIN, command="haproxy -db -f {config:haproxy-pool.cfg}")
 NGINX_POOL = replace(NGINX, command="nginx -p {dir} -c {config:nginx-pool.conf}")
-"""These two balance three nodes by least connections."""
+NGINX_CACHE = replace(NGINX, command="nginx -p {dir} -c {config:nginx-cache.conf}")
+"""These balance three nodes by least connections."""
 OTHERS = (
     _builtin(
         "Envoy",

@@ -55,10 +55,12 @@ async def until(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Usage:
-    """Resource use of a group of processes: total CPU seconds (user and system), resident bytes, and monotonic time."""
+    """Resource use of a group of processes: total CPU seconds (user and system), resident bytes, bytes read from disks,
+    and monotonic time."""
 
     cpu: float
     memory: int
+    disk_reads: int
     at: float
 
     @classmethod
@@ -66,11 +68,12 @@ class Usage:
         """The usage of these processes now. Raises Unavailable when one has ended."""
         try:
             found = [psutil.Process(pid) for pid in pids]
-            times = [process.cpu_times() for process in found]
+            cpu = sum(map(_cpu_seconds, found))
+            disk_reads = sum(map(_disk_reads, found))
             memory = sum(process.memory_info().rss for process in found)
         except psutil.NoSuchProcess as error:
             raise Unavailable(f"process {error.pid} has ended before it was measured") from error
-        return cls(cpu=sum(each.user + each.system for each in times), memory=memory, at=time.monotonic())
+        return cls(cpu=cpu, memory=memory, disk_reads=disk_reads, at=time.monotonic())
 
     @classmethod
     def of_family(cls, pid: int) -> Usage:
@@ -84,6 +87,23 @@ class Usage:
     def cores_since(self, before: Usage) -> float:
         """CPU seconds per second since `before`."""
         return (self.cpu - before.cpu) / (self.at - before.at)
+
+
+def _cpu_seconds(process: psutil.Process) -> float:
+    """Including its children that have ended. Its own time comes from its CPU clock, since /proc counts in steps of
+    10 ms. Raises NoSuchProcess."""
+    times = process.cpu_times()
+    clock = ~process.pid << 3 | 2  # as clock_getcpuclockid(3) makes it on Linux
+    try:
+        return time.clock_gettime(clock) + float(times.children_user + times.children_system)
+    except OSError as error:
+        raise psutil.NoSuchProcess(process.pid) from error
+
+
+def _disk_reads(process: psutil.Process) -> int:
+    with suppress(psutil.AccessDenied):  # another user's, or a zombie
+        return int(process.io_counters().read_bytes)
+    return 0
 
 
 class Daemon:

@@ -14,6 +14,10 @@ GENESIS_TIME, BLOCK_SECONDS = 1_700_000_000, 2
 TRANSACTIONS = 220
 """Per block."""
 
+SMALLER_BLOCKS = range(10_000_000)
+SMALLER_TRANSACTIONS = 198
+"""These early blocks have 170 kB with their transactions."""
+
 _DEPTHS = {"latest": 0, "pending": 0, "safe": 32, "finalized": 64}
 _CONSTANTS = {
     "eth_chainId": "0x1", "net_version": "1", "eth_syncing": False, "net_peerCount": "0x19",
@@ -62,6 +66,11 @@ def _number(block: str | Mapping[str, str], at: int) -> int:
     if name in _DEPTHS:
         return at - _DEPTHS[name]
     return 0 if name == "earliest" else int(name[2:18], 16)
+
+
+def _indexes(block: int) -> range:
+    """Of the block's transactions."""
+    return range(SMALLER_TRANSACTIONS if block in SMALLER_BLOCKS else TRANSACTIONS)
 
 
 def _digest(*parts: object) -> str:
@@ -121,14 +130,14 @@ def _block(number: int, full: bool) -> str:
         "number": hex(number), "hash": _hash(number), "parentHash": _hash(max(0, number - 1)),
         "timestamp": hex(GENESIS_TIME + BLOCK_SECONDS * number), "stateRoot": "0x" + _digest("state", number),
         "gasLimit": "0x2255100", "gasUsed": "0xb1eb80", "baseFeePerGas": "0x3b9aca00", "logsBloom": "0x" + "ff" * 256,
-        "transactions": [(_transaction if full else _hash)(number, index) for index in range(TRANSACTIONS)],
+        "transactions": [(_transaction if full else _hash)(number, index) for index in _indexes(number)],
         "uncles": [], "withdrawals": withdrawals,
     })  # fmt: skip
 
 
 @lru_cache(maxsize=1024)
 def _receipts(number: int) -> str:
-    return _compact([_receipt(number, index) for index in range(TRANSACTIONS)])
+    return _compact([_receipt(number, index) for index in _indexes(number)])
 
 
 @lru_cache(maxsize=65_536)

@@ -151,11 +151,7 @@ async def run(options: Options) -> Outcome:
 
 
 def _gateway(workdir: Path, nodes: Nodes) -> Daemon:
-    declared = (
-        f'[[nodes]]\nid = "node{number}"\nkind = "evm"\nurl = "http://{address}:{nodes.port}"\n'
-        for number, address in enumerate(ADDRESSES, 1)
-    )
-    return Daemon(workdir / "g", "".join(declared))
+    return Daemon(workdir / "g", nodes.settings)
 
 
 async def _join(session: Session, gateway: Daemon) -> None:

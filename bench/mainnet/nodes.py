@@ -35,6 +35,19 @@ class Nodes:
         self.port = free_port()
         self._child = Child("bench.mainnet.nodes", str(self.port))
 
+    @property
+    def url(self) -> str:
+        """Of the first node."""
+        return f"http://{ADDRESSES[0]}:{self.port}"
+
+    @property
+    def settings(self) -> str:
+        """Their declaration in nodegate.toml."""
+        return "".join(
+            f'[[nodes]]\nid = "node{number}"\nkind = "evm"\nurl = "http://{address}:{self.port}"\n'
+            for number, address in enumerate(ADDRESSES, 1)
+        )
+
     async def __aenter__(self) -> Self:
         await self._child.start()
         await self._child.read_line()
@@ -43,9 +56,11 @@ class Nodes:
     async def __aexit__(self, *_: object) -> None:
         await self._child.kill()
 
-    async def behave(self, *, last_latency: float = LATENCY, stall_share: float = 0.0) -> None:
-        """Set the seconds that the last node takes, and the share of all requests that stall."""
-        await self._child.request(json.dumps([[LATENCY, LATENCY, last_latency], stall_share]))
+    async def behave(
+        self, *, latency: float = LATENCY, last_latency: float | None = None, stall_share: float = 0.0
+    ) -> None:
+        """Set the seconds that the nodes take, or the last one if that differs, and the share of requests that stall."""
+        await self._child.request(json.dumps([[latency, latency, last_latency or latency], stall_share]))
 
     async def take_calls(self) -> int:
         """The calls since the last time, except for probes."""

@@ -74,7 +74,7 @@ def _is_right(exchange: _Exchange) -> bool:
     return any(json.loads(chain.respond(request, at)) == response for at in reversed(exchange.heads))
 
 
-def _call(method: str, *params: object, call_id: int = 1) -> dict[str, Any]:
+def call(method: str, *params: object, call_id: int = 1) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": call_id, "method": method, "params": params}
 
 
@@ -85,23 +85,23 @@ def _any_address() -> str:
 async def backfill(traffic: Traffic, first: int) -> None:
     """An indexer reads blocks from `first` with their receipts and a contract's state, and earlier logs."""
     calls = [
-        call
+        each
         for block in map(hex, range(first, first + BACKFILL_BLOCKS))
-        for call in (
-            _call("eth_getBlockByNumber", block, True),
-            _call("eth_getBlockReceipts", block),
-            _call("eth_call", {"to": TOKEN, "data": "0x18160ddd"}, block),
+        for each in (
+            call("eth_getBlockByNumber", block, True),
+            call("eth_getBlockReceipts", block),
+            call("eth_call", {"to": TOKEN, "data": "0x18160ddd"}, block),
         )
     ]
     calls += [
-        _call("eth_getLogs", {"address": TOKEN, "fromBlock": hex(start), "toBlock": hex(start + 999)})
+        call("eth_getLogs", {"address": TOKEN, "fromBlock": hex(start), "toBlock": hex(start + 999)})
         for start in range(first - 1000 * BACKFILL_LOG_RANGES, first, 1000)
     ]
     waiting = iter(calls)
 
     async def connection(client: aiohttp.ClientSession) -> None:
-        for call in waiting:
-            await traffic.send(client, call)
+        for document in waiting:
+            await traffic.send(client, document)
 
     async with traffic.client(0) as indexer:
         await asyncio.gather(*(connection(indexer) for _ in range(BACKFILL_CONNECTIONS)))
@@ -114,8 +114,8 @@ async def wallets(traffic: Traffic, seconds: float) -> None:
         async with traffic.client(number) as client:
             await asyncio.sleep(number / WALLETS / 2)
             for _ in range(round(2 * seconds)):
-                await traffic.send(client, _call("eth_getBlockByNumber", "latest", False))
-                await traffic.send(client, _call("eth_call", {"to": TOKEN, "data": "0x50d25bcd"}, "latest"))
+                await traffic.send(client, call("eth_getBlockByNumber", "latest", False))
+                await traffic.send(client, call("eth_call", {"to": TOKEN, "data": "0x50d25bcd"}, "latest"))
                 await asyncio.sleep(0.5)
 
     await asyncio.gather(*map(wallet, range(WALLETS)))
@@ -126,7 +126,7 @@ async def reads(traffic: Traffic, seconds: float) -> None:
 
     async def read(client: aiohttp.ClientSession, after: float) -> None:
         await asyncio.sleep(after)
-        await traffic.send(client, _call("eth_getBalance", "0x" + _any_address(), "latest"))
+        await traffic.send(client, call("eth_getBalance", "0x" + _any_address(), "latest"))
 
     async def reader(number: int) -> None:
         turns = range(round(seconds / READ_INTERVAL))
@@ -142,7 +142,7 @@ async def batches(traffic: Traffic, count: int) -> None:
         for _ in range(count):
             data = ("0x70a08231" + _any_address().zfill(64) for _ in range(BATCH_CALLS))
             calls = [
-                _call("eth_call", {"to": TOKEN, "data": each}, "latest", call_id=number)
+                call("eth_call", {"to": TOKEN, "data": each}, "latest", call_id=number)
                 for number, each in enumerate(data)
             ]
             await traffic.send(client, calls)

@@ -1,0 +1,1 @@
+"""What an indexer's reads of finalized data cost, with and without the persistent cache."""

@@ -1,0 +1,134 @@
+"""What the indexer requests, and its client, which takes little CPU from the proxies."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import random
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from urllib.parse import urlsplit
+
+from bench.mainnet import chain
+from bench.mainnet.workloads import TOKEN, call
+
+CONNECTIONS = 16
+BATCH_CALLS = 50
+
+_REQUEST = b"POST / HTTP/1.1\r\nHost: rpc\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%b"
+_CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Workload:
+    """A backfill of `requests` requests with `calls` calls each. `build` makes the request about one block. The targets
+    are multiples of plain HAProxy's CPU time."""
+
+    title: str
+    build: Callable[[int], object]
+    requests: int
+    calls: int = 1
+    miss_target: float
+    hit_target: float
+
+
+def _balance(block: int, owner: int = 0) -> object:
+    transaction = {"to": TOKEN, "data": f"0x70a08231{owner:064x}"}
+    return call("eth_call", transaction, hex(block), call_id=owner)
+
+
+def _block(block: int) -> object:
+    return call("eth_getBlockByNumber", hex(block), True)
+
+
+def _balances(block: int) -> object:
+    return [_balance(block, owner) for owner in range(BATCH_CALLS)]
+
+
+WORKLOADS = {
+    "calls": Workload(title="eth_call", build=_balance, requests=4000, miss_target=8, hit_target=4),
+    "blocks": Workload(title="block of 170 kB", build=_block, requests=400, miss_target=10, hit_target=3),
+    "batches": Workload(
+        title=f"batch of {BATCH_CALLS}",
+        build=_balances,
+        requests=160,
+        calls=BATCH_CALLS,
+        miss_target=30,
+        hit_target=15,
+    ),
+}
+
+
+class Backfill:
+    """`count` requests of a workload, for the next of `blocks`, with the nodes' responses."""
+
+    def __init__(self, workload: Workload, blocks: Iterator[int], count: int) -> None:
+        documents = [workload.build(next(blocks)) for _ in range(count)]
+        self.requests = count
+        self.calls = count * workload.calls
+        self._expected = {
+            json.dumps(document).encode(): chain.respond(document, chain.head()).encode()
+            for document in documents
+        }
+
+    async def send(self, url: str, *, shuffle: bool = False) -> Pass:
+        """Send each request once, over `CONNECTIONS` connections. Raises OSError or EOFError if one breaks."""
+        bodies = list(self._expected)
+        if shuffle:
+            random.shuffle(bodies)
+        queue = iter(bodies)
+        responses: dict[bytes, bytes] = {}
+
+        async def connection() -> None:
+            while not await _send_until_closed(url, queue, responses):
+                pass
+
+        start = time.perf_counter()
+        await asyncio.gather(*(connection() for _ in range(CONNECTIONS)))
+        seconds = time.perf_counter() - start
+        wrong = sum(not _is_same(responses[body], self._expected[body]) for body in bodies)
+        return Pass(seconds=seconds, wrong=wrong)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pass:
+    """How long a backfill took, and how many of its responses differ from the nodes'."""
+
+    seconds: float
+    wrong: int
+
+
+async def _send_until_closed(url: str, queue: Iterator[bytes], responses: dict[bytes, bytes]) -> bool:
+    """Send requests on one connection. True when the queue is empty, False if the server closes the connection first."""
+    address = urlsplit(url)
+    reader, writer = await asyncio.open_connection(address.hostname, address.port, limit=2**20)
+    with closing(writer):
+        for body in queue:
+            writer.write(_REQUEST % (len(body), body))
+            head = (await reader.readuntil(b"\r\n\r\n")).lower()
+            if length := _CONTENT_LENGTH.search(head):
+                responses[body] = await reader.readexactly(int(length[1]))
+            else:
+                responses[body] = await _read_chunks(reader)
+            if b"\r\nconnection: close" in head:
+                return False
+    return True
+
+
+async def _read_chunks(reader: asyncio.StreamReader) -> bytes:
+    chunks: list[bytes] = []
+    while size := int(await reader.readline(), 16):
+        chunks.append(await reader.readexactly(size))
+        await reader.readline()
+    await reader.readline()
+    return b"".join(chunks)
+
+
+def _is_same(response: bytes, expected: bytes) -> bool:
+    try:
+        return response == expected or json.loads(response) == json.loads(expected)
+    except ValueError:
+        return False
