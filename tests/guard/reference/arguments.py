@@ -19,6 +19,7 @@ from nodegate.core.policy.values import MAX_INTEGER, ArgRule, ItemRule, Method
 
 TAGS = frozenset({b"latest", b"pending", b"safe", b"finalized", b"earliest"})
 HASH_LENGTH = 66
+HEX_PREFIXES = (b"0x", b"0X")
 MAX_FACTOR = 1_000_000_000
 """A priced value counts at most this much, so that no product leaves 64 bits."""
 
@@ -93,7 +94,7 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
     ):
         if not isinstance(block, bytes):
             continue
-        if len(block) == HASH_LENGTH and block.startswith(b"0x"):
+        if len(block) == HASH_LENGTH and block.startswith(HEX_PREFIXES):
             if past.old > past.first:
                 return lane
             continue
@@ -112,7 +113,7 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
 
 def _lane_from_genesis(start: Value, heights: Heights) -> str | None:
     """`lane_of_past` for a log range that starts at the genesis block."""
-    if not isinstance(start, bytes) or (len(start) == HASH_LENGTH and start.startswith(b"0x")):
+    if not isinstance(start, bytes) or (len(start) == HASH_LENGTH and start.startswith(HEX_PREFIXES)):
         return None
     if start != b"earliest" and quantity(start) != 0:
         return None
@@ -148,7 +149,8 @@ def _block(path: str | None, root: Value) -> bytes | None:
     """The text that names a block or transaction, None for the latest block."""
     block = find(root, path) if path is not None else None
     if isinstance(block, dict):
-        block = block.get("blockNumber", block.get("blockHash"))
+        named = (value for name, value in block.items() if name.lower() in {"blocknumber", "blockhash"})
+        block = next((value for value in named if value is not None), None)
     return block if isinstance(block, bytes) else None
 
 
@@ -239,7 +241,7 @@ def _list_fits(rule: ArgRule, value: Value) -> bool:
 def quantity(text: bytes) -> int | None:
     """`0x1a` → 26; None for anything else and for more than 2**53."""
     digits = text[2:]
-    if not text.startswith(b"0x") or not 1 <= len(digits) <= 16 or digits.strip(b"0123456789abcdefABCDEF"):
+    if not text.startswith(HEX_PREFIXES) or not 1 <= len(digits) <= 16 or digits.strip(b"0123456789abcdefABCDEF"):
         return None
     number = int(digits, 16)
     return number if number <= MAX_INTEGER else None

@@ -112,6 +112,16 @@ pub fn rangeLength(self: *Validator, method: *const Method, root: ?*const Value)
     return if (blocks > range.max) self.refuse("range-size", range.say) else blocks;
 }
 
+/// `rangeLength` of the JSON-RPC call in `text`; 0 if its method has no range.
+pub fn rangeLengthOfCall(self: *Validator, text: []const u8) Error!i64 {
+    _ = try self.parse(text);
+    const call = &self.values[0];
+    if (call.kind != .object) return 0;
+    const name = self.field(call, "method") orelse return 0;
+    const method = self.policy.by_name.get(name.text) orelse return 0;
+    return rangeLength(self, method, self.field(call, "params"));
+}
+
 pub fn price(self: *Validator, method: *const Method, root: ?*const Value, ignored_field: []const u8) Error!i64 {
     if (!method.open) if (root) |value| try refuseUnknown(self, method, value, ignored_field);
     for (method.args) |*rule| try checkArg(self, method, rule, try self.lookup(root, rule.path));

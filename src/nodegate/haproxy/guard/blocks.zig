@@ -44,11 +44,19 @@ pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Valu
     return value.is("finalized") or value.is("safe");
 }
 
-/// The argument that identifies a block or transaction by number, tag or hash.
-fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const Value {
+/// The argument that identifies a block or transaction by number, tag or hash. Of an object (EIP-1898) it is the field
+/// that geth reads: in any case, and not null.
+pub fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const Value {
     const value = try self.lookup(root, path orelse return null) orelse return null;
     if (value.kind != .object) return value;
-    return self.field(value, "blockNumber") orelse self.field(value, "blockHash");
+    var at = self.firstChild(value);
+    for (0..value.count) |_| {
+        const field = &self.values[at];
+        at = field.next;
+        if (field.kind == .null) continue;
+        if (json.eqlIgnoreCase(field.name, "blockNumber") or json.eqlIgnoreCase(field.name, "blockHash")) return field;
+    }
+    return null;
 }
 
 pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
@@ -74,9 +82,8 @@ pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
     var segments = std.mem.splitScalar(u8, self.path, '/');
     for (0..path.parts[0].index orelse return .{}) |_| _ = segments.next();
     const segment = segments.next() orelse return .{};
-    for (segment) |char| if (!std.ascii.isDigit(char)) return .{};
-    const number = std.fmt.parseUnsigned(u63, segment, 10) catch return .{};
-    const block = @as(i64, number) *| method.epoch_length;
+    const number = compare.decimal(segment) orelse return .{};
+    const block = number *| method.epoch_length;
     const past = self.heights.blocks;
     const is_genesis = block == 0 and method.epoch_length == 1;
     if (is_genesis or block >= past.old) return .{};

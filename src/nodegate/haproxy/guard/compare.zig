@@ -77,13 +77,24 @@ pub fn isTag(value: *const Value) bool {
     return false;
 }
 
+/// geth also accepts 0X.
+inline fn hasHexPrefix(text: []const u8) bool {
+    return text[0] == '0' and std.ascii.toLower(text[1]) == 'x';
+}
+
 /// Parse a hex quantity such as 0x1a, up to 2**53.
 pub fn quantity(value: *const Value) ?i64 {
     const text = value.text;
-    if (value.kind != .string or text.len < 3 or text.len > 18 or text[0] != '0' or text[1] != 'x') return null;
+    if (value.kind != .string or text.len < 3 or text.len > 18 or !hasHexPrefix(text)) return null;
     var number: u64 = 0;
     for (text[2..]) |digit| number = number << 4 | (json.hex(digit) orelse return null);
     return if (number > json.max_integer) null else @intCast(number);
+}
+
+/// Parse a block number as beacon and IOTA nodes write it: only decimal digits.
+pub fn decimal(text: []const u8) ?i64 {
+    for (text) |char| if (!std.ascii.isDigit(char)) return null;
+    return std.fmt.parseUnsigned(u63, text, 10) catch null;
 }
 
 /// In nanoseconds. `ms` must precede its prefix `m`.
@@ -119,7 +130,7 @@ pub fn duration(value: *const Value) ?i64 {
 
 /// True for a block or transaction hash.
 pub fn isHash(value: *const Value) bool {
-    return value.kind == .string and value.text.len == 66 and value.text[0] == '0' and value.text[1] == 'x';
+    return value.kind == .string and value.text.len == 66 and hasHexPrefix(value.text);
 }
 
 pub fn numberOf(value: *const Value) ?i64 {

@@ -5,6 +5,8 @@
 
 const std = @import("std");
 const api = @import("lua.zig");
+const blocks = @import("blocks.zig");
+const compare = @import("compare.zig");
 const json = @import("json.zig");
 const Method = @import("policy.zig").Method;
 const Validator = @import("validator.zig").Validator;
@@ -13,14 +15,16 @@ const Value = json.Value;
 /// Direct-mapped: each slot has a hash's fingerprint and its block's height. A collision only costs a detour or a miss.
 var unfinalized: [32_768]std.atomic.Value(u64) = @splat(.init(0));
 const height_mask = (1 << 40) - 1;
+/// In base58, as on IOTA.
+const min_hash_bytes = 32;
 
 /// True if the JSON-RPC call may be about a cacheable block.
 pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
     const path = method.persist orelse return false;
     if (self.heights.cacheable < 0) return false;
     const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(params, unless) else null else null;
-    var value = by_hash orelse try self.lookup(params, path) orelse return false;
-    if (value.kind == .object) value = self.field(value, "blockNumber") orelse self.field(value, "blockHash") orelse return false;
+    const value = by_hash orelse try blocks.blockAt(self, path, params) orelse return false;
+    if (compare.quantity(value)) |number| return number <= self.heights.cacheable;
     return value.kind == .string and isBlock(self, value.text);
 }
 
@@ -33,9 +37,9 @@ pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, t
     return isBlock(self, segments.next() orelse return false);
 }
 
+/// For a decimal number, a tag or a hash.
 fn isBlock(self: *const Validator, text: []const u8) bool {
-    if (text.len == 0 or (text.len < 32 and !std.ascii.isDigit(text[0]))) return false; // a tag
-    if (text.len < 32) return (std.fmt.parseUnsigned(u63, text, 0) catch return false) <= self.heights.cacheable;
+    if (text.len < min_hash_bytes) return (compare.decimal(text) orelse return false) <= self.heights.cacheable;
     if (self.is_new) |isNew| if (text.len == 66 and isNew(self.pool, text)) return false;
     const slot, const fingerprint = locate(self.pool, text);
     const known = slot.load(.monotonic);

@@ -1,6 +1,7 @@
 //! Per-pool state inside HAProxy: the active policy and the block heights.
 
 const std = @import("std");
+const arguments = @import("arguments.zig");
 const cache_binding = @import("cache/binding.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
@@ -10,6 +11,7 @@ const node_heights = @import("node_heights.zig");
 const writes = @import("writes.zig");
 const validation = @import("validator.zig");
 const Lua = api.Lua;
+const Policy = @import("policy.zig").Policy;
 const allocator = std.heap.page_allocator;
 
 pub const max_decision_bytes = 16_384;
@@ -155,12 +157,31 @@ fn luaForm(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, name);
 }
 
-/// head(POOL): its newest block, or nil if unknown.
-fn luaHead(lua: *Lua) callconv(.c) c_int {
-    const pool = pools.getPtr(api.toString(lua, 1)) orelse return 0;
-    const head = pool.readHeights().head;
-    if (head < 0) return 0;
-    return api.pushInteger(lua, head);
+const RangeTask = struct {
+    policy: *const Policy,
+    heights: validation.Heights,
+    call: []const u8,
+    length: i64 = 0,
+
+    fn run(context: *anyopaque) callconv(.c) void {
+        const self: *RangeTask = @ptrCast(@alignCast(context));
+        var validator: validation.Validator = .{
+            .policy = self.policy,
+            .scratch = guard.threadScratch(),
+            .heights = self.heights,
+            .out = .{ .buffer = &decision_buffer },
+        };
+        self.length = arguments.rangeLengthOfCall(&validator, self.call) catch 0;
+    }
+};
+
+/// range_blocks(POOL, CALL): the blocks in a call's range, counting both ends. 1 if it has no range, or an unknown one.
+fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
+    const pool = pools.getPtr(api.toString(lua, 1)) orelse return api.pushInteger(lua, 1);
+    const loaded = activePolicy(pool) orelse return api.pushInteger(lua, 1);
+    var task: RangeTask = .{ .policy = &loaded.policy, .heights = pool.readHeights(), .call = api.toString(lua, 2) };
+    _ = guard.protected(RangeTask.run, &task);
+    return api.pushInteger(lua, task.length + 1);
 }
 
 /// get_heights(POOL): the heights in the format of `set_heights`.
@@ -207,7 +228,7 @@ pub const functions = .{
     .{ "restore_heights", luaRestoreHeights },
     .{ "get_heights", luaGetHeights },
     .{ "form", luaForm },
-    .{ "head", luaHead },
+    .{ "range_blocks", luaRangeBlocks },
     .{ "validate", luaValidate },
     .{ "calls", luaCalls },
     .{ "unfinalized", finalized.luaUnfinalized },

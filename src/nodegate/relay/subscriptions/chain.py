@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.blooms import parse_bloom
+from nodegate.nodes.kinds.fields import quantity
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 
 MAX_BLOCKS = 256
@@ -65,7 +66,7 @@ def parse_block(document: object) -> Block:
         return Block(
             hash=str(header["hash"]),
             parent=str(header["parentHash"]),
-            number=int(header["number"], 16),
+            number=quantity(header["number"], "a block's number"),
             header=encoded,
             hashes="".join(hash_prefix(each) for each in hashes if isinstance(each, str)),
             transactions=len(transactions) if isinstance(transactions, list) else None,

@@ -9,10 +9,10 @@ from hashlib import blake2b
 from typing import Any
 
 from nodegate.common.errors import Malformed
+from nodegate.relay.block_ids import range_bound
 
 _ADDRESS = re.compile(r"0x[0-9a-f]{40}")
 _TOPIC = re.compile(r"0x[0-9a-f]{64}")
-_QUANTITY = re.compile(r"0x[0-9a-fA-F]{1,16}")
 MAX_TOPICS = 4
 
 MAX_INDEX_KEYS = 1000
@@ -54,7 +54,7 @@ class LogFilter:
         )
 
     def _covers(self, block: object) -> bool:
-        number = _block_number(block)
+        number = range_bound(block)
         if number is None or number < self.from_block:
             return False
         return self.to_block is None or number <= self.to_block
@@ -107,18 +107,10 @@ def _block_range(document: Mapping[str, Any]) -> tuple[int, int | None]:
     is_open = last in (None, "latest")
     if is_open and first in (None, "latest"):
         return 0, None
-    start, end = _block_number(first), _block_number(last)
+    start, end = range_bound(first), range_bound(last)
     if start is None or not (is_open or (end is not None and start <= end)):
         raise Malformed("invalid block range params")
     return start, end
-
-
-def _block_number(value: object) -> int | None:
-    if type(value) is int and value >= 0:
-        return value
-    if value == "earliest":
-        return 0
-    return int(value, 16) if isinstance(value, str) and _QUANTITY.fullmatch(value) else None
 
 
 def _parse_values(value: object, pattern: re.Pattern[str], name: str) -> frozenset[str]:

@@ -34,17 +34,6 @@ local function terms_of(text)
   return terms
 end
 
--- The size of an eth_getLogs block range, counting both ends as providers do. 1 if unknown.
-local function blocks_searched(text, pool)
-  local function block(name)
-    local found = match(text, '"' .. name .. '"%s*:%s*"([^"]*)"')
-    if found == "earliest" then return 0 end
-    return found and match(found, "^0x%x+$") and tonumber(found) or guard.head(pool)
-  end
-  local first, last = block("fromBlock"), block("toBlock")
-  return first and last and not match(text, '"blockHash"%s*:%s*"') and last - first + 1 or 1
-end
-
 -- Whether a name matches a glob pattern, given as the parts between its stars.
 local function matches(parts, name)
   local at = 1
@@ -70,7 +59,7 @@ local function violated_term(terms, calls)
     local method = guard.cut(call.decision, "method")
     if method and method ~= "-" then
       if not is_served(terms.methods, method) then return "provider-method", method end
-      if method == "eth_getLogs" and terms.blocks > 0 and blocks_searched(call.text, terms.pool) > terms.blocks then
+      if method == "eth_getLogs" and terms.blocks > 0 and guard.range_blocks(terms.pool, call.text) > terms.blocks then
         return "provider-range", terms.blocks .. " blocks"
       end
     end

@@ -1,0 +1,50 @@
+"""Parses the arguments that identify a block: by number, tag or hash. Pure.
+
+Whatever geth accepts has the meaning that it has there, here and in the guard (`tests/guard/test_block_ids.py`). Other
+nodes also accept leading zeros, decimal strings and JSON integers, which are unambiguous."""
+
+from __future__ import annotations
+
+import re
+
+from nodegate.nodes.kinds.fields import optional_quantity
+
+EARLIEST = "earliest"
+LATEST = "latest"
+PENDING = "pending"
+FINALITY_TAGS = ("safe", "finalized")
+TAGS = frozenset({EARLIEST, LATEST, PENDING, *FINALITY_TAGS})
+
+_MAX_NUMBER_CHARS = 18
+"""64 bits in hexadecimal. An address with leading zeros is not a number."""
+
+_HASH = re.compile(r"0[xX][0-9a-fA-F]{64}|[1-9A-HJ-NP-Za-km-z]{32,44}")
+"""Of a block or transaction: hexadecimal, or base58 on IOTA."""
+
+
+def parse_block(argument: object) -> int | str | None:
+    """The number, tag or hash in an argument, which may be an object as in EIP-1898. None if it has none."""
+    if isinstance(argument, dict):
+        # geth ignores the case of field names, and null fields.
+        named = [
+            value
+            for name, value in argument.items()
+            if value is not None and name.lower() in {"blocknumber", "blockhash"}
+        ]
+        if len(named) != 1:
+            return None
+        argument = named[0]
+    if isinstance(argument, str):
+        if argument in TAGS:
+            return argument
+        if len(argument) > _MAX_NUMBER_CHARS:
+            return argument if _HASH.fullmatch(argument) else None
+    return optional_quantity(argument)
+
+
+def range_bound(argument: object) -> int | None:
+    """The number of a range's first or last block. None if it depends on the state of the chain, or is invalid."""
+    block = None if isinstance(argument, dict) else parse_block(argument)
+    if block == EARLIEST:
+        return 0
+    return block if isinstance(block, int) else None
