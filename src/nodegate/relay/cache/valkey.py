@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
+from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
 import redis
 from redis.backoff import NoBackoff
+from redis.exceptions import NoPermissionError, OutOfMemoryError
 from redis.retry import Retry
 
 from nodegate.common.errors import Unavailable
@@ -24,7 +25,7 @@ SCAN_COUNT = 500
 
 # Keys: `value:KEY`; `origins`, a hash of `SIZE ORIGIN` by key; the sorted sets `used` (by time) and `keys` (by name); and
 # the hash `sizes`. A value without its origin is never served, because it could not be deleted along with its node.
-_COMMON = """#!lua flags=allow-oom
+_COMMON = """
 local prefix = ARGV[1]
 local origins, used, keys, sizes = prefix .. 'origins', prefix .. 'used', prefix .. 'keys', prefix .. 'sizes'
 local function account(record, sign)
@@ -74,6 +75,11 @@ return removed
 
 _SHRINK = "evict(tonumber(ARGV[2]))"
 
+_MAKE_ROOM = "evict(0.9 * (tonumber(redis.call('HGET', sizes, 'total')) or 0))"
+
+# A server that has reached its `maxmemory` refuses a script without this flag.
+_ALLOW_OOM = "#!lua flags=allow-oom"
+
 _GET = """#!lua flags=no-writes
 local prefix, room, found = ARGV[1], tonumber(ARGV[2]), {}
 for index = 3, #ARGV do
@@ -88,9 +94,31 @@ return found
 _ENTRY_BYTES = 500
 """What an entry takes in the server's memory, besides its value and origin."""
 
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+def _operation(
+    method: Callable[Concatenate[ValkeyBackend, _P], _T],
+) -> Callable[Concatenate[ValkeyBackend, _P], _T]:
+    """Retry the method once if the server refuses a command, and raise its errors as Unavailable."""
+
+    @wraps(method)
+    def run(backend: ValkeyBackend, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        try:
+            try:
+                return method(backend, *args, **kwargs)
+            except redis.ResponseError as error:
+                backend._recover(error)
+            return method(backend, *args, **kwargs)
+        except (redis.RedisError, OSError, ValueError) as error:
+            raise Unavailable(f"the cache server: {error}") from error
+
+    return run
+
 
 class ValkeyBackend:
-    """See `Backend`. It uses at most `max_bytes`, or half of the server's `maxmemory`."""
+    """See `Backend`. It uses at most `max_bytes`, or half of the server's `maxmemory` if the user may read that."""
 
     def __init__(self, url: str, max_bytes: int, gateway: str) -> None:
         self._client: Any = redis.Redis.from_url(
@@ -101,15 +129,17 @@ class ValkeyBackend:
         )
         self._max_bytes = max_bytes
         self._known_limit: int | None = None
+        self._is_info_denied = False
         self._counts = f"{PREFIX}counts:{gateway}"
         self._get = self._client.register_script(_GET)
-        self._put, self._remove, self._shrink = (
-            self._client.register_script(_COMMON + script) for script in (_PUT, _REMOVE, _SHRINK)
-        )
+        self._put = self._client.register_script("#!lua" + _COMMON + _PUT)
+        self._remove = self._client.register_script(_ALLOW_OOM + _COMMON + _REMOVE)
+        self._shrink = self._client.register_script(_ALLOW_OOM + _COMMON + _SHRINK)
+        self._make_room = self._client.register_script(_ALLOW_OOM + _COMMON + _MAKE_ROOM)
 
+    @_operation
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
-        with _translated_errors():
-            rows = self._get(args=(PREFIX, max_bytes, *keys))
+        rows = self._get(args=(PREFIX, max_bytes, *keys))
         origins = (_origin(record) if record else None for record, _ in rows)
         return [
             Stored(origin.node, origin.anchor, row[1] if isinstance(row[1], bytes) else None)
@@ -118,27 +148,26 @@ class ValkeyBackend:
             for origin, row in zip(origins, rows, strict=True)
         ]
 
+    @_operation
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
-        with _translated_errors():
-            return [
-                key.decode()
-                for key in self._client.zrangebylex(f"{PREFIX}keys", f"[{low}", f"({high}", 0, limit)
-            ]
+        return [
+            key.decode() for key in self._client.zrangebylex(f"{PREFIX}keys", f"[{low}", f"({high}", 0, limit)
+        ]
 
+    @_operation
     def put(self, entries: Sequence[tuple[str, Origin, bytes]]) -> None:
-        with _translated_errors():
-            limit = self._limit() if self._known_limit is None else self._known_limit
-            pipeline = self._client.pipeline(transaction=False)
+        limit = self._limit() if self._known_limit is None else self._known_limit
+        with self._client.pipeline(transaction=False) as pipeline:
             for key, origin, value in entries:
                 text = msgspec.json.encode(origin)
                 size = len(value) + len(text) + _ENTRY_BYTES
                 self._put(args=(PREFIX, limit, key, size, text, origin.stored_at, value), client=pipeline)
             pipeline.execute()
 
+    @_operation
     def record(self, counts: Mapping[str, Counts], used: Sequence[str], now: float) -> None:
-        with _translated_errors():
-            self._limit()
-            pipeline = self._client.pipeline(transaction=False)
+        self._limit()
+        with self._client.pipeline(transaction=False) as pipeline:
             if used:
                 pipeline.zadd(f"{PREFIX}used", dict.fromkeys(used, now), xx=True)
             for pool, each in counts.items():
@@ -146,45 +175,62 @@ class ValkeyBackend:
                 pipeline.hincrby(self._counts, f"misses {pool}", each.misses)
             pipeline.execute()
 
+    @_operation
     def remove(self, keys: Sequence[str]) -> None:
-        with _translated_errors():
-            self._remove(args=(PREFIX, *keys))
+        self._remove(args=(PREFIX, *keys))
 
+    @_operation
     def delete(self, selection: Selection) -> int:
         deleted = cursor = 0
-        with _translated_errors():
-            while True:
-                cursor, records = self._client.hscan(f"{PREFIX}origins", cursor, count=SCAN_COUNT)
-                origins = {key: _origin(record) for key, record in records.items()}
-                if keys := [
-                    key for key, origin in origins.items() if not origin or selection.matches(origin)
-                ]:
-                    deleted += self._remove(args=(PREFIX, *keys))
-                if not cursor:
-                    return deleted
+        while True:
+            cursor, records = self._client.hscan(f"{PREFIX}origins", cursor, count=SCAN_COUNT)
+            origins = {key: _origin(record) for key, record in records.items()}
+            if keys := [key for key, origin in origins.items() if not origin or selection.matches(origin)]:
+                deleted += self._remove(args=(PREFIX, *keys))
+            if not cursor:
+                return deleted
 
+    @_operation
     def usage(self) -> Usage:
-        with _translated_errors():
-            sizes, counts = self._numbers(f"{PREFIX}sizes"), self._numbers(self._counts)
-            return Usage(
-                sizes={
-                    (name.partition(" ")[0], name.partition(" ")[2]): Size(number, sizes.get(("bytes", name), 0))
-                    for (field, name), number in sizes.items()
-                    if field == "entries" and number > 0
-                },
-                counts={pool: Counts(counts.get(("hits", pool), 0), counts.get(("misses", pool), 0)) for _, pool in counts},
-                limit=self._limit(),
-            )  # fmt: skip
+        sizes, counts = self._numbers(f"{PREFIX}sizes"), self._numbers(self._counts)
+        return Usage(
+            sizes={
+                (name.partition(" ")[0], name.partition(" ")[2]): Size(number, sizes.get(("bytes", name), 0))
+                for (field, name), number in sizes.items()
+                if field == "entries" and number > 0
+            },
+            counts={pool: Counts(counts.get(("hits", pool), 0), counts.get(("misses", pool), 0)) for _, pool in counts},
+            limit=self._limit(),
+        )  # fmt: skip
 
+    @_operation
     def shrink(self) -> None:
-        with _translated_errors():
-            self._shrink(args=(PREFIX, self._limit()))
+        self._shrink(args=(PREFIX, self._limit()))
 
     def close(self) -> None:
         self._client.close()
 
+    def _recover(self, error: redis.ResponseError) -> None:
+        if isinstance(error, OutOfMemoryError):
+            self._make_room(args=(PREFIX,))
+        else:
+            # After a failover, open connections lead to a replica, and new ones to the primary.
+            self._client.connection_pool.disconnect(inuse_connections=False)
+
+    def _maxmemory(self) -> int:
+        """The server's limit in bytes; 0 if it has none, or does not reveal it."""
+        if self._is_info_denied:
+            return 0
+        try:
+            return int(self._client.info("memory").get("maxmemory", 0))
+        except redis.ResponseError as error:  # INFO is in the ACL category @dangerous, and can be renamed
+            self._is_info_denied = isinstance(
+                error, NoPermissionError
+            )  # each attempt enters the server's ACL log
+            return 0
+
     def _limit(self) -> int:
-        server = int(self._client.info("memory").get("maxmemory", 0))
+        server = self._maxmemory()
         self._known_limit = min(self._max_bytes, server // 2) if server else self._max_bytes
         return self._known_limit
 
@@ -202,11 +248,3 @@ def _origin(record: bytes) -> Origin | None:
         return msgspec.json.decode(record.partition(b" ")[2], type=Origin)
     except ValueError:
         return None
-
-
-@contextmanager
-def _translated_errors() -> Iterator[None]:
-    try:
-        yield
-    except (redis.RedisError, OSError, ValueError) as error:
-        raise Unavailable(f"the cache server: {error}") from error

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 import redis
@@ -21,7 +22,7 @@ from nodegate.relay.cache.backend import Backend, Counts, Origin, Selection, Sto
 from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend, size_limit
 from nodegate.relay.cache.state import Location
 from nodegate.relay.cache.store import Compressed, compress, open_backend
-from support import until_sync
+from support import free_port, until_sync
 from support.valkey import cache_server
 
 MIB = 2**20
@@ -303,3 +304,75 @@ def test_the_cache_takes_half_of_a_servers_memory_and_survives_the_loss_of_any_k
         client.script_flush()
         backend.put([entry("new")])
         assert keys(backend) == ["new"]
+
+
+RESTRICTED_USERS = {
+    "without dangerous commands": ("--user", "app", "on", ">pass", "~nodegate:*", "+@all", "-@dangerous"),
+    "with INFO renamed": (
+        "--user",
+        "app",
+        "on",
+        ">pass",
+        "~*",
+        "+@all",
+        "--rename-command",
+        "INFO",
+        "HIDDEN",
+    ),
+}
+
+
+@pytest.mark.parametrize("options", RESTRICTED_USERS.values(), ids=RESTRICTED_USERS.keys())
+def test_every_operation_works_for_a_user_who_cannot_run_info(options: tuple[str, ...]) -> None:
+    with (
+        cache_server(*options) as (url, _),
+        closing(valkey.ValkeyBackend(url.replace(":secret@", "app:pass@"), MIB, "")) as backend,
+    ):
+        backend.put([entry("a"), entry("b"), entry("c", node="two")])
+        backend.record({"main": Counts(2, 1)}, ["a"], 5.0)
+        backend.remove(["b"])
+        backend.shrink()
+        assert backend.delete(Selection(nodes=frozenset({"two"}))) == 1
+        assert keys(backend) == ["a"]
+        assert backend.get(["a"], 1) == [Stored("one", "7:0xab", b"value")]
+        assert backend.usage().limit == MIB
+
+
+def test_the_cache_stays_within_a_maxmemory_that_it_cannot_read_and_keeps_storing() -> None:
+    options = ("--maxmemory", "8mb", *RESTRICTED_USERS["without dangerous commands"])
+    with (
+        cache_server(*options) as (url, _),
+        closing(valkey.ValkeyBackend(url.replace(":secret@", "app:pass@"), 100 * MIB, "")) as backend,
+    ):
+        for number in range(200):
+            backend.put([entry(f"{number:03}", os.urandom(100_000), stored_at=float(number))])
+            backend.record({"main": Counts(0, 1)}, [], float(number))
+        kept = keys(backend)
+        assert kept == [f"{number:03}" for number in range(200 - len(kept), 200)]
+        assert 3 * MIB < backend.usage().sizes["main", "m"].bytes < 8 * MIB
+
+
+@pytest.mark.parametrize("serves_stale_data", ["yes", "no"])
+def test_after_a_failover_behind_one_address_the_next_operation_reaches_the_new_primary(
+    serves_stale_data: str,
+) -> None:
+    """The address moves when both servers change their ports, which leaves open connections as they are."""
+    with (
+        cache_server("--replica-serve-stale-data", serves_stale_data) as (url, _),
+        cache_server() as (second_url, _),
+        redis.Redis.from_url(url) as former,
+        redis.Redis.from_url(second_url) as promoted,
+        closing(valkey.ValkeyBackend(url, MIB, "")) as relay,
+        closing(valkey.ValkeyBackend(url, MIB, "")) as daemon,
+        closing(valkey.ValkeyBackend(url, MIB, "")) as reader,
+    ):
+        for backend in (relay, daemon, reader):
+            backend.put([entry("old")])
+        former.config_set("port", free_port())
+        promoted.config_set("port", urlsplit(url).port)
+        former.replicaof("127.0.0.1", free_port())
+
+        relay.put([entry("new")])
+        daemon.shrink()
+        reader.record({"main": Counts(1, 0)}, ["old"], 5.0)
+        assert [keys(backend) for backend in (relay, daemon, reader)] == [["new"]] * 3
