@@ -17,6 +17,7 @@ var unfinalized: [32_768]std.atomic.Value(u64) = @splat(.init(0));
 const height_mask = (1 << 40) - 1;
 /// In base58, as on IOTA.
 const min_hash_bytes = 32;
+const hex_hash_bytes = 66;
 
 /// True if the JSON-RPC call may be about a cacheable block.
 pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
@@ -40,7 +41,8 @@ pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, t
 /// For a decimal number, a tag or a hash.
 fn isBlock(self: *const Validator, text: []const u8) bool {
     if (text.len < min_hash_bytes) return (compare.decimal(text) orelse return false) <= self.heights.cacheable;
-    if (self.is_new) |isNew| if (text.len == 66 and isNew(self.pool, text)) return false;
+    if (text[0] == '0' and text.len != hex_hash_bytes) return false; // base58 has no zero
+    if (self.is_new) |isNew| if (text.len == hex_hash_bytes and isNew(self.pool, text)) return false;
     const slot, const fingerprint = locate(self.pool, text);
     const known = slot.load(.monotonic);
     return known & ~@as(u64, height_mask) != fingerprint or known & height_mask <= self.heights.cacheable;
