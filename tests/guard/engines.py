@@ -97,7 +97,6 @@ _KEPT = {
     CachedFor.CHAIN: "chain",
     CachedFor.CALLS: "calls",
     CachedFor.SOME: "0",
-    CachedFor.QUORUM: "0",
 }
 
 
@@ -121,7 +120,7 @@ def line_of(decision: Decision) -> str:
         allowed.timeout_ms,
         cached,
     )
-    word = "os" if decision.outcome is Outcome.FAN_OUT else "ok"
+    word = decision.route if decision.outcome is Outcome.FAN_OUT else "ok"
     return "|".join(map(str, (word, *fields, *allowed.rates, allowed.batch_size)))
 
 

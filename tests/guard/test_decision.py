@@ -80,10 +80,9 @@ def test_the_calls_of_a_batch_agree_with_their_decisions(
         decision, allowed = call.decision, call.decision.allowed
         assert decision.serialize() == call.serialized
         assert call.id == decision.id
+        assert call.route is decision.route
         assert call.is_read_only == (allowed is None or allowed.idempotent)
-        assert call.is_cacheable == (
-            allowed is not None and allowed.cached_for not in {CachedFor.NOTHING, CachedFor.QUORUM}
-        )
+        assert call.is_cacheable == (allowed is not None and allowed.cached_for is not CachedFor.NOTHING)
 
 
 def test_a_change_touches_only_its_own_fields() -> None:

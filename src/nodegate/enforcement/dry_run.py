@@ -174,7 +174,7 @@ def _client(decision: Decision) -> Client:
 def _facts(policy: Policy, decision: Decision, allowed: AllowedCall, names: tuple[str, ...]) -> RequestFacts:
     call = decision.call
     method = policy.method(call.method)
-    is_cached = allowed.cached_for not in {CachedFor.NOTHING, CachedFor.SOME, CachedFor.QUORUM}
+    is_cached = allowed.cached_for not in {CachedFor.NOTHING, CachedFor.SOME}
     return RequestFacts(
         method=call.method,
         methods=names,

@@ -151,6 +151,8 @@ _COPIED_FIELDS = {
     "final",
     "stale",
     "height",
+    "nodes",
+    "registrations",
     "quorum",
     "websocket",
     "token",
@@ -163,7 +165,6 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
     part: dict[str, Any] = {
         "name": name,
         **method.model_dump(include=_COPIED_FIELDS),
-        "nodes": 0 if method.registrations else method.nodes,  # 0: the relay chooses them
         "class": method.class_,
         "rank": CLASS_ORDER.index(method.class_),
         "lane": policy.lane(name, method),

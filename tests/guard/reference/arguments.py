@@ -58,7 +58,7 @@ def is_wide(name: str, method: Method, root: Value, heights: Heights) -> bool:
 
 def reads_finality(method: Method, root: Value, heights: Heights) -> bool:
     """Whether the call returns the `safe` or `finalized` block, in a pool that has one."""
-    if method.height is None or method.block is None or heights.final is None:
+    if method.height is None or method.block != "0" or heights.final is None:
         return False
     return find(root, method.block) in (b"safe", b"finalized")
 

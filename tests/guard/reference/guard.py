@@ -22,18 +22,18 @@ from nodegate.enforcement import dry_run as product
 from nodegate.enforcement.dry_run import Client, DryRunResult, GuardRequest
 from nodegate.enforcement.program import lists_with_gaps, milliseconds
 from nodegate.haproxy.config.firewall.policies import MAX_TRANSACTIONS
-from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome, Route
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts(product.RequestFacts):
-    """`final` answers outlast the pool's head. `several`: a node alone may not be enough for it, or it wants no answer."""
+    """`final` answers outlast the pool's head. `route` is the relay's handler for the request."""
 
     final: bool
-    several: bool
+    route: Route
 
     def line(self) -> str:
-        """`ok`, or `os` for `several`, `|method|class|lane|cost|idempotent|timeout ms|cached for|` then the rates per client
+        """`ok` or the relay's route, `|method|class|lane|cost|idempotent|timeout ms|cached for|` then the rates per client
         (10 s, 1 m) and overall (10 s, 1 m), 0 for none, and the count. `cached for` is what ends the life of a cached answer:
         that the pool's `head` moves, or only that the pool gets another `chain`; `calls` for a batch, each call of which has
         its own answer; `0` where no answer is cached."""
@@ -44,7 +44,7 @@ class Facts(product.RequestFacts):
             self.method, self.class_, self.lane, self.cost, int(self.idempotent), milliseconds(self.timeout), cached,
             *(rate or 0 for rate in rates), count,
         )  # fmt: skip
-        return ("os|" if self.several else "ok|") + "|".join(map(str, fields))
+        return ("ok|" if self.route is Route.NODE else f"{self.route}|") + "|".join(map(str, fields))
 
 
 def line_of(verdict: DryRunResult) -> str:
@@ -105,7 +105,12 @@ def refused(policy: Policy, refusal: Refusal, client: Client | None = None) -> D
 def rest_call(policy: Policy, name: str) -> Call:
     """A REST call; its arguments are not priced."""
     method = policy.methods[name]
-    return Call(name, method, method.cost.base, name, several=method.nodes != 1)
+    route = Route.NODE
+    if method.registrations:
+        route = Route.VALIDATOR
+    elif method.nodes > 1:
+        route = Route.REST_BROADCAST
+    return Call(name, method, method.cost.base, name, route=route)
 
 
 def judge_body(policy: Policy, body: bytes, heights: Heights) -> Calls:
@@ -145,7 +150,7 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
         rate=method.rate,
         rate_overall=method.rate_overall,
         methods=tuple(call.name for call in calls),
-        several=any(call.several for call in calls),
+        route=lead.route,
     )
 
 
@@ -203,8 +208,9 @@ def _command(policy: Policy, value: Value, heights: Heights) -> Call:
             raise Refusal("arg-null", name)  # nodes fail on it with status 500
         cost = price(name, method, value, own="command", heights=heights)
         gaps = (find(value, path) for path in lists_with_gaps(policy, method))
-        several = any(isinstance(each, list) and len(each) > MAX_TRANSACTIONS for each in gaps)
-        return Call(name, method, cost, asked, names_other_block(method, value), several=several)
+        is_long = any(isinstance(each, list) and len(each) > MAX_TRANSACTIONS for each in gaps)
+        route = Route.IRI_TRANSACTIONS if is_long else Route.NODE
+        return Call(name, method, cost, asked, names_other_block(method, value), route=route)
 
 
 def _limited(policy: Policy, client: Client) -> bool:

@@ -19,6 +19,7 @@ from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value, parse
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import UNLISTED, Method, Policy
+from nodegate.haproxy.contract.decision import Route
 
 MAX_ID = 1024
 """Bytes of an id that is a string: it is sent back with each answer."""
@@ -31,7 +32,7 @@ class Call(NamedTuple):
     """One call that the policy lets through: the method's name in the policy, its rules, the price in units, the name
     as it was asked for (None for one that could mean something to a log or a page), whether its answer is not to be
     served again although those of its method are, the lane of the nodes that have what it reads, None where all do, and
-    whether a node alone may not be enough for it, or it wants no answer."""
+    the relay's handler for it."""
 
     name: str
     method: Method
@@ -39,13 +40,13 @@ class Call(NamedTuple):
     asked: str | None
     uncached: bool = False
     lane: str | None = None
-    several: bool = False
+    route: Route = Route.NODE
     beyond_head: bool = False
 
     @property
     def stays(self) -> bool:
         """Whether it may go to a node together with others."""
-        return self.method.batchable and not self.several and not self.beyond_head
+        return self.method.batchable and self.route is Route.NODE and not self.beyond_head
 
 
 class Calls(NamedTuple):
@@ -87,11 +88,20 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
         uncached = notification or method.quorum > 1 or names_other_block(method, params)
         lane = lane_of_past(method, params, heights)
         lane = lane and (policy.old_lane(name, method) or lane)
-        several = (
-            notification or max(method.nodes, method.quorum) > 1 or is_wide(name, method, params, heights)
-        )
-        several = several or reads_finality(method, params, heights)
-        return Call(name, method, cost, asked, uncached, lane, several, ends_beyond(method, params, heights))
+        route = _route(name, method, params, heights, notification=notification)
+        return Call(name, method, cost, asked, uncached, lane, route, ends_beyond(method, params, heights))
+
+
+def _route(name: str, method: Method, params: Value, heights: Heights, *, notification: bool) -> Route:
+    if method.quorum > 1 and not notification:
+        return Route.QUORUM
+    if method.nodes > 1:
+        return Route.BROADCAST
+    if notification:
+        return Route.NOTIFICATION
+    if is_wide(name, method, params, heights):
+        return Route.BLOCK_RANGE
+    return Route.FINALITY if reads_finality(method, params, heights) else Route.NODE
 
 
 def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
@@ -105,7 +115,7 @@ def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
     most = int(policy.body.split_batches)  # 0: any number
     if len(items) == 1:
         call = call_of(policy, items[0], heights)
-        return Calls((call,), together=most != 1 and not call.several)
+        return Calls((call,), together=most != 1 and call.route is Route.NODE)
     judged = tuple(_judged(policy, item, heights) for item in items)
     # What is refused, or counted or limited by itself, goes alone.
     stay = all(isinstance(call, Call) and call.stays for call in judged)

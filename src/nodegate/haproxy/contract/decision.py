@@ -1,21 +1,30 @@
 """The guard's decision on one request: a typed value (`Decision`), and its text format. Pure.
 
-The text has five lines, with fixed offsets so that HAProxy's rules can extract fields cheaply:
+The text has six lines, with fixed offsets so that HAProxy's rules can extract fields cheaply:
 
 1. The `Outcome` and the account's limits. An allowed request continues with the other `DecisionField`s, a refusal
    with `|rule|status|method|code|reason` (`RefusalField`).
 2. The id of a JSON-RPC call as the client wrote it, `[` for a batch, `NO_ID`, or nothing.
 3. The call's fields in the access log: a JSON object without its braces.
 4. The client's address.
-5. The account that is charged: POLICY|CLIENT, POLICY|key:NAME, or nothing for trusted clients.
+5. The `Route`.
+6. The account that is charged: POLICY|CLIENT, POLICY|key:NAME, or nothing for trusted clients.
+
+During an upgrade, decisions pass between releases. So offsets and letters never change, and a new line goes before the
+account, which readers find from the end.
 """
 
 from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
-from enum import Enum, IntEnum, StrEnum
+from enum import Enum, IntEnum, StrEnum, auto
 from typing import NamedTuple, Self
+
+LINES = 6
+
+BATCH_ID = "["
+"""Stands for the id of a batch."""
 
 NO_ID = "*"
 """Stands for the id of a notification: a call without an id, which expects no response."""
@@ -26,7 +35,7 @@ class Outcome(StrEnum):
 
     ALLOWED = "ok"  # allowed, in the pool's main lane
     OTHER_LANE = "ol"  # allowed, in another lane
-    FAN_OUT = "os"  # allowed, but one node may not be enough, or it expects no response
+    FAN_OUT = "os"  # allowed, but for the relay: the `Route` says why
     # Allowed, but its method is rate limited, it has a key or headers that no node gets, or no pool serves it.
     EXTRA_RULES = "oa"
     REFUSED = "no"
@@ -35,6 +44,23 @@ class Outcome(StrEnum):
     SPLIT = "sp"  # a batch whose calls cannot all go to a node together
     SINGLE = "s1"  # a batch whose calls go one by one, because the client's key is limited to some methods
     LARGE = "lg"  # the body is incomplete, or a batch of over 100 calls: the relay has to read it first
+
+
+class Route(StrEnum):
+    """The relay's handler for a request, whether HAProxy has handed it over for that handler or only for its size."""
+
+    NODE = auto()  # none: the request returns to HAProxy, which forwards or refuses it
+    BATCH = auto()  # a batch that has to be split
+    LARGE_BATCH = auto()  # an allowed batch that some nodes refuse for its length
+    FINALIZED = auto()  # a call or a batch whose results the persistent cache may have
+    VALIDATOR = auto()  # validator registrations, and the block requests that depend on them
+    QUORUM = auto()  # `DecisionField.NODES` nodes must agree on the response
+    BROADCAST = auto()  # a JSON-RPC call for `DecisionField.NODES` nodes at once
+    REST_BROADCAST = auto()  # the same for a REST request
+    IRI_TRANSACTIONS = auto()  # a long list of transactions, some of which a node may lack
+    NOTIFICATION = auto()  # a call that expects no response
+    FINALITY = auto()  # a call for the `safe` or `finalized` block, which must not go back
+    BLOCK_RANGE = auto()  # a range of blocks that some nodes refuse for its length
 
 
 class Span(NamedTuple):
@@ -50,8 +76,7 @@ class DecisionField(Enum):
     BUDGET_1M = Span(22, 10)
     IDEMPOTENT = Span(32, 1)  # 1 if the call may be retried
     CACHED_FOR = Span(33, 1)  # `CachedFor`
-    # 1 if the method has its own rate limits. If only an API key needs rules: k; only Accept-Encoding: e; both: b.
-    RATE_LIMITED = Span(34, 1)
+    RULES = Span(34, 1)  # `Rules`
     OTHER_LANE = Span(35, 1)  # 1 for all lanes but `read`
     NEWEST_BLOCK = Span(36, 16)  # the newest block needed, if some nodes may lack it; else 0, or `ANY_BLOCK`
     COST = Span(52, 10)
@@ -61,7 +86,7 @@ class DecisionField(Enum):
     CLIENT_1M = Span(83, 10)
     ALL_10S = Span(93, 10)  # calls of all clients
     ALL_1M = Span(103, 10)
-    NODES = Span(113, 1)  # how many nodes get the call at once; 0: the persistent cache may have the result
+    NODES = Span(113, 1)  # how many nodes get the call at once
     KEY = Span(114, 0)  # POLICY/METHOD, to the end of the line
 
     def of(self, line: str) -> str:
@@ -87,7 +112,56 @@ class CachedFor(StrEnum):
     CHAIN = "c"  # until the pool gets another chain
     CALLS = "b"  # each call of the batch has its own cache entry
     SOME = "p"  # only some calls of the batch are cacheable
-    QUORUM = "q"  # never cached: `DecisionField.NODES` nodes must agree on the response
+
+
+class Rules(StrEnum):
+    """Which of HAProxy's optional rules an allowed request needs."""
+
+    BY_OUTCOME = "0"  # none, or with `Outcome.EXTRA_RULES` all but the rate limits
+    RATE_LIMITS = "1"  # all: the method has its own rate limits
+    KEY = "k"  # only those for an API key
+    ENCODING = "e"  # only those for an Accept-Encoding that the guard cannot inflate
+    KEY_AND_ENCODING = "b"
+
+
+class Part(StrEnum):
+    """What HAProxy's rules extract from a decision, each with the converter `lua.nodegate_PART`."""
+
+    # Numbers: the `DecisionField` of the same name.
+    CONCURRENT = auto()
+    BUDGET_10S = auto()
+    BUDGET_1M = auto()
+    COST = auto()
+    TIMEOUT = auto()
+    BATCH_SIZE = auto()
+    CLIENT_10S = auto()
+    CLIENT_1M = auto()
+    ALL_10S = auto()
+    ALL_1M = auto()
+
+    # Strings.
+    KEY = auto()  # `DecisionField.KEY`
+    REASON = auto()  # `RefusalField.REASON`
+    ID = auto()  # line 2
+    CALL = auto()  # line 3
+    CLIENT = auto()  # line 4
+    ROUTE = auto()  # line 5
+    ACCOUNT = auto()  # line 6
+    API_KEY = auto()  # this and the next three: the fields of line 3, in their order
+    METHOD = auto()
+    CLASS = auto()
+    LANE = auto()
+
+    # Absent unless they apply, because presence is HAProxy's cheapest condition.
+    PLAIN = auto()  # `KEY`, if the request needs no further rules but those for `CACHED` and `ENCODING`
+    MAIN = auto()  # it is plain, and uses the pool's main lane
+    CACHED = auto()  # it is plain and cacheable
+    READY = auto()  # it is plain, not cacheable, and has no `ENCODING`
+    ONLY_KEYED = auto()  # `KEY`, if it needs only the rules for its API key
+    ENCODING = auto()  # it may accept br or zstd, which the guard cannot inflate
+    DIVISIBLE = auto()  # it is a batch of reads with cacheable calls
+    REPEATABLE = auto()  # it may be retried
+    NEWEST = auto()  # `DecisionField.NEWEST_BLOCK`, unless that is 0
 
 
 class RefusalField(IntEnum):
@@ -167,6 +241,7 @@ class Decision:
     neither for other outcomes. `key` is the name of the API key, or `-`. The module describes the other fields."""
 
     outcome: Outcome
+    route: Route = Route.NODE
     limits: AccountLimits
     allowed: AllowedCall | None = None
     refusal: Refusal | None = None
@@ -178,10 +253,11 @@ class Decision:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        line, call_id, log_fields, client, account = text.split("\n")
+        line, call_id, log_fields, client, route, account = text.split("\n")
         outcome, call = Outcome(line[:2]), json.loads("{" + log_fields + "}")
         return cls(
             outcome=outcome,
+            route=Route(route),
             limits=AccountLimits(*(int(field.of(line)) for field in _LIMITS)),
             allowed=_parse_allowed(line) if outcome in _ALLOWING else None,
             refusal=_parse_refusal(line) if outcome is Outcome.REFUSED else None,
@@ -210,14 +286,14 @@ class Decision:
             "cost": call.cost,
         }
         log_fields = json.dumps(logged, ensure_ascii=False, separators=(",", ":"))[1:-1]
-        return "\n".join((_first_line(self), self.id, log_fields, self.client, self.account))
+        return "\n".join((_first_line(self), self.id, log_fields, self.client, self.route, self.account))
 
     @property
     def is_batch(self) -> bool:
-        return self.id == "["
+        return self.id == BATCH_ID
 
     def refused(self, refusal: Refusal) -> Self:
-        return replace(self, outcome=Outcome.REFUSED, allowed=None, refusal=refusal)
+        return replace(self, outcome=Outcome.REFUSED, route=Route.NODE, allowed=None, refusal=refusal)
 
     def admitted(self, *, rates_counted: bool) -> Self:
         """For the requests into which a call with `Outcome.FAN_OUT` fans out. They bypass the cache, and are not
@@ -226,7 +302,7 @@ class Decision:
         return decision._without_rates() if rates_counted else decision
 
     def uncached(self) -> Self:
-        """Bypass the response cache, as a body must of which HAProxy holds only the beginning."""
+        """Bypass the head cache. A large body has to, because HAProxy holds only its beginning."""
         return replace(self, allowed=self.allowed and replace(self.allowed, cached_for=CachedFor.NOTHING))
 
     def without_cost(self) -> Self:
@@ -248,7 +324,7 @@ def _parse_allowed(line: str) -> AllowedCall:
     return AllowedCall(
         idempotent=DecisionField.IDEMPOTENT.of(line) == "1",
         cached_for=CachedFor(DecisionField.CACHED_FOR.of(line)),
-        rate_limited=DecisionField.RATE_LIMITED.of(line) == "1",
+        rate_limited=DecisionField.RULES.of(line) == Rules.RATE_LIMITS,
         other_lane=DecisionField.OTHER_LANE.of(line) == "1",
         newest_block=int(DecisionField.NEWEST_BLOCK.of(line)),
         timeout_ms=int(DecisionField.TIMEOUT.of(line)),
@@ -272,7 +348,7 @@ def _first_line(decision: Decision) -> str:
         values |= {
             DecisionField.IDEMPOTENT: int(allowed.idempotent),
             DecisionField.CACHED_FOR: allowed.cached_for,
-            DecisionField.RATE_LIMITED: int(allowed.rate_limited),
+            DecisionField.RULES: Rules.RATE_LIMITS if allowed.rate_limited else Rules.BY_OUTCOME,
             DecisionField.OTHER_LANE: int(allowed.other_lane),
             DecisionField.NEWEST_BLOCK: allowed.newest_block,
             DecisionField.COST: decision.call.cost,
@@ -314,24 +390,28 @@ class BatchCall:
         return self.serialized.split("\n", 2)[1]
 
     @property
+    def route(self) -> Route:
+        return Route(self.serialized.rsplit("\n", 2)[1])
+
+    @property
     def is_read_only(self) -> bool:
         """True if it may run concurrently with other calls: it is idempotent, or refused."""
         return self.serialized[:2] not in _ALLOWING or DecisionField.IDEMPOTENT.of(self.serialized) == "1"
 
     @property
     def is_cacheable(self) -> bool:
-        return self.serialized[:2] in _ALLOWING and DecisionField.CACHED_FOR.of(self.serialized) not in {
-            CachedFor.NOTHING,
-            CachedFor.QUORUM,
-        }
+        return (
+            self.serialized[:2] in _ALLOWING
+            and DecisionField.CACHED_FOR.of(self.serialized) != CachedFor.NOTHING
+        )
 
 
 def parse_batch(text: str, body: bytes) -> tuple[BatchCall, ...]:
     """Parse the guard's output for the calls of `body`: for each one, `GROUP|START|LENGTH` and a decision."""
     lines = text.split("\n")[:-1]
     calls = []
-    for index in range(0, len(lines), 6):
+    for index in range(0, len(lines), 1 + LINES):
         group, start, length = map(int, lines[index].split("|"))
-        serialized = "\n".join(lines[index + 1 : index + 6])
+        serialized = "\n".join(lines[index + 1 : index + 1 + LINES])
         calls.append(BatchCall(text=body[start : start + length], group=group, serialized=serialized))
     return tuple(calls)

@@ -3,6 +3,9 @@
 MAX_BUFFERED_BODY_BYTES = 8192
 """A body up to this size always fits into HAProxy's buffer."""
 
+MAX_PART_CALLS = 100
+"""What nearly every node takes in one batch. The relay sends a longer one, and splits it if the node refuses."""
+
 HITS_PER_UNIT = 10
 """Cache hits that cost a client one unit."""
 

@@ -11,8 +11,7 @@ const Value = json.Value;
 const Error = json.Error;
 
 const group_width = 5;
-/// Some nodes refuse a longer batch. So the relay sends it, and on a refusal splits it into groups of this size.
-const max_part_calls = 100;
+const max_part_calls = @import("contract.zig").max_part_calls;
 
 /// Consecutive calls of a batch that are sent to a node together.
 pub const Group = struct {
@@ -42,7 +41,7 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     if (policy.batch == 0) return self.refuse("batch-forbidden", "");
     if (items.count == 0) return self.refuse("batch-empty", "");
     if (items.count > policy.batch) return self.refuseWithLimit("batch-size", policy.batch);
-    if (items.count > max_part_calls and self.is_in_haproxy) return self.writeOutcome("lg");
+    if (items.count > max_part_calls and self.is_in_haproxy) return self.writeOutcome(.large);
     var totals: Totals = .{};
     var split = policy.split > 0 and (items.count > policy.split or policy.split == 1);
     var at = self.firstChild(items);
@@ -53,12 +52,12 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
             split = true;
             continue;
         };
-        if (call.isBatchable() or (items.count == 1 and !call.needs_relay)) self.add(&totals, call) else split = true;
+        if (call.isBatchable() or (items.count == 1 and call.route == .node)) self.add(&totals, call) else split = true;
     }
-    if (split) self.writeOutcome(if (self.client.hasMethodAllowlist()) "s1" else "sp") else try self.writeAllowed(&totals);
+    if (split) self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split) else try self.writeAllowed(&totals);
 }
 
-/// Write six lines per call: `GROUP|START|LENGTH` of its source, then its own decision. Calls in the same group may be
+/// For each call, write a line `GROUP|START|LENGTH` of its source, then its own decision. Calls in the same group may be
 /// sent to a node together. An unparsable body counts as one call.
 pub fn calls(self: *Validator, request: Request) void {
     const text = request.body;

@@ -88,7 +88,7 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
         .client = decisions.extract(decision, .client),
         .affinity = affinity,
         .last_server = @intCast(@max(0, last_server)),
-        .is_batch = (decisions.numberPart(decision, .count) orelse 1) > 1,
+        .is_batch = (decisions.numberPart(decision, .batch_size) orelse 1) > 1,
     }, clock.monotonic());
 }
 

@@ -2,10 +2,11 @@
 
 const std = @import("std");
 const compare = @import("compare.zig");
+const contract = @import("contract.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Validator = @import("validator.zig").Validator;
-const any_block = @import("decision.zig").any_block;
+const any_block = contract.any_block;
 const Value = json.Value;
 const Error = json.Error;
 const Method = policies.Method;
@@ -24,9 +25,9 @@ pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_mi
 
 // The special values of `newest`, above `any_block`. A batch has the greatest value of its calls.
 /// The call reads pending state, which only the node that took a transaction is sure to have.
-pub const pending = any_block + 1;
+pub const pending = contract.pending_block;
 /// Added to the last block of a range: a node without that block would silently cut the range short.
-pub const required = any_block + 2;
+pub const required = contract.required_block;
 const max_block = any_block - 1;
 
 /// Some nodes may still lack blocks this close to the head.
@@ -40,7 +41,9 @@ pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Va
 /// True for a call that returns the `safe` or `finalized` block, which the relay keeps from going back.
 pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
     if (method.height == null or self.heights.final < 0) return false;
-    const value = try self.lookup(root, method.block orelse return false) orelse return false;
+    const path = method.block orelse return false;
+    if (path.parts.len != 1 or path.parts[0].index != 0) return false; // where the relay expects the tag
+    const value = try self.lookup(root, path) orelse return false;
     return value.is("finalized") or value.is("safe");
 }
 

@@ -1,13 +1,14 @@
-//! The decision string: writing it, and extracting its parts. The Python module of the same name documents the format.
+//! The decision string: writing it, and extracting its parts. `contract/decision.py` documents the format.
 
 const std = @import("std");
+const contract = @import("contract.zig");
 const policies = @import("policy.zig");
 const find = @import("headers.zig").find;
 const findLast = @import("headers.zig").findLast;
 const eql = @import("json.zig").eql;
+const fields = contract.fields;
 
-/// Sentinel block number: the call refers to a hash, which may be in any block.
-pub const any_block = 999_999_999_999_998;
+pub const any_block = contract.any_block;
 
 pub const Output = struct {
     buffer: []u8,
@@ -45,75 +46,57 @@ pub const Output = struct {
     }
 };
 
-/// The parts that HAProxy's rules extract from a decision. Each name is a converter, `lua.nodegate_NAME`.
-pub const Part = enum(usize) {
-    concurrent = 1,
-    budget_10s,
-    budget_1m,
-    cost,
-    timeout,
-    count,
-    client_10s,
-    client_1m,
-    all_10s,
-    all_1m,
-    key,
-    reason,
-    id,
-    call,
-    client,
-    api_key,
-    method,
-    class,
-    lane,
-    account,
-    /// The remaining parts are empty unless they apply, because presence is HAProxy's cheapest condition. `plain`: the
-    /// key, if the request needs no further rules but those for `cached` and `encoding`. `main`: it also uses the pool's
-    /// default lane. `cached`: it is plain and cacheable. `divisible`: it is a batch of reads with cacheable calls.
-    /// `repeatable`: it may be retried. `newest`: the newest block that it needs, if some nodes may lack it.
-    plain,
-    main,
-    cached,
-    divisible,
-    repeatable,
-    /// Like `plain`, for a request that needs only the rules for its API key.
-    only_keyed,
-    newest,
-    /// The request is plain, not cacheable, and has no `encoding`.
-    ready,
-    /// The request may accept br or zstd, which the guard cannot inflate. Absent only if it is known not to.
-    encoding,
+pub const Part = contract.Part;
 
-    pub fn isNumber(self: Part) bool {
-        return @backingInt(self) < @backingInt(Part.key);
-    }
-};
+/// True for the parts that are numbers in the first line.
+pub fn isNumber(part: Part) bool {
+    return @backingInt(part) < @backingInt(Part.key);
+}
 
-/// Offset and length of each number. The first three are the account's limits. The others, and POLICY/METHOD after
-/// them, exist only for allowed requests.
-const number_spans = [_][2]usize{ .{ 2, 10 }, .{ 12, 10 }, .{ 22, 10 }, .{ 52, 10 }, .{ 62, 7 }, .{ 69, 4 }, .{ 73, 10 }, .{ 83, 10 }, .{ 93, 10 }, .{ 103, 10 } };
-const newest_offset = 36;
-const key_offset = 114;
+const key_offset = fields.key.start;
+/// Only allowed requests have fields beyond the account's limits.
+const limits_end = fields.idempotent.start;
+
+inline fn span(decision: []const u8, comptime field: contract.Span) *const [field.length]u8 {
+    return decision[field.start..][0..field.length];
+}
+
+inline fn isCachedFor(decision: []const u8, comptime value: contract.CachedFor) bool {
+    return decision[fields.cached_for.start] == @backingInt(value);
+}
+
+inline fn needsRules(decision: []const u8, comptime value: contract.Rules) bool {
+    return decision[fields.rules.start] == @backingInt(value);
+}
+
+/// For an allowed request. The outcomes that allow one differ only in their second letter.
+inline fn hasOutcome(decision: []const u8, comptime outcome: contract.Outcome) bool {
+    return decision[1] == comptime outcome.letters()[1];
+}
+
+pub inline fn isAllowed(decision: []const u8) bool {
+    return decision.len > key_offset and decision[0] == comptime contract.Outcome.allowed.letters()[0];
+}
 
 /// True for a batch with both cacheable and uncacheable calls.
 pub fn isMixed(decision: []const u8) bool {
-    return decision[33] == 'p';
+    return isCachedFor(decision, .some);
 }
 
 /// True if the head cache may serve all calls of an allowed request, which means that none names another block than the latest.
 pub fn isCacheable(decision: []const u8) bool {
-    return decision[33] == 'h' or decision[33] == 'c' or decision[33] == 'b';
+    return isCachedFor(decision, .head) or isCachedFor(decision, .chain) or isCachedFor(decision, .calls);
 }
 
-/// True for an allowed request that the persistent cache may serve.
+/// True for a request that the persistent cache may serve.
 pub fn isFinalized(decision: []const u8) bool {
-    return decision.len > key_offset and decision[key_offset - 1] == '0';
+    return eql(extract(decision, .route), @tagName(contract.Route.finalized));
 }
 
 /// The newest block that the request needs if some nodes may lack it, otherwise 0.
 pub fn newestOf(decision: []const u8) u64 {
-    if (decision.len <= key_offset or decision[0] != 'o') return 0;
-    const digits = decision[newest_offset..][0..16];
+    if (!isAllowed(decision)) return 0;
+    const digits: []const u8 = span(decision, fields.newest_block);
     return if (eql(digits, "0000000000000000")) 0 else std.fmt.parseInt(u64, digits, 10) catch 0;
 }
 
@@ -124,40 +107,57 @@ pub fn hasCallId(decision: []const u8) bool {
 }
 
 pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
-    const allowed = decision.len > key_offset and decision[0] == 'o';
-    const needs_relay = allowed and decision[1] == 's';
-    const is_plain = allowed and !needs_relay and decision[1] != 'a';
-    if (comptime part.isNumber()) {
-        const start, const length = comptime number_spans[@backingInt(part) - 1];
-        return if (allowed or (decision.len > 32 and start < 32)) decision[start..][0..length] else "";
+    const allowed = isAllowed(decision);
+    const needs_relay = allowed and hasOutcome(decision, .fan_out);
+    const is_plain = allowed and !needs_relay and !hasOutcome(decision, .extra_rules);
+    if (comptime isNumber(part)) {
+        const field = @field(fields, @tagName(part));
+        return if (allowed or (decision.len > limits_end and field.start < limits_end)) span(decision, field) else "";
     }
+    const is_idempotent = allowed and decision[fields.idempotent.start] == '1';
     switch (part) {
         .plain => if (!is_plain) return "",
-        .main => return if (allowed and decision[1] == 'k') decision[0..2] else "",
-        .cached => return if (is_plain and decision[33] != '0' and !isMixed(decision)) decision[33..34] else "",
-        .divisible => return if (allowed and decision[32] == '1' and (decision[33] == 'b' or isMixed(decision))) decision[33..34] else "",
-        .only_keyed => if (!allowed or decision[1] != 'a' or (decision[34] != 'k' and decision[34] != 'b')) return "",
-        .ready => return if (is_plain and decision[34] == '0' and extract(decision, .cached).len == 0) decision[0..2] else "",
-        .encoding => return if ((is_plain and decision[34] == '0') or (allowed and decision[34] == 'k')) "" else decision[0..@min(2, decision.len)],
-        .repeatable => return if (allowed and decision[32] == '1') decision[32..33] else "",
+        .main => return if (allowed and hasOutcome(decision, .allowed)) decision[0..2] else "",
+        .cached => {
+            const is_cached = is_plain and !isCachedFor(decision, .nothing) and !isMixed(decision);
+            return if (is_cached) span(decision, fields.cached_for) else "";
+        },
+        .divisible => {
+            const has_cacheable_calls = is_idempotent and (isCachedFor(decision, .calls) or isMixed(decision));
+            return if (has_cacheable_calls) span(decision, fields.cached_for) else "";
+        },
+        .only_keyed => {
+            if (!allowed or !hasOutcome(decision, .extra_rules)) return "";
+            if (!needsRules(decision, .key) and !needsRules(decision, .key_and_encoding)) return "";
+        },
+        .ready => {
+            const is_ready = is_plain and needsRules(decision, .by_outcome) and extract(decision, .cached).len == 0;
+            return if (is_ready) decision[0..2] else "";
+        },
+        .encoding => {
+            const is_known = (is_plain and needsRules(decision, .by_outcome)) or (allowed and needsRules(decision, .key));
+            return if (is_known) "" else decision[0..@min(2, decision.len)];
+        },
+        .repeatable => return if (is_idempotent) span(decision, fields.idempotent) else "",
         // The relay receives the request and chooses the lanes.
         .lane => if (needs_relay) return "-",
-        .newest => return if (newestOf(decision) > 0) decision[newest_offset..][0..16] else "",
+        .newest => return if (newestOf(decision) > 0) span(decision, fields.newest_block) else "",
         else => {},
     }
     if (part == .account) return decision[if (findLast(decision, '\n')) |end| end + 1 else decision.len..];
     var end = find(decision, if (allowed) key_offset else 0, '\n') orelse decision.len;
     if (part == .key or part == .plain or part == .only_keyed) return if (allowed) decision[key_offset..end] else "-";
     if (part == .reason) {
-        var fields = std.mem.splitScalar(u8, decision[0..end], '|');
-        for (0..5) |_| _ = fields.next();
-        return fields.rest();
+        var refusal = std.mem.splitScalar(u8, decision[0..end], '|');
+        for (0..5) |_| _ = refusal.next();
+        return refusal.rest();
     }
     // A single line is not a decision; it holds only the log fields.
     if (end == decision.len) return if (part == .call) decision else "";
     const lines: usize = switch (part) {
         .id => 1,
         .client => 3,
+        .route => 4,
         else => 2,
     };
     var line: []const u8 = "";
@@ -167,7 +167,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
         line = decision[start..end];
     }
     if (part == .id) return if (line.len == 0) "null" else line;
-    if (part == .call or part == .client) return line;
+    if (part == .call or part == .client or part == .route) return line;
     var start: usize = 0;
     for (labels[0 .. 1 + @backingInt(part) - @backingInt(Part.api_key)]) |label| {
         start = (find(line, start, '"') orelse return "-") + label.len;
@@ -181,7 +181,7 @@ const labels = [_][]const u8{ "\"key\":\"", "\",\"method\":\"", "\",\"class\":\"
 /// A numeric part, or null if the decision lacks it.
 pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     const digits = extract(decision, part);
-    const length = comptime number_spans[@backingInt(part) - 1][1];
+    const length = @field(fields, @tagName(part)).length;
     if (digits.len != length) return null;
     // The guard wrote these digits. Eight at a time: adjacent digits, pairs and fours are combined in one register.
     const leading = length % 8;

@@ -43,9 +43,9 @@ if not native then
     return guard.validate(txn:get_var("txn.pool") or "", f:method(), f:pathq() or "", f:req_hdrs(), f:req_body() or "", f:req_body_size(), f:src())
   end)
   local parts = {
-    "concurrent", "budget_10s", "budget_1m", "cost", "timeout", "count", "client_10s", "client_1m", "all_10s", "all_1m", "key", "reason",
-    "id", "call", "client", "api_key", "method", "class", "lane", "account", "plain", "main", "cached", "divisible",
-    "repeatable", "only_keyed", "newest", "ready", "encoding",
+    "concurrent", "budget_10s", "budget_1m", "cost", "timeout", "batch_size", "client_10s", "client_1m", "all_10s", "all_1m", "key", "reason",
+    "id", "call", "client", "route", "account", "api_key", "method", "class", "lane", "plain", "main", "cached",
+    "ready", "only_keyed", "encoding", "divisible", "repeatable", "newest",
   }
   for _, part in ipairs(parts) do
     core.register_converters("nodegate_" .. part, function(decision) return guard.cut(decision, part) end)

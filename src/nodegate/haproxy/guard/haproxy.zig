@@ -188,7 +188,7 @@ fn register() void {
     addTypedConverter("nodegate_turn", queueDelay, 0, number_type) catch return;
     addConverter("lua.nodegate_time", formatTime, 0) catch return;
     inline for (comptime std.enums.values(decisions.Part)) |part| {
-        addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, if (part.isNumber()) number_type else string_type) catch return;
+        addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, if (decisions.isNumber(part)) number_type else string_type) catch return;
     }
     api_keys.register() catch return;
     cache_binding.register() catch return;
@@ -307,7 +307,7 @@ fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
 fn Cut(comptime part: decisions.Part) type {
     return struct {
         fn convert(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-            if (comptime part.isNumber()) {
+            if (comptime decisions.isNumber(part)) {
                 const number = decisions.numberPart(sample.bytes(), part) orelse return 0;
                 sample.value = .{ .number = number };
                 sample.type = number_type;

@@ -126,7 +126,7 @@ threadlocal var input_copy: [2048]u8 = undefined;
 
 /// How to treat a request; null if it does not depend on the chain, or is the gateway's own.
 fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, is_pinned: bool, now: i64) ?Options {
-    const is_single = decisions.numberPart(decision, .count) == 1;
+    const is_single = decisions.numberPart(decision, .batch_size) == 1;
     const is_volatile = !is_single or (method.idem and !method.final);
     if (!is_volatile and method.height == null) return null;
     const newest = decisions.newestOf(decision);
@@ -204,7 +204,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     options.is_sticky = !is_spread and !is_pinned;
     // In a batch, every call has a result.
     const fields = method.height orelse "";
-    const has_fields = decisions.numberPart(decision, .count) == 1 or !eql(u8, fields, "result");
+    const has_fields = decisions.numberPart(decision, .batch_size) == 1 or !eql(u8, fields, "result");
     const newest = decisions.newestOf(decision);
 
     defer node_heights.unlock();

@@ -27,7 +27,7 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
     try checkHeaders(self, verb);
     if (json.eqlIgnoreCase(verb, "options")) {
         if (!policy.cors) return self.refuse("http-method", "");
-        self.writeOutcome("pf");
+        self.writeOutcome(.preflight);
         return .decided;
     }
     const rest = if (policy.form == .rest) try matchRest(self, verb, target) else fixed: {
@@ -43,7 +43,7 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         if (!websocket) return self.refuse("upgrade", "");
         if (method_websocket != true) {
             if (self.client.hasMethodAllowlist() and !relaysWebsockets(policy)) return self.refuse("key-method", "a WebSocket");
-            self.writeOutcome("up");
+            self.writeOutcome(.upgrade);
             return .decided;
         }
     }

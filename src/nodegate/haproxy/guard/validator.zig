@@ -7,6 +7,7 @@ const arguments = @import("arguments.zig");
 const batches = @import("batches.zig");
 const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
+const contract = @import("contract.zig");
 const credentials = @import("keys/credentials.zig");
 const finalized = @import("finalized.zig");
 const json = @import("json.zig");
@@ -18,6 +19,8 @@ const Leaks = @import("keys/leaks.zig").Leaks;
 const target = @import("target.zig");
 const Output = @import("decision.zig").Output;
 const Tally = @import("keys/usage.zig").Tally;
+const Outcome = contract.Outcome;
+const Route = contract.Route;
 const Value = json.Value;
 const Error = json.Error;
 const Policy = policies.Policy;
@@ -52,13 +55,13 @@ pub const Request = struct {
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
 };
 
-/// `needs_relay`: the call may need more than one node, or is a notification.
 pub const Call = struct {
     method: *const Method,
     cost: i64,
     uncached: bool = false,
     blocks: blocks.Blocks = .{},
-    needs_relay: bool = false,
+    /// Its route, unless the persistent cache takes it.
+    route: Route = .node,
     /// The persistent cache may have its result.
     finalized: bool = false,
     /// Number of nodes that must agree on its response.
@@ -66,12 +69,9 @@ pub const Call = struct {
 
     /// True if it may be sent to a node in a batch with other calls.
     pub fn isBatchable(self: Call) bool {
-        return self.method.batch and !self.needs_relay and !self.blocks.may_be_missing;
+        return self.method.batch and self.route == .node and !self.blocks.may_be_missing;
     }
 };
-
-/// Placeholder id of a notification, which expects no response.
-const no_id = "*";
 
 /// The combined requirements of a request's calls.
 pub const Totals = struct {
@@ -82,9 +82,21 @@ pub const Totals = struct {
     all_cached: bool = true,
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
-    needs_relay: bool = false,
     finalized: bool = false,
     count: i64 = 0,
+
+    /// Calls with a route of their own are never added to a batch, so the lead's route is that of all.
+    fn route(self: *const Totals) Route {
+        const own = self.lead.?.route;
+        if (self.finalized and self.idempotent and own != .validator) return .finalized;
+        return if (self.count > contract.max_part_calls) .large_batch else own;
+    }
+
+    fn cachedFor(self: *const Totals) contract.CachedFor {
+        if (!self.any_cached) return .nothing;
+        if (!self.all_cached) return .some;
+        return if (self.count == 1) self.lead.?.method.cached_for else .calls;
+    }
 };
 
 pub const Validator = struct {
@@ -167,7 +179,7 @@ pub const Validator = struct {
         // A chunked body's size is unknown until it ends. It is certainly complete if HAProxy's buffer is not full.
         if ((is_inspected or needs_counting) and request.size != null) {
             const buffered = request.headers.len + request.target.len + request.body.len;
-            if (size > request.body.len or (buffered > policy.room and unsized)) return self.writeOutcome("lg");
+            if (size > request.body.len or (buffered > policy.room and unsized)) return self.writeOutcome(.large);
         }
         const method = posted orelse return self.checkBody(request.body);
         if (compare.matchesAnyGlob(policy.denied, request.body, false)) return self.refuse("body-pattern", "");
@@ -176,7 +188,7 @@ pub const Validator = struct {
             .method = effective,
             .cost = effective.cost,
             .blocks = try blocks.blocksOfPath(self, effective),
-            .needs_relay = effective.nodes != 1,
+            .route = if (effective.registrations) .validator else if (effective.nodes > 1) .rest_broadcast else .node,
             .finalized = finalized.isPath(self, effective, request.verb, for_node.target),
         });
     }
@@ -185,7 +197,7 @@ pub const Validator = struct {
         const template = self.policy.refusal(self.reason.rule) orelse self.policy.refusal("policy").?;
         const out = &self.out;
         out.used = self.start;
-        self.writePrefix("no");
+        self.writePrefix(.refused);
         out.put("|");
         out.put(template.rule);
         out.put("|");
@@ -210,18 +222,18 @@ pub const Validator = struct {
             }
             out.put(part);
         }
-        self.writeTail(self.method_name orelse "-", "-", "-", 0);
+        self.writeTail(self.method_name orelse "-", "-", "-", 0, .node);
     }
 
     /// Write the outcome and the account's limits.
-    inline fn writePrefix(self: *Validator, outcome: *const [2]u8) void {
-        self.out.put(outcome);
+    inline fn writePrefix(self: *Validator, outcome: Outcome) void {
+        self.out.put(&outcome.letters());
         const limits = if (self.client.trusted) &policies.trusted else if (self.client.key) |key| &key.numbers else &self.policy.client.numbers;
         self.out.put(&limits.digits);
     }
 
-    /// Write the remaining lines: id, log fields, client and account.
-    fn writeTail(self: *Validator, method: []const u8, class: []const u8, lane: []const u8, cost: i64) void {
+    /// Write the remaining lines: id, log fields, client, route and account.
+    fn writeTail(self: *Validator, method: []const u8, class: []const u8, lane: []const u8, cost: i64, route: Route) void {
         const out = &self.out;
         const client = &self.client;
         const key = if (client.key) |key| key.name else "-";
@@ -231,7 +243,9 @@ pub const Validator = struct {
         out.number(cost);
         out.put("\n");
         out.put(client.address.slice());
-        out.put("\n");
+        switch (route) {
+            inline else => |known| out.put("\n" ++ @tagName(known) ++ "\n"),
+        }
         if (client.trusted or client.address.length == 0) return;
         out.put(self.policy.name);
         out.put("|");
@@ -240,9 +254,9 @@ pub const Validator = struct {
     }
 
     /// Write a decision that neither refuses the request nor forwards it unchanged.
-    pub fn writeOutcome(self: *Validator, outcome: *const [2]u8) void {
+    pub fn writeOutcome(self: *Validator, outcome: Outcome) void {
         self.writePrefix(outcome);
-        self.writeTail("-", "-", "-", 0);
+        self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node);
     }
 
     // ---- Access to parsed values
@@ -313,11 +327,10 @@ pub const Validator = struct {
         totals.count += 1;
         totals.cost += call.cost;
         totals.idempotent = totals.idempotent and method.idem;
-        const cached = method.cached_for[0] != '0' and !call.uncached;
+        const cached = method.cached_for != .nothing and !call.uncached;
         totals.all_cached = totals.all_cached and cached;
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
-        totals.needs_relay = totals.needs_relay or call.needs_relay;
         totals.finalized = totals.finalized or call.finalized;
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| if (totals.blocks.lane == null or !eql(totals.blocks.lane.?, self.policy.archive_lane)) {
@@ -330,8 +343,8 @@ pub const Validator = struct {
 
     pub fn writeAllowed(self: *Validator, totals: *const Totals) Error!void {
         const method = totals.lead.?.method;
-        if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome("s1");
-        if (totals.cost > self.policy.cost) return if (totals.count > 1) self.writeOutcome("sp") else self.refuseWithLimit("cost", self.policy.cost);
+        if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome(.single);
+        if (totals.cost > self.policy.cost) return if (totals.count > 1) self.writeOutcome(.split) else self.refuseWithLimit("cost", self.policy.cost);
         if (self.client.isMethodBlocked(method)) return self.refuse("key-method", method.name);
         const lane = totals.blocks.lane orelse method.lane;
         const out = &self.out;
@@ -340,28 +353,41 @@ pub const Validator = struct {
         const special = other_lane and for (special_lanes) |name| {
             if (eql(lane, name)) break true;
         } else false;
-        const to_cache = totals.finalized and totals.idempotent;
         const needs_rules = rated or special or self.headers.needs_stripping or self.may_have_trailers;
-        const opaque_encoding = self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding();
-        self.writePrefix(if (totals.needs_relay or to_cache) "os" else if (needs_rules or self.client.key != null) "oa" else if (other_lane) "ol" else "ok");
-        const quorum = totals.lead.?.quorum;
+        const route = totals.route();
+        self.writePrefix(self.outcomeOf(route, needs_rules, other_lane));
         out.put(&[_]u8{
             if (totals.idempotent) '1' else '0',
-            if (quorum > 1) 'q' else if (!totals.any_cached) '0' else if (!totals.all_cached) 'p' else if (totals.count == 1) method.cached_for[0] else 'b',
-            if (rated) '1' else if (needs_rules) '0' else if (self.client.key != null) (if (opaque_encoding) 'b' else 'k') else if (opaque_encoding) 'e' else '0',
+            @backingInt(totals.cachedFor()),
+            @backingInt(self.rulesOf(rated, needs_rules)),
             if (other_lane) '1' else '0',
         });
-        out.fixed(16, totals.blocks.newest);
-        out.fixed(10, totals.cost);
-        out.fixed(7, totals.ms);
-        out.fixed(4, totals.count);
+        out.fixed(contract.fields.newest_block.length, totals.blocks.newest);
+        out.fixed(contract.fields.cost.length, totals.cost);
+        out.fixed(contract.fields.timeout.length, totals.ms);
+        out.fixed(contract.fields.batch_size.length, totals.count);
         out.put(&method.rates.digits);
-        out.fixed(1, if (to_cache) 0 else if (quorum > 1) quorum else method.nodes);
+        out.fixed(contract.fields.nodes.length, if (route == .quorum) totals.lead.?.quorum else method.nodes);
         out.put(self.policy.name);
         out.put("/");
         out.put(method.name);
-        self.writeTail(method.name, method.class, lane, totals.cost);
+        self.writeTail(method.name, method.class, lane, totals.cost, route);
         if (self.on_write) |notify| if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
+    }
+
+    inline fn outcomeOf(self: *const Validator, route: Route, needs_rules: bool, other_lane: bool) Outcome {
+        // A large batch is in the relay already, and returns to HAProxy as a whole.
+        if (route != .node and route != .large_batch) return .fan_out;
+        if (needs_rules or self.client.key != null) return .extra_rules;
+        return if (other_lane) .other_lane else .allowed;
+    }
+
+    inline fn rulesOf(self: *const Validator, rated: bool, needs_rules: bool) contract.Rules {
+        if (rated) return .rate_limits;
+        if (needs_rules) return .by_outcome;
+        const opaque_encoding = self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding();
+        if (self.client.key != null) return if (opaque_encoding) .key_and_encoding else .key;
+        return if (opaque_encoding) .encoding else .by_outcome;
     }
 
     const Members = struct { jsonrpc: ?*const Value = null, id: ?*const Value = null, method: ?*const Value = null, params: ?*const Value = null };
@@ -385,7 +411,7 @@ pub const Validator = struct {
     /// The source of a call's id; empty if it has none that can be echoed.
     pub fn idOf(self: *const Validator, call: *const Value) []const u8 {
         if (call.kind != .object) return "";
-        const id = self.field(call, "id") orelse return if (self.isNotification(call)) no_id else "";
+        const id = self.field(call, "id") orelse return if (self.isNotification(call)) contract.no_id else "";
         return switch (id.kind) {
             .string => if (id.text.len > max_id_bytes) "" else compare.rawText(id),
             .true, .false, .array, .object => "",
@@ -429,7 +455,7 @@ pub const Validator = struct {
         if (members.jsonrpc == null or !members.jsonrpc.?.is("2.0")) return self.refuse("rpc-version", "");
         const id = self.idOf(value);
         if (id.len == 0) return self.refuse("rpc-id", "");
-        const is_notification = eql(id, no_id);
+        const is_notification = eql(id, contract.no_id);
         const method = try self.resolveMethod(members.method);
         var params = members.params;
         if (params) |found| switch (found.kind) {
@@ -447,8 +473,16 @@ pub const Validator = struct {
             .uncached = is_notification or quorum > 1 or try blocks.namesOtherBlock(self, method, params) or self.isUnadmittedStateRead(method, params),
             .finalized = !is_notification and quorum == 1 and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
-            .needs_relay = is_notification or quorum > 1 or method.nodes > 1 or try self.needsRangeSplit(method, params) or try blocks.readsFinality(self, method, params),
+            .route = try self.routeOf(method, params, quorum, is_notification),
         };
+    }
+
+    inline fn routeOf(self: *Validator, method: *const Method, params: ?*const Value, quorum: i64, is_notification: bool) Error!Route {
+        if (quorum > 1) return .quorum;
+        if (method.nodes > 1) return .broadcast;
+        if (is_notification) return .notification;
+        if (try self.needsRangeSplit(method, params)) return .block_range;
+        return if (try blocks.readsFinality(self, method, params)) .finality else .node;
     }
 
     /// Refuse integers that nodes parse with different precision, except in ids, which are never used in arithmetic.
@@ -475,7 +509,7 @@ pub const Validator = struct {
         if (compare.matchesAnyGlob(policy.denied, text, false)) return self.refuse("body-pattern", "");
         const root = &self.values[0];
         if (policy.form == .jsonrpc) {
-            self.id = if (root.kind != .array) self.idOf(root) else if (root.count > 0) "[" else "";
+            self.id = if (root.kind != .array) self.idOf(root) else if (root.count > 0) contract.batch_id else "";
             try self.refuseLargeIntegers(large);
             if (root.kind == .array) return batches.validateBatch(self, root);
             return self.allowSingle(try self.parseCall(root));
@@ -497,7 +531,7 @@ pub const Validator = struct {
             .method = method,
             .cost = cost,
             .uncached = try blocks.namesOtherBlock(self, method, root),
-            .needs_relay = try self.exceedsGapLimit(method, root),
+            .route = if (try self.exceedsGapLimit(method, root)) .iri_transactions else .node,
         };
     }
 

@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 import re
 from collections.abc import Awaitable, Callable
@@ -17,9 +16,10 @@ from aiohttp import web
 
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.offload import offload
-from nodegate.haproxy.contract.decision import NO_ID, BatchCall, CachedFor, Decision, Outcome, Refusal
+from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome, Refusal, Route
 from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
 from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
+from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.haproxy.guard.library import Guard, refresh_keys
 from nodegate.relay.jsonrpc import parsed_size
@@ -28,16 +28,16 @@ from nodegate.relay.memory.uploads import read_body
 from nodegate.relay.requests.batches import group_by_cache, handle_batch
 from nodegate.relay.requests.block_ranges import BlockRanges
 from nodegate.relay.requests.broadcasts import Broadcasts
-from nodegate.relay.requests.finality import FinalityTags, finality_tag
+from nodegate.relay.requests.finality import FinalityTags
 from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.forwarding import NoResponse, client_headers, forward, target
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
-from nodegate.relay.requests.large_batches import LargeBatches, is_large_batch
+from nodegate.relay.requests.large_batches import LargeBatches
 from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
-from nodegate.relay.requests.rest_broadcasts import RestBroadcasts, is_rest_broadcast
+from nodegate.relay.requests.rest_broadcasts import RestBroadcasts
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
-from nodegate.relay.requests.validators.handler import ValidatorRequests, is_validator_request
+from nodegate.relay.requests.validators.handler import ValidatorRequests
 from nodegate.relay.requests.validators.lane import RelayRefusal
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -122,7 +122,7 @@ class Dispatcher:
             if request.method == "GET":
                 decision = await self._validate(request, b"")
                 # A block must not be lost to other clients' traffic.
-                if is_validator_request(request, decision):
+                if decision.route is Route.VALIDATOR:
                     return await self._forward_admitted(request, decision, b"")
             return await self._refuse(request, "body-room")
 
@@ -131,19 +131,19 @@ class Dispatcher:
     ) -> web.StreamResponse:
         decision, cache_hits = await self._validate(request, body), request.headers.get(CACHED_CALLS, "")
         sender = Sender(self._gateway, request, reservation)
-        if decision.outcome in {Outcome.SPLIT, Outcome.SINGLE} or (decision.allowed and cache_hits):
+        if decision.route is Route.BATCH or (decision.allowed and cache_hits):
             calls = await self._parse_calls(sender, body)
             if decision.allowed:
                 calls = group_by_cache(calls, cache_hits)
             return await handle_batch(sender, calls, partial(self._validate, request))
-        if is_large_batch(decision):
+        if decision.allowed and decision.allowed.batch_size > MAX_PART_CALLS:
             parse = partial(self._parse_calls, sender, body)
             return await self._batches.handle(sender, decision, body, parse, partial(self._validate, request))
-        if is_validator_request(request, decision):
+        if decision.route is Route.VALIDATOR:
             return await self._at_chosen_nodes(self._validators.handle, sender, decision, body)
-        if decision.outcome is Outcome.FAN_OUT and is_rest_broadcast(decision):
+        if decision.route is Route.REST_BROADCAST:
             return await self._at_chosen_nodes(self._rest_broadcasts.handle, sender, decision, body)
-        if decision.allowed and decision.allowed.nodes == 0:
+        if decision.route is Route.FINALIZED:
             return await self._finalized.handle(sender, decision, body, partial(self._validate, request))
         if decision.outcome is Outcome.FAN_OUT:
             await reservation.grow(parsed_size(body))
@@ -172,18 +172,17 @@ class Dispatcher:
 
     async def _fan_out(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
         """Handle a call that HAProxy has admitted, and that may need several nodes or expects no response."""
-        needs_quorum = decision.allowed is not None and decision.allowed.cached_for is CachedFor.QUORUM
         decision = decision.admitted(rates_counted=bool(sender.request.headers.get(RATED)))
-        if needs_quorum:
+        if decision.route is Route.QUORUM:
             return await handle_quorum_read(sender, decision, body, self._reads_socket)
-        if not decision.id:  # an IRI command
+        if decision.route is Route.IRI_TRANSACTIONS:
             return await handle_get_trytes(sender, decision, body)
-        if decision.allowed and decision.allowed.nodes > 1:
+        if decision.route is Route.BROADCAST:
             return await self._broadcasts.handle(sender, decision, body)
-        if decision.id == NO_ID:
+        if decision.route is Route.NOTIFICATION:
             async with sender.send(body, decision):
                 return web.Response(headers=RESPONSE_HEADERS)
-        if finality_tag(json.loads(body)):
+        if decision.route is Route.FINALITY:
             return await self._finality.handle(sender, decision, body)
         return await self._ranges.handle(sender, decision, body)
 

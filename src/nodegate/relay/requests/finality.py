@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import OrderedDict
-from typing import Any, Final
+from typing import Final
 
 import aiohttp
 from aiohttp import web
@@ -17,16 +17,8 @@ from nodegate.relay.requests.blocks import block_in_response
 from nodegate.relay.requests.responses import MISSING_RESPONSE, HttpResponse, failure
 from nodegate.relay.requests.sender import Sender
 
-TAGS: Final = ("safe", "finalized")
-
 MAX_CLIENTS: Final = 20_000
 """Entries of pool, client and tag; the least recently used one is dropped."""
-
-
-def finality_tag(call: Any) -> str | None:
-    """The tag in a call like `eth_getBlockByNumber("finalized", false)`; None for any other call."""
-    params = call.get("params")
-    return params[0] if isinstance(params, list) and params and params[0] in TAGS else None
 
 
 class FinalityTags:
@@ -37,7 +29,7 @@ class FinalityTags:
         self._seen: OrderedDict[tuple[str, str, str], BlockRef] = OrderedDict()
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
-        """Handle an allowed call with a `finality_tag`. If its node is behind, the client gets the block that it had
+        """Handle an allowed call with `Route.FINALITY`. If its node is behind, the client gets the block that it had
         before, unless the chain no longer has that block. Raises OverBudget."""
         call = json.loads(body)
         key = sender.pool, sender.request.headers[CLIENT], call["params"][0]

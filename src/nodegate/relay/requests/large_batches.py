@@ -18,6 +18,7 @@ from aiohttp import web
 
 from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome
 from nodegate.haproxy.contract.headers import CLIENT_KEY, METERED
+from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import BatchWriter, Validate, handle_batch
@@ -30,9 +31,6 @@ from nodegate.relay.requests.responses import (
     read_ahead,
 )
 from nodegate.relay.requests.sender import Sender
-
-MAX_PART_CALLS = 100
-"""What nearly every node takes in one batch: `max_part_calls` in the guard's `batches.zig`."""
 
 REFUSAL_TTL = 600.0
 """Seconds for which a client's batches are split after its node has refused one."""
@@ -52,10 +50,6 @@ _RESPONSE_TOO_LARGE = re.compile(rb'"code":\s*-32003,\s*"message":\s*"response t
 
 ParseCalls = Callable[[], Awaitable[Sequence[BatchCall]]]
 """Runs the guard on each call of the batch."""
-
-
-def is_large_batch(decision: Decision) -> bool:
-    return decision.allowed is not None and decision.allowed.batch_size > MAX_PART_CALLS
 
 
 class LargeBatches:

@@ -16,11 +16,6 @@ from nodegate.relay.requests.sender import Sender
 from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, first_accepted
 
 
-def is_rest_broadcast(decision: Decision) -> bool:
-    """A JSON-RPC call has an id."""
-    return decision.allowed is not None and decision.allowed.nodes > 1 and not decision.id
-
-
 class RestBroadcasts:
     """Owns the copies that are still in flight after their client has its response. `gateway` opens a new connection to
     HAProxy for each one."""

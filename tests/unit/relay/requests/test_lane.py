@@ -25,7 +25,9 @@ async def lane_of_one_node(request: web.BaseRequest) -> web.Response:
 
 
 async def test_a_request_for_a_node_that_has_left_the_lane_gets_503_and_not_haproxys_404() -> None:
-    decision = Decision.parse(f"{internal_call_line('publish', timeout=1000)}\n\n{LOG_FIELDS}\n192.0.2.1\n")
+    decision = Decision.parse(
+        f"{internal_call_line('publish', timeout=1000)}\n\n{LOG_FIELDS}\n192.0.2.1\nnode\n"
+    )
     headers = {CLIENT: "192.0.2.1", CLIENT_KEY: "192.0.2.1", ID: "1", ROUTE: "main/0/beacon"}
     runner = web.ServerRunner(web.Server(lane_of_one_node))
     await runner.setup()

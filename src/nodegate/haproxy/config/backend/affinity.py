@@ -111,7 +111,7 @@ def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     # A batch has the name of its heaviest method.
     in_batch = (
         *if_guard("newest"),
-        *cond(from_guard("count"), "gt", 1),
+        *cond(from_guard("batch_size"), "gt", 1),
         *cond("req.body", "-m", "sub", "eth_getLogs"),
     )
     return (

@@ -38,7 +38,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_OFFSET, Words, words
-from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome
+from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Rules
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -174,7 +174,7 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
     rated, mine = if_found(Var.RATED), if_found(Var.PAIR)
     pair, overall = f"var({Var.PAIR})", f"var({Var.RATED})"
     lines = [
-        set_var(Var.RATED, from_guard("key"), *if_outcome(Outcome.EXTRA_RULES, Outcome.FAN_OUT), *cond(guard_flag(DecisionField.RATE_LIMITED), "-m", "str", 1)),
+        set_var(Var.RATED, from_guard("key"), *if_outcome(Outcome.EXTRA_RULES, Outcome.FAN_OUT), *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.RATE_LIMITS)),
         set_var(Var.METHOD, from_guard("method"), *rated),
         set_var(Var.PAIR, f"{from_guard('account')},concat(|,{Var.METHOD})", *rated),
         words("http-request", f"track-sc{TRACK_RATE}", own_key(pair, sharing), "table", RATES, "if", *mine),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.contract.decision import DecisionField, Outcome
+from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Route
 from nodegate.haproxy.contract.variables import Var
 
 POOLS_PER_LINE = 50
@@ -51,7 +51,7 @@ def stop_if_refused() -> Words:
 
 
 def from_guard(part: str) -> str:
-    """The sample for a part of the guard's decision (`Part` in decision.zig). It has no value if the part is absent."""
+    """The sample for a `Part` of the guard's decision, or another converter of it. It has no value if the part is absent."""
     return f"var({Var.DECISION}),lua.nodegate_{part}"
 
 
@@ -67,6 +67,11 @@ def guard_flag(flag: DecisionField) -> str:
     """The sample for a fixed-offset flag of the guard's decision, as a string."""
     start, length = flag.value
     return f"var({Var.DECISION}),bytes({start},{length})"
+
+
+def if_route(*routes: Route) -> Words:
+    """The condition that the request is still to be handed to the relay, for one of these routes."""
+    return (*if_outcome(Outcome.FAN_OUT), *cond(from_guard(Part.ROUTE), "-m", "str", *routes))
 
 
 def if_outcome(*outcomes: Outcome) -> Words:

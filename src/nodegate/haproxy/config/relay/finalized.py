@@ -13,13 +13,12 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
-    guard_flag,
     if_found,
-    if_outcome,
+    if_route,
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.contract.decision import DecisionField, Outcome, internal_call_line
+from nodegate.haproxy.contract.decision import Outcome, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.haproxy.contract.variables import Var
@@ -39,15 +38,14 @@ _FALLBACK = "direct"
 
 def if_finalized() -> Words:
     return (
-        *if_outcome(Outcome.FAN_OUT),
-        *cond(guard_flag(DecisionField.NODES), "-m", "str", 0),
+        *if_route(Route.FINALIZED, Route.VALIDATOR),
         *(word for part, limit in MAX_REQUEST_BYTES.items() for word in cond(part, "lt", limit)),
     )
 
 
 def if_broadcast() -> Words:
     """Under a REST policy. A broadcast has the same fallback: one node is better than none."""
-    return (*if_outcome(Outcome.FAN_OUT), "!", *cond(guard_flag(DecisionField.NODES), "-m", "str", 0))
+    return if_route(Route.REST_BROADCAST)
 
 
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:

@@ -3,6 +3,7 @@
 const std = @import("std");
 const api = @import("../lua.zig");
 const classify = @import("classify.zig");
+const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
 const find = @import("../headers.zig").find;
 const guard = @import("../guard.zig");
@@ -56,7 +57,7 @@ fn methodOf(decision: []const u8, status: i64) []const u8 {
     const policy_and_method = decisions.extract(decision, .key);
     const slash = find(policy_and_method, 0, '/') orelse return "";
     if (slash == 0) return "";
-    return if (decisions.numberPart(decision, .count) == 1) policy_and_method[slash + 1 ..] else "batch";
+    return if (decisions.numberPart(decision, .batch_size) == 1) policy_and_method[slash + 1 ..] else "batch";
 }
 
 /// C API: the name of a response's outcome. A null result is judged as for a block that exists.
@@ -128,7 +129,7 @@ pub fn register() !void {
 /// The decision stays valid: HAProxy alternates between two scratch buffers, and only the body takes one.
 pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
-    const decision = variable(sample, "txn.line") orelse return 1;
+    const decision = variable(sample, contract.variables.decision) orelse return 1;
     const method = methodOf(decision, status);
     if (method.len == 0) return 1;
     if (!fetches.backend.of(sample)) return 0;

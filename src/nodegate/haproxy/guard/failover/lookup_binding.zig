@@ -7,6 +7,7 @@ const blocks = @import("../blocks.zig");
 const cache = @import("../cache/lookup.zig");
 const classify = @import("classify.zig");
 const clock = @import("../clock.zig");
+const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
 const failover = @import("binding.zig");
 const guard = @import("../guard.zig");
@@ -157,8 +158,8 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
 /// the body.
 pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
-    if (!request.restore(failover.variable(sample, "txn.lookups") orelse return 0)) return 0;
-    const decision = failover.variable(sample, "txn.line") orelse return 0;
+    if (!request.restore(failover.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
+    const decision = failover.variable(sample, contract.variables.decision) orelse return 0;
     if (!fetches.backend.of(sample)) return 0;
     const context = contextOf(sample.bytes(), decision) orelse return 0;
     if (!fetches.server.of(sample)) return 0;

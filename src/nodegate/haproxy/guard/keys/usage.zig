@@ -60,7 +60,7 @@ pub const Tally = struct {
     fn read(self: *Tally, decision: []const u8) !void {
         const fields = decisions.extract(decision, .call);
         const start = label.len + (findLabel(fields) orelse {
-            const calls, const units = .{ decisions.numberPart(decision, .count), decisions.numberPart(decision, .cost) };
+            const calls, const units = .{ decisions.numberPart(decision, .batch_size), decisions.numberPart(decision, .cost) };
             self.entries[0] = .{ .method = decisions.extract(decision, .method), .calls = calls orelse 1, .units = units orelse 0 };
             self.length = 1;
             return;
@@ -213,7 +213,7 @@ pub fn unlock() void {
 /// Count an allowed request's calls for its key. Returns `charged`, or the rule of the quota that it would exceed, or
 /// nothing if there is no key. A request that cannot be counted, as on a full disk, is served.
 pub fn charge(decision: []const u8) []const u8 {
-    if (decision.len == 0 or decision[0] != 'o') return "";
+    if (!decisions.isAllowed(decision)) return "";
     const key = decisions.extract(decision, .api_key);
     if (std.mem.eql(u8, key, "-")) return "";
     return countCalls(key, decision) catch {

@@ -41,7 +41,7 @@ const Request = struct {
         const node, const pool = .{ fields.first(), fields.next() orelse return null };
         const arrival = std.fmt.parseInt(i64, fields.next() orelse return null, 10) catch return null;
         const decision = fields.rest();
-        const calls = std.math.cast(u16, decisions.numberPart(decision, .count) orelse return null) orelse return null;
+        const calls = std.math.cast(u16, decisions.numberPart(decision, .batch_size) orelse return null) orelse return null;
         const kind: Kind = .{ .pool = pool, .method = decisions.extract(decision, .method), .calls = calls };
         return .{ .node = node, .kind = kind, .elapsed = clock.sinceEpoch() -| arrival, .decision = decision };
     }

@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 
 import aiohttp
-from aiohttp import web
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.requests.responses import HttpResponse
@@ -19,15 +18,8 @@ from nodegate.relay.requests.validators.registrations import Registrar
 from nodegate.relay.validators.formats import TOPICS
 from nodegate.relay.validators.store import RegistrationStore, Scope
 
-_VALIDATOR_ROUTE = re.compile(r"/eth/v[0-9]+/validator/.*")
 _BLOCK_ROUTE = re.compile(r"/eth/v[0-9]+/validator/(?:blinded_)?blocks/([0-9]{1,19})")
 _TOPIC_OF_PATH = {topic.path: topic for topic in TOPICS}
-
-
-def is_validator_request(request: web.BaseRequest, decision: Decision) -> bool:
-    """The guard marks these like requests for the persistent cache, which has nothing below their path."""
-    is_marked = decision.allowed is not None and decision.allowed.nodes == 0
-    return is_marked and _VALIDATOR_ROUTE.fullmatch(request.path) is not None
 
 
 class ValidatorRequests:
