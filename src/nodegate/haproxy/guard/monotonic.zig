@@ -287,18 +287,21 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         shown = shown_block.read(text, ticket.fields, if (options.names_head) .head else .claim);
     }
     const id = std.fmt.parseInt(u64, response.node, 10) catch return true;
-    if (shown) |named| {
+    if (shown != null and isOldClaim(ticket.pool, shown.?)) {
+        _ = node_heights.report(ticket.pool, response.node, response.server, shown.?, ticket.started, now);
+    } else if (shown) |named| {
         const store = cache.lock();
         defer cache.unlock();
         const is_trusted = store.learn(ticket.pool, .{ .id = response.node, .server = response.server }, named, ticket.started, now);
         if (is_trusted and named.evidence == .head and named.block.hash != 0) markAsNew(store, ticket.pool, response.body) catch {};
     }
+    const batch_height = if (options.is_batch) highestInBatch(ticket.pool, id, response, now) else 0;
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return true;
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    if (options.is_batch) learnFromBatch(pool, node, response.body, ticket.started, now);
+    if (options.is_batch) pool.learn(node, .{ .block = .{ .height = batch_height }, .evidence = .claim }, ticket.started, now);
     const client = node_heights.client(pool, ticket.client, now);
     // Load balancing follows a write, too (config/backend/writers.py).
     if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
@@ -339,9 +342,20 @@ fn markAsNew(store: *Store, pool: []const u8, body: []const u8) !void {
 }
 
 /// Shared: any call of a batch may have shown a new block, although the ticket has only one method's fields.
-fn learnFromBatch(pool: *node_heights.Pool, node: *node_heights.Node, body: []const u8, started: history.Stamp, now: i64) void {
-    const height = shown_block.highestInBatch(classify.decompressed(body, .all), node.mayHave(now) +| max_batch_lead);
-    pool.learn(node, .{ .block = .{ .height = height }, .evidence = .claim }, started, now);
+/// The body is inflated and scanned without the lock, which all threads need.
+fn highestInBatch(pool_name: []const u8, id: u64, response: Response, now: i64) u64 {
+    const known_height = locked: {
+        defer node_heights.unlock();
+        const pool = node_heights.lock(pool_name) orelse return 0;
+        const node = pool.findOrAdd(id, response.server) orelse return 0;
+        break :locked node.mayHave(now);
+    };
+    return shown_block.highestInBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
+}
+
+/// True for a block far below the head, as in an indexer's receipts. It cannot outdate the head cache, so it needs no lock on it.
+fn isOldClaim(pool: []const u8, shown: floors.Shown) bool {
+    return shown.evidence == .claim and shown.block.height < pools.headOf(pool) - reorg_blocks;
 }
 
 /// Run `work` under panic protection, and return its output; empty after a panic.

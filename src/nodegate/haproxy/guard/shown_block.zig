@@ -78,7 +78,12 @@ fn parseHash(value: []const u8) u64 {
 /// A number or a string with one, decimal or hexadecimal. Null if it may be truncated.
 fn number(value: []const u8) ?u64 {
     const start: usize = @intFromBool(startsWith(u8, value, "\""));
-    const end = std.mem.findAnyPos(u8, value, start, "\",}] \r\n") orelse return null;
+    const end = for (value[start..], start..) |byte, index| {
+        switch (byte) {
+            '"', ',', '}', ']', ' ', '\r', '\n' => break index,
+            else => {},
+        }
+    } else return null;
     const digits = value[start..end];
     if (startsWith(u8, digits, "0x")) return std.fmt.parseUnsigned(u64, digits[2..], 16) catch null;
     return std.fmt.parseUnsigned(u64, digits, 10) catch null;
