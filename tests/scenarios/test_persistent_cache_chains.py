@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
 from typing import Any
 
 import aiohttp
 import psutil
 import pytest
 
+from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.haproxy.runtime.alive import find_processes
 from support import until
 from support.anvil import Anvil, SharedChain, ask, needs_anvil
 from support.cache_rig import get_logs, rpc
@@ -96,6 +100,40 @@ async def test_a_backfill_is_cached_across_crashes_but_not_across_a_deep_reorg_o
             await extend(chain, 20)
             await gateway.start()
             assert await hits(gateway.url, node) == 0
+            await until_cached(gateway.url, node)
+
+
+SLOW_RELAY_START = """
+import pathlib, sys, time
+
+hold = pathlib.Path(__file__).with_name("hold")
+if "nodegate.relay" in sys.orig_argv and hold.exists():
+    hold.with_name("held").touch()
+    while hold.exists():
+        time.sleep(0.05)
+"""
+"""A `sitecustomize` module, which keeps a new relay from starting while the file `hold` exists."""
+
+
+async def test_no_finalized_read_waits_for_the_successor_of_a_killed_relay(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(SLOW_RELAY_START)
+    async with SharedChain("one") as chain:
+        (node,) = chain.peers
+        await extend(chain, 5)
+        async with Gateway(chain.peers, toml=TRUSTING, start=False) as gateway:
+            gateway.prefix = ("env", f"PYTHONPATH={tmp_path}")
+            await gateway.start()
+            await until_cached(gateway.url, node)
+
+            (tmp_path / "hold").touch()
+            try:
+                (relay,) = find_processes(KNOWN_MODULES, gateway.state / "haproxy")
+                psutil.Process(relay).kill()
+                await until((tmp_path / "held").exists, what="the next relay starts")
+                async with asyncio.timeout(60):
+                    await hits(gateway.url, node)  # each response is compared with the node's
+            finally:
+                (tmp_path / "hold").unlink()
             await until_cached(gateway.url, node)
 
 

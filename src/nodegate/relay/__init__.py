@@ -17,6 +17,6 @@ The daemon supervises it with `nodegate.gateway.relay`. What it shares with HAPr
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
-REVISION = 3
+REVISION = 4
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
 of another revision is replaced, even if it has the same version."""

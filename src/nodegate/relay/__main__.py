@@ -59,12 +59,21 @@ async def _return_freed_memory() -> None:
             libc.malloc_trim(0)
 
 
+def _take_listener() -> socket.socket:
+    """The socket on standard input. A second descriptor would keep it listening after it is closed, and connections
+    would wait there until the process ends."""
+    listener = socket.socket(fileno=os.dup(0))
+    with Path(os.devnull).open("rb") as empty:
+        os.dup2(empty.fileno(), 0)
+    return listener
+
+
 async def _main(service: Service, directory: Path) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     trimming = asyncio.create_task(_return_freed_memory())
-    await service(directory, socket.socket(fileno=os.dup(0)), stop)
+    await service(directory, _take_listener(), stop)
     trimming.cancel()
 
 

@@ -301,6 +301,8 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     http = _http_server(server)
     sharing = await asyncio.get_running_loop().create_unix_server(http, sock=shared.dup(), backlog=BACKLOG)
     paths.new_requests_socket.replace(paths.requests_socket)
+    with suppress(FileExistsError):
+        paths.ready_socket.symlink_to(paths.requests_socket.name)
     listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)
     with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)

@@ -137,12 +137,17 @@ class RelayProcess:
             listener.bind(str(new))
             listener.listen(BACKLOG)
             if not replaces:
+                self._paths.ready_socket.unlink(missing_ok=True)
                 # Until the relay has its second socket, both names lead to this one.
                 self._paths.new_requests_socket.unlink(missing_ok=True)
                 self._paths.new_requests_socket.symlink_to(self._socket_path.name)
                 self._paths.new_requests_socket.replace(self._paths.requests_socket)
                 new.replace(self._socket_path)
             if lazily and not replaces:
+                if (
+                    self._child is None
+                ):  # a request with a fallback triggers only the first start, and waits for it
+                    self._paths.ready_socket.symlink_to(self._paths.requests_socket.name)
                 self._is_deferred = True
                 try:
                     # Listen even if it is not needed yet: the first client may come right after the first node.

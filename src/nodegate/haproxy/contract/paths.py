@@ -75,6 +75,8 @@ class Paths:
     """HTTP on a UNIX socket: the listener that the relay shares with its workers."""
     new_requests_socket = _File("requests.new")
     """Where that socket is created, to replace the previous one atomically."""
+    ready_socket = _File("ready.sock")
+    """A link to `requests_socket` for requests with a fallback. It is missing while a relay restarts, so they do not wait."""
     reads_socket = _File("reads.sock")
     """HTTP on a UNIX socket: the relay's own requests to nodes."""
     evidence_socket = _File("evidence.sock")

@@ -75,8 +75,9 @@ def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
     """The `relay` backend with a second server. If the relay refuses the connection or dies, the request is retried
     through `calls`, with a decision that leads to a node. That needs no health check, so no request fails."""
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
+    replaced = (words("timeout", "connect"), words("server-template", "service"))
     lines = (
-        *(line for line in relay.lines if line[:2] != words("timeout", "connect")),
+        *(line for line in relay.lines if line[:2] not in replaced),
         words("balance", "first"),
         words("retry-on", "conn-failure", "empty-response"),
         words("timeout", "connect", "100ms"),  # also the pause before a retry
@@ -85,6 +86,7 @@ def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
         words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *cond("srv_name", "-m", "beg", _FALLBACK)),
+        words("server-template", "service", 1, f"unix@{gateway.paths.ready_socket}"),
         words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}"),
     )
     return Backend(name=BACKEND + policy, lines=lines)
