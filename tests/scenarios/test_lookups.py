@@ -27,6 +27,7 @@ pytestmark = pytest.mark.scenario
 HEAD = 1000
 NULL = responding({"result": None})
 FOUND = responding({"result": {"status": "0x1"}})
+LATEST = rpc("eth_getBlockByNumber", "latest", False)
 OWN_CLIENT = "192.0.2.1"
 NEW_CLIENTS = ipaddress.ip_network("198.18.0.0/15").hosts()
 
@@ -164,20 +165,47 @@ async def test_an_unconfirmed_result_is_replaced_only_if_a_node_that_is_ahead_ha
                 assert response["result"] == (ahead or unconfirmed), method
 
 
-async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg() -> None:
-    def on_branch(digit: str, found: object) -> Callable[[Request], bytes]:
-        head = {"hash": "0x" + digit * 64, "number": hex(HEAD)}
-        return responding(lambda call: {"result": head if "Block" in call["method"] else found})
+def on_branch(digit: str, found: object, height: int = HEAD) -> Callable[[Request], bytes]:
+    """A node whose head has a hash of this digit, and that has the result `found` for any lookup."""
+    head = {"hash": "0x" + digit * 64, "number": hex(height)}
+    return responding(lambda call: {"result": head if "Block" in call["method"] else found})
 
+
+async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg() -> None:
     async with rpc_pool() as pool:
         await set_heights(pool, HEAD, HEAD, HEAD)
         other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
-        pool.reset(on_branch("a", None), on_branch("b", {"status": "0x1"}), on_branch("a", None))
-        latest = rpc("eth_getBlockByNumber", "latest", False)
-        await pool.call(latest)
+        pool.reset(*[on_branch("a", None)] * 3)
+        await pool.call(LATEST)
+        await pool.call(LATEST, by=other_client)
         assert (await pool.call(receipt(1)))["result"] is None
-        await pool.call(latest, by=other_client)
+        pool.reset(on_branch("a", None), on_branch("b", {"status": "0x1"}), on_branch("a", None))
+        await pool.call(LATEST, by=other_client)
         assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+@pytest.mark.parametrize("is_own_seen_last", [False, True])
+@pytest.mark.parametrize("winner", ["own", "other"])
+async def test_a_lookup_that_two_branches_answer_differently_fails_until_one_of_them_has_won(
+    winner: str, is_own_seen_last: bool
+) -> None:
+    found = {"blockHash": "0x" + "b" * 64, "blockNumber": hex(HEAD), "cumulativeGasUsed": "0x1"}
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        own, other = on_branch("a", None), on_branch("b", found)
+        pool.reset(own, other, own)
+        for client in sorted(
+            (OWN_CLIENT, other_client), key=lambda each: (each == OWN_CLIENT) == is_own_seen_last
+        ):
+            await pool.call(LATEST, by=client)
+        assert "try again soon" in (await pool.call(receipt(1)))["error"]["message"]
+
+        if winner == "own":
+            pool.reset(on_branch("c", None, HEAD + 1), other, own)
+        else:
+            pool.reset(own, on_branch("c", found, HEAD + 1), own)
+        assert (await pool.call(receipt(1)))["result"] == (found if winner == "other" else None)
 
 
 async def test_a_lookup_reaches_the_node_that_has_shown_a_new_block_in_a_batch() -> None:

@@ -270,6 +270,17 @@ async def test_a_node_of_the_same_height_needs_the_hash_of_the_block_that_a_clie
         assert await pool.read(*NONCE) == "6b"
 
 
+async def test_after_its_node_has_died_a_client_gets_no_other_block_of_the_height_that_it_has_seen() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        await pool.read(*LATEST)
+        await pool.own_node.stop()
+        assert rule(await pool.send(*NONCE)) == "block-unavailable"
+        pool.other.height = 7
+        assert await pool.read(*NONCE) == "7a"
+
+
 async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_has_seen_the_block() -> None:
     async with two_nodes() as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=5)})

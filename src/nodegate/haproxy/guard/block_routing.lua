@@ -85,7 +85,7 @@ local function ask_for_block(socket, pool, node, height)
   end
 end
 
-local probe -- (socket, pool, node, block): ask a node for the block, unless it has just been asked. True if it has it
+local probe -- (socket, pool, node, block): ask a node for the block or its head, unless it has just been asked. True if it has it
 local lane_nodes -- shared with log_index.lua
 
 do

@@ -41,7 +41,7 @@ fn serverWith(request: Request, at: i64) []const u8 {
     var count: usize = 0;
     const own = if (request.last_server != 0) request.last_server else homeOf(pool, request.pool, request.client, at);
     for (pool.nodes()) |*node| {
-        if (needs_branch and !pool.isOnNewestBranch(node, pool.last_stamp)) continue;
+        if (needs_branch and !pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
         const is_own = is_sticky and node.id == own;
         const has_reported = node.recent(at) >= height;
         // A probe alone diverts only calls that name the block: the client's own node may just not have been probed yet.

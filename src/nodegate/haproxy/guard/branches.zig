@@ -1,7 +1,8 @@
 //! Which of a pool's competing blocks is the newer one. Pure.
 //!
 //! Only the nodes know their fork choice. So the block of a height that was seen last counts as its winner, and the others
-//! as orphans, until a node replaces the winner.
+//! as orphans. That is a guess, since a node that lags may show an orphan late. The fork is *decided* once a node has
+//! replaced one of the blocks with the winner.
 
 const std = @import("std");
 const Block = @import("block_history.zig").Block;
@@ -13,6 +14,7 @@ const Rivals = struct {
     height: u64 = 0,
     winner: u64 = 0,
     orphans: [3]u64 = @splat(0),
+    is_decided: bool = true,
 
     fn hasOrphan(self: *const Rivals, hash: u64) bool {
         return hash != 0 and std.mem.findScalar(u64, &self.orphans, hash) != null;
@@ -42,10 +44,14 @@ pub const Branches = struct {
         if (block.hash == 0) return;
         const rivals = &self.slots[block.height % max_heights];
         if (rivals.height != block.height) rivals.* = .{ .height = block.height };
-        if (rivals.winner == block.hash) return;
+        if (rivals.winner == block.hash) {
+            if (rivals.hasOrphan(previous)) rivals.is_decided = true;
+            return;
+        }
         const is_node_behind = rivals.hasOrphan(block.hash) and rivals.winner != 0 and rivals.winner != previous;
         if (is_node_behind) return;
         if (rivals.winner != 0) self.fork_height = @max(self.fork_height, block.height);
+        rivals.is_decided = rivals.winner == 0 or rivals.winner == previous;
         rivals.setWinner(block.hash);
     }
 
@@ -67,6 +73,17 @@ pub const Branches = struct {
 
     pub fn isOrphan(self: *const Branches, block: Block) bool {
         return (self.find(block.height) orelse return false).hasOrphan(block.hash);
+    }
+
+    /// False if it is only a guess which block of this height is the newest.
+    pub fn isDecided(self: *const Branches, height: u64) bool {
+        return (self.find(height) orelse return true).is_decided;
+    }
+
+    /// True if a node with the head `block` is known to be further than one with the head `other`.
+    pub fn isNewer(self: *const Branches, block: Block, other: Block) bool {
+        if (block.height != other.height) return block.height > other.height;
+        return self.isWinner(block) and self.isOrphan(other) and self.isDecided(block.height);
     }
 
     /// True if the block has not been seen before, but another one of its height has.

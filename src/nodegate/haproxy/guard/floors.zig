@@ -106,18 +106,20 @@ pub const Floor = struct {
         const known = node.history.highest(read.started);
         if (known.height != self.block.height) return known.height > self.block.height;
         if (self.block.hash == 0) return true;
+        if (known.hash != 0) return pool.branches.isNewer(known, self.block);
         // The node may have another block of that height. The floor's own node may have replaced it.
-        return read.node != self.node and !(pool.branches.isWinner(self.block) and self.hasLiveSource(pool, now));
+        return read.node != self.node and !pool.branches.isWinner(self.block);
     }
 
-    /// True if the node of `read` was on the pool's newest branch, and had a higher block or the one that replaced the floor.
-    /// That is weaker than `allows`, because the newest branch is a guess.
+    /// True if the node of `read` had left the floor behind, perhaps on another branch. Either it was on the pool's newest
+    /// branch, or it was further than the floor's own node has been since.
     pub fn isPassedBy(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
-        if (!pool.isOnNewestBranch(node, read.started)) return false;
         const known = node.history.highest(read.started);
-        if (known.height != self.block.height) return known.height > self.block.height;
-        return pool.branches.isOrphan(self.block) and pool.branches.isWinner(known);
+        if (pool.isOnNewestBranch(node, read.started) and pool.branches.isNewer(known, self.block)) return true;
+        const source = pool.byId(self.node) orelse return false;
+        const head = source.history.headAfter(self.at, source.has_hashes) orelse return false;
+        return known.height >= self.block.height and pool.branches.isNewer(known, head.block);
     }
 
     /// While nodes are on different branches, a height proves nothing. But if the floor's node is gone, and its block is not

@@ -19,7 +19,8 @@ local has_complete_logs -- (txn, socket, node): false if the node's last respons
 do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
-  local MAX_RESENDS = 2
+  local MAX_FAILED_RESENDS = 2
+  local NODE_LINE = "\n(%d+) (%d) (%d) (%d) (%d) (%d) (%d) ([^\n]+)" -- see `writeState` in monotonic.zig
   local HASH_LENGTH = 66
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
@@ -57,8 +58,9 @@ do
     local ticket, height, held, writing = match(text, "^([^\n]*)\n(%d+) (%d) (%d)\n")
     local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", is_writing = writing == "1", open = {}, nodes = {} }
     local pinned = txn:get_var("txn.pinned") -- a quorum read has chosen its node
-    for id, preferred, has, open, home, usable, server in string.gmatch(text, "\n(%d+) (%d) (%d) (%d) (%d) (%d) ([^\n]+)") do
+    for id, preferred, has, open, home, usable, newest, server in string.gmatch(text, NODE_LINE) do
       local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
+      node.is_on_newest_branch = newest == "1"
       if node.is_open then table.insert(state.open, node) end
       if usable == "1" and (not pinned or server == pinned) and is_up(txn, server) and not is_unindexed(txn, server) then
         table.insert(state.nodes, node)
@@ -142,8 +144,10 @@ do
       state = read_state(txn)
       -- Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up.
       local needs_home = state.is_writing and state.home and look < #LOOK_DELAYS_MS
+      -- If the floor is an orphan, only a higher head shows that a node has passed it.
+      local asks_for_head = look > 2 and look % 2 == 1
       for _, node in ipairs(nodes_to_ask(state, turn + look, look == 1 or needs_home)) do
-        probe(socket, pool, node, state.height)
+        probe(socket, pool, node, not asks_for_head and state.height or nil)
       end
       state = read_state(txn)
       local node = best_node(state, turn)
@@ -183,40 +187,120 @@ do
     if not is_balanced then txn:set_var("txn.ahead", node.server) end
   end, 1)
 
-  -- True if the client may get this response, which `node` sent after `ticket` was issued. It then counts as seen.
-  local function is_new_enough(node, ticket, text, is_lookup)
-    return not guard.floor_check(node.id .. (is_lookup and "|=behind|" or "|resent|") .. ticket, node.server, text or "")
+  -- In the following, a *copy* is one node's response to the client's request: { node, status, text, headers }.
+
+  local function current_copy(txn)
+    local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
+    return { node = node, status = txn.f:status(), text = txn.f:res_body() or "" }
   end
 
-  -- A lookup's node may have been chosen because it is ahead of the client's own, which would not find the item. If so, this
-  -- asks for its head, and returns it and the state.
-  local function recheck_responder(txn, socket)
-    local is_retried = string.find(txn:get_var("txn.tried") or "", "=behind$")
-    if not (txn:get_var("txn.lookups") and (is_retried or txn:get_var("txn.ahead") == txn.f:srv_name())) then return end
-    local responder = { id = txn.f:srv_id(), server = txn.f:srv_name() }
-    ask_for_block(socket, txn:get_var("txn.pool"), responder)
-    return responder, read_state(txn)
-  end
-
-  -- The response of a node that has the floor, if there is one, and the floor's height.
-  local function resend(txn, socket, body, max_bytes)
+  -- Send the client's request to `node`. Returns its copy, or nil if it has failed.
+  local function call_again(txn, socket, node)
+    local body = txn:get_var("txn.resend")
     local request = { body = body ~= "" and body or nil, target = txn:get_var("txn.target"), accept = txn:get_var("txn.accept") }
-    local node, state = recheck_responder(txn, socket)
-    local is_lookup = node ~= nil
-    for _ = node and 0 or 1, MAX_RESENDS do
-      if not node then node, state = await_floor(txn, socket) end
-      if not (node and body) then break end
-      local response = call_node(socket, txn:get_var("txn.pool"), node, request, RESEND_TIMEOUT_MS)
-      if response and #(response.body or "") > max_bytes then break end
-      if response and not has_complete_logs(txn, socket, node) then break end
-      if response and is_new_enough(node, state.ticket, response.body, is_lookup) then return response end
-      node, is_lookup = nil, false
-    end
-    return nil, state.height
+    local response = call_node(socket, txn:get_var("txn.pool"), node, request, RESEND_TIMEOUT_MS)
+    return response and { node = node, status = response.status, text = response.body or "", headers = response.headers }
   end
 
-  local function error_reply(txn, body, text)
+  -- True if the client may get this copy, which was requested after `ticket` was issued. It then counts as seen.
+  local function is_new_enough(copy, ticket, is_lookup)
+    local detour = is_lookup and "=behind" or "resent"
+    return not guard.floor_check(concat({ copy.node.id, detour, ticket }, "|"), copy.node.server, copy.text)
+  end
+
+  -- The ids of the nodes that may have what the copy's lookups lack, and the grade of each lookup. Records what its node has and
+  -- lacks, so that polls for a pending transaction ask it only once per block.
+  local function read_lookups(txn, copy)
+    local decision, lookups = txn:get_var("txn.line"), txn:get_var("txn.lookups")
+    local ids, _, grades = guard.alternatives(txn.f:be_name(), decision, lookups, tonumber(copy.node.id), copy.status, copy.text, false)
+    return ids, grades or ""
+  end
+
+  -- True if `copy` lacks nothing that `own` has, and has something more or `may_be_equal`.
+  local function is_better(txn, copy, own, may_be_equal)
+    local _, own_grades = read_lookups(txn, own)
+    local _, grades = read_lookups(txn, copy)
+    -- A pruned node may return an empty list for what it lacks.
+    for _, pattern in ipairs({ '"result"%s*:%s*%[%s*%]', '"error"%s*:%s*{' }) do
+      if count_in(copy.text, pattern) > count_in(own.text, pattern) then return false end
+    end
+    for index = 1, #own_grades do
+      if string.sub(grades, index, index) < string.sub(own_grades, index, index) then return false end
+    end
+    return grades ~= own_grades or (may_be_equal and not string.find(own_grades, "[01]"))
+  end
+
+  local function node_with_id(state, id)
+    for _, node in ipairs(state.nodes) do
+      if node.id == id then return node end
+    end
+  end
+
+  -- A node of the lane that may have what the copy's lookups lack.
+  local function node_ahead_of(txn, copy, state)
+    if not txn:get_var("txn.lookups") then return end
+    for id in string.gmatch((read_lookups(txn, copy)), "%d+") do
+      local node = node_with_id(state, id)
+      if node then return node end
+    end
+  end
+
+  -- Like `call_again`, once the guard knows how far the node and the client have got. The copy also has the node's `height`
+  -- and the `ticket`.
+  local function call_finder(txn, socket, node)
     local pool = txn:get_var("txn.pool")
+    close_reads(socket, pool, read_state(txn), node)
+    local height = ask_for_block(socket, pool, node)
+    local ticket = read_state(txn).ticket
+    local copy = call_again(txn, socket, node)
+    if not copy then return end
+    copy.height = height or 0
+    copy.ticket = ticket
+    return copy
+  end
+
+  -- True if `node` is further than the node of `found`. What only that one has found is then an orphan.
+  local function has_passed(txn, socket, node, found)
+    local height = ask_for_block(socket, txn:get_var("txn.pool"), node) or 0
+    if height ~= found.height then return height > found.height end
+    local known = node_with_id(read_state(txn), node.id)
+    return known ~= nil and known.is_on_newest_branch
+  end
+
+  -- A copy that the client may get; nil if there is none.
+  --
+  -- It is that of a node with the floor, unless a *finder* has more for the request's lookups. A finder that lacks the floor is
+  -- on another branch. If that is the newer one, the client follows it, and if it is the older one, its result is an orphan.
+  -- While nobody can tell, either copy may be wrong, so the request waits. `own` is a copy that the finder's must improve on.
+  local function resend(txn, socket, max_bytes, finder, own)
+    local function is_usable(copy) return #copy.text <= max_bytes and has_complete_logs(txn, socket, copy.node) end
+    local deadline = now_ms() + LOOK_DEADLINE_MS
+    local failures = 0
+    for _, delay in ipairs(LOOK_DELAYS_MS) do
+      if delay > 0 then core.msleep(delay) end
+      local found = finder and call_finder(txn, socket, finder)
+      if found and not is_usable(found) then return end
+      if found and (not own or is_better(txn, found, own)) and is_new_enough(found, found.ticket, true) then return found end
+
+      local node, state = await_floor(txn, socket)
+      if not node then return end
+      local is_found_orphan = found and has_passed(txn, socket, node, found)
+      local copy = call_again(txn, socket, node)
+      if copy and not is_usable(copy) then return end
+      if copy and is_new_enough(copy, state.ticket) then
+        own = copy
+        if finder and (not found or is_found_orphan or not is_better(txn, found, own)) then return own end
+        finder = finder or node_ahead_of(txn, own, state)
+        if not finder then return own end
+      else
+        failures = failures + 1
+      end
+      if failures == MAX_FAILED_RESENDS or (found and now_ms() > deadline) then return end
+    end
+  end
+
+  local function error_reply(txn, text)
+    local pool, body = txn:get_var("txn.pool"), txn:get_var("txn.resend")
     local calls, is_batch = calls_in(pool, body or "")
     if not body or #calls == 0 then calls, is_batch = { { id = "null" } }, false end
     local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, text) })
@@ -226,9 +310,9 @@ do
     return reply
   end
 
-  local function node_reply(txn, response)
-    local reply = txn:reply({ status = response.status, body = response.body })
-    for name, values in pairs(response.headers) do
+  local function node_reply(txn, copy)
+    local reply = txn:reply({ status = copy.status, body = copy.text })
+    for name, values in pairs(copy.headers) do
       if name == SHOWN_NODE then
         reply:add_header(NODE, values[0])
       elseif not DROPPED_HEADERS[name] and name ~= NODE and not string.find(name, "^access%-control%-") then
@@ -244,37 +328,25 @@ do
     txn:done(reply)
   end
 
+  local function resent_reply(txn, socket, max_bytes, finder, own)
+    local copy = txn:get_var("txn.resend") and resend(txn, socket, max_bytes, finder, own)
+    if copy then return node_reply(txn, copy) end
+    return error_reply(txn, string.format(NO_FLOOR, read_state(txn).height))
+  end
+
+  -- True if the responding node was chosen for a lookup, because it may have what the client's own node lacks.
+  local function is_from_finder(txn)
+    local is_retried = string.find(txn:get_var("txn.tried") or "", "=behind$")
+    return txn:get_var("txn.lookups") and (is_retried or txn:get_var("txn.ahead") == txn.f:srv_name())
+  end
+
   core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes)
     -- Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
-    local current = { server = txn.f:srv_name() }
-    close_reads(socket, txn:get_var("txn.pool"), read_state(txn), current)
+    local responder = current_copy(txn).node
+    close_reads(socket, txn:get_var("txn.pool"), read_state(txn), responder)
     if not is_older(txn) then return end
-    local body = txn:get_var("txn.resend")
-    local response, height = resend(txn, socket, body, tonumber(max_bytes))
-    if response then return replace_response(txn, node_reply(txn, response)) end
-    replace_response(txn, error_reply(txn, body, string.format(NO_FLOOR, height)))
+    replace_response(txn, resent_reply(txn, socket, tonumber(max_bytes), is_from_finder(txn) and responder))
   end, 2)
-
-  -- The grade of each of the request's lookups in this response of the server. Records what that node has and lacks, so that
-  -- polls for a pending transaction ask it only once per block.
-  local function grades_of(txn, id, text)
-    local _, _, grades = guard.alternatives(txn.f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), tonumber(id), 200, text, false)
-    return grades or ""
-  end
-
-  -- True if `text` lacks nothing that the current response has, and has something more or `may_be_equal`.
-  local function is_better(txn, id, text, may_be_equal)
-    local own_text = txn.f:res_body() or ""
-    local own, other = grades_of(txn, txn.f:srv_id(), own_text), grades_of(txn, id, text)
-    -- A pruned node may return an empty list for what it lacks.
-    for _, pattern in ipairs({ '"result"%s*:%s*%[%s*%]', '"error"%s*:%s*{' }) do
-      if count_in(text, pattern) > count_in(own_text, pattern) then return false end
-    end
-    for index = 1, #own do
-      if string.sub(other, index, index) < string.sub(own, index, index) then return false end
-    end
-    return own ~= other or (may_be_equal and not string.find(own, "[01]"))
-  end
 
   -- True if any node can serve each call, or it is a lookup by hash that may be about a new block.
   local function may_leave_lane(pool, body)
@@ -298,15 +370,15 @@ do
 
   -- The reply with which `node` improves on the current response, if it does.
   local function better_reply(txn, socket, node, max_bytes, is_unconfirmed)
-    local pool, body = txn:get_var("txn.pool"), txn:get_var("txn.resend")
-    if not is_up(txn, node.server) and not may_leave_lane(pool, body) then return end
+    if not is_up(txn, node.server) and not may_leave_lane(txn:get_var("txn.pool"), txn:get_var("txn.resend")) then return end
+    local own = current_copy(txn)
     local ticket = ticket_for(txn, socket, node)
-    local response = call_node(socket, pool, node, { body = body }, RESEND_TIMEOUT_MS)
-    local text = response and response.body
+    local copy = call_again(txn, socket, node)
     -- A preconfirmed receipt may have the same grade as the real one.
-    if not (text and is_better(txn, node.id, text, is_unconfirmed) and has_complete_logs(txn, socket, node)) then return end
-    if #text > max_bytes then return not is_unconfirmed and error_reply(txn, body, ONLY_OUTSIDE) end
-    if not ticket or is_new_enough(node, ticket, text, true) then return node_reply(txn, response) end
+    if not (copy and is_better(txn, copy, own, is_unconfirmed) and has_complete_logs(txn, socket, node)) then return end
+    if #copy.text > max_bytes then return not is_unconfirmed and error_reply(txn, ONLY_OUTSIDE) end
+    if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end
+    if is_better(txn, copy, own) then return resent_reply(txn, socket, max_bytes, node, own) end
   end
 
   core.register_action("nodegate_side_lookup", { "http-res" }, function(txn, socket, max_bytes)

@@ -13,13 +13,13 @@ const guard = @import("guard.zig");
 const haproxy = @import("haproxy.zig");
 const history = @import("block_history.zig");
 const lines = @import("cache/miss.zig");
+const new_hashes = @import("new_hashes.zig");
 const node_heights = @import("node_heights.zig");
 const policies = @import("policy.zig");
 const pools = @import("pools.zig");
 const shown_block = @import("shown_block.zig");
 const writes = @import("writes.zig");
 const Lua = api.Lua;
-const Store = @import("cache/store.zig").Store;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
 
@@ -293,7 +293,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         const store = cache.lock();
         defer cache.unlock();
         const is_trusted = store.learn(ticket.pool, .{ .id = response.node, .server = response.server }, named, ticket.started, now);
-        if (is_trusted and named.evidence == .head and named.block.hash != 0) markAsNew(store, ticket.pool, response.body) catch {};
+        if (is_trusted and named.evidence == .head and named.block.hash != 0) markAsNew(ticket.pool, response.body, now);
     }
     const batch_height = if (options.is_batch) highestInBatch(ticket.pool, id, response, now) else 0;
     defer node_heights.unlock();
@@ -329,15 +329,15 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
 }
 
 /// Shared: lookups of a head block and its transactions must not go to a lane that lacks the node which has shown it.
-fn markAsNew(store: *Store, pool: []const u8, body: []const u8) !void {
+fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
-    if (!std.mem.startsWith(u8, block_hash, "\"0x") or store.isNew(pool, block_hash[1..])) return;
-    try store.addNewHashes(pool, block_hash[3..][0..history.hash_digits]);
+    if (!std.mem.startsWith(u8, block_hash, "\"0x") or new_hashes.contains(pool, block_hash[1..])) return;
+    new_hashes.add(pool, block_hash[3..][0..history.hash_digits], now);
     const list = shown_block.valueAt(classify.decompressed(body, .all), "transactions") orelse return;
     var items = std.mem.tokenizeAny(u8, std.mem.sliceTo(list, ']'), "[, \t\r\n");
     while (items.next()) |item| {
         if (!std.mem.startsWith(u8, item, "\"0x") or item.len < 3 + history.hash_digits) return;
-        try store.addNewHashes(pool, item[3..][0..history.hash_digits]);
+        new_hashes.add(pool, item[3..][0..history.hash_digits], now);
     }
 }
 
@@ -429,7 +429,7 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
 }
 
 /// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
-/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE SERVER` per node. With `release`, the client gives its floor up first.
+/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node. With `release`, the client gives its floor up first.
 fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
@@ -449,7 +449,10 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
         } else false;
         const has_floor = ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = ticket.routed }, null, now);
         try out.print("{d} ", .{node.id});
-        for ([_]bool{ node.preferred, has_floor, is_open, is_sticky and node.id == home_id, node.listed and node.isReachable(now) }) |flag| {
+        const is_home = is_sticky and node.id == home_id;
+        const is_usable = node.listed and node.isReachable(now);
+        const is_newest = pool.isOnNewestBranch(node, ticket.routed);
+        for ([_]bool{ node.preferred, has_floor, is_open, is_home, is_usable, is_newest }) |flag| {
             try out.writeAll(if (flag) "1 " else "0 ");
         }
         try out.print("{s}\n", .{node.name()});

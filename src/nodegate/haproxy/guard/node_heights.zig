@@ -158,9 +158,17 @@ pub const Pool = struct {
     /// True if the node is known to have gone through the pool's last reorg by `at`, or there was none.
     pub fn isOnNewestBranch(self: *const Pool, node: *const Node, at: Stamp) bool {
         const fork = self.branches.winnerAt(self.branches.fork_height);
-        if (fork.hash == 0 or node.history.contained(fork, at)) return true;
+        if (fork.hash == 0) return true;
+        if (self.branches.isDecided(fork.height) and node.history.contained(fork, at)) return true;
         const highest = node.history.highest(at);
         return highest.height > fork.height and !self.branches.isOrphan(highest);
+    }
+
+    /// Like `isOnNewestBranch`, but also true for a node with any block of a fork that is not decided yet.
+    pub fn mayBeOnNewestBranch(self: *const Pool, node: *const Node, at: Stamp) bool {
+        const height = self.branches.fork_height;
+        if (!self.branches.isDecided(height) and node.history.highest(at).height == height) return true;
+        return self.isOnNewestBranch(node, at);
     }
 
     /// Record what a response of `node` proves, whose request `started` then.

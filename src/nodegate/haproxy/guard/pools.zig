@@ -2,11 +2,11 @@
 
 const std = @import("std");
 const arguments = @import("arguments.zig");
-const cache_binding = @import("cache/binding.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const finalized = @import("finalized.zig");
 const guard = @import("guard.zig");
+const new_hashes = @import("new_hashes.zig");
 const node_heights = @import("node_heights.zig");
 const writes = @import("writes.zig");
 const validation = @import("validator.zig");
@@ -74,7 +74,7 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     const loaded = activePolicy(found) orelse return no_policy;
     var request = base;
     request.pool = pool;
-    request.is_new = cache_binding.isNew;
+    request.is_new = new_hashes.contains;
     request.on_write = addWriter;
     request.is_repeated = @import("cache/admission.zig").isRepeated;
     return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
@@ -216,7 +216,7 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
     const loaded = activePolicy(found) orelse return 0;
     const buffer = allocator.rawAlloc(max_calls_bytes, .@"1", @returnAddress()) orelse return 0;
     defer allocator.rawFree(buffer[0..max_calls_bytes], .@"1", @returnAddress());
-    const result = guard.calls(loaded, found.readHeights(), .{ .body = api.toString(lua, 2), .pool = api.toString(lua, 1), .is_new = cache_binding.isNew }, buffer[0..max_calls_bytes]);
+    const result = guard.calls(loaded, found.readHeights(), .{ .body = api.toString(lua, 2), .pool = api.toString(lua, 1), .is_new = new_hashes.contains }, buffer[0..max_calls_bytes]);
     return api.pushString(lua, result);
 }
 

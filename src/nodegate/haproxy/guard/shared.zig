@@ -8,6 +8,7 @@ const std = @import("std");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const floors = @import("floors.zig");
+const new_hashes = @import("new_hashes.zig");
 const node_heights = @import("node_heights.zig");
 const sightings = @import("failover/sightings.zig");
 const writes = @import("writes.zig");
@@ -23,6 +24,7 @@ pub const State = struct {
     clients: Table(floors.Client, 1 << 17),
     sightings: Table(sightings.Sighting, 1 << 16),
     writes: Table(writes.Write, 1 << 16),
+    new_hashes: Table(new_hashes.NewHash, 1 << 17),
     /// The hash of each pool's name, or 0.
     pool_keys: [max_pools]u64,
     pools: [max_pools]node_heights.Pool,

@@ -39,13 +39,6 @@ fn policyOf(pool: ?[]const u8) ?*const policies.Policy {
     return &loaded.policy;
 }
 
-/// True if the pool has just received the block or transaction with this hash. Called during validation.
-pub fn isNew(pool: []const u8, hash: []const u8) bool {
-    const store = cache.lock();
-    defer cache.unlock();
-    return store.isNew(pool, hash);
-}
-
 // ---- Native converters
 
 var fetches: struct { body: *const haproxy.Fetch, headers: *const haproxy.Fetch, target: *const haproxy.Fetch, server: *const haproxy.Fetch, response_body: *const haproxy.Fetch, response_headers: *const haproxy.Fetch } = undefined;

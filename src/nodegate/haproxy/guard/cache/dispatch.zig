@@ -4,6 +4,7 @@ const std = @import("std");
 const storage = @import("store.zig");
 const cache = @import("lookup.zig");
 const guard = @import("../guard.zig");
+const new_hashes = @import("../new_hashes.zig");
 const policies = @import("../policy.zig");
 const writes = @import("../writes.zig");
 const parseFields = @import("miss.zig").parseFields;
@@ -50,7 +51,7 @@ pub const Operation = struct {
                     .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
                     .announce => |args| {
                         store.announce(args.pool, args.block, self.now);
-                        try store.addNewHashes(args.pool, args.block.hashes);
+                        new_hashes.add(args.pool, args.block.hashes, self.now);
                     },
                     .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
                     .list => {

@@ -1,5 +1,4 @@
-//! The cache store: LRU entries per policy, and the per-pool state that decides whether an entry is still valid. It
-//! also tracks new hashes.
+//! The cache store: LRU entries per policy, and the per-pool state that decides whether an entry is still valid.
 //!
 //! All threads share one store under the mutex in `lookup.zig`. Times are in ms.
 
@@ -12,10 +11,6 @@ const block_history = @import("../block_history.zig");
 const node_heights = @import("../node_heights.zig");
 
 const max_shapes = 10_000;
-const max_new_hashes = 50_000;
-/// A hash counts as new for between this and twice this long.
-const new_hash_ms = 120_000;
-const hash_prefix_digits = block_history.hash_digits;
 /// The `head` of final entries, which are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
 
@@ -100,9 +95,6 @@ pub const Store = struct {
     deliveries: Deliveries = .{},
     /// By shape of call: whether its last result exceeded HAProxy's buffer.
     large_shapes: std.AutoHashMapUnmanaged(u64, bool) = .empty,
-    /// Hashes of recent blocks and transactions: the current set and the previous one.
-    new_hashes: [2]std.AutoHashMapUnmanaged(u64, void) = @splat(.empty),
-    rotated_at: i64 = 0,
     full_purges: u64 = 0,
     swept_at: i64 = 0,
 
@@ -184,29 +176,6 @@ pub const Store = struct {
         self.large_shapes.put(self.allocator, shape, is_large) catch {};
     }
 
-    /// Record new blocks and transactions. `hashes` is their concatenated hash prefixes.
-    pub fn addNewHashes(self: *Store, pool: []const u8, hashes: []const u8) !void {
-        var rest = hashes;
-        while (rest.len >= hash_prefix_digits) : (rest = rest[hash_prefix_digits..]) {
-            if (self.new_hashes[0].count() >= max_new_hashes) self.rotateNewHashes();
-            try self.new_hashes[0].put(self.allocator, hashOf(pool, rest[0..hash_prefix_digits]), {});
-        }
-    }
-
-    fn rotateNewHashes(self: *Store) void {
-        std.mem.swap(std.AutoHashMapUnmanaged(u64, void), &self.new_hashes[0], &self.new_hashes[1]);
-        self.new_hashes[0].clearRetainingCapacity();
-        self.rotated_at = self.swept_at;
-    }
-
-    /// True if the pool has just received the block or transaction with this hash (`0x…`).
-    pub fn isNew(self: *const Store, pool: []const u8, hash: []const u8) bool {
-        if (hash.len < 2 + hash_prefix_digits) return false;
-        var buffer: [hash_prefix_digits]u8 = undefined;
-        const key = hashOf(pool, std.ascii.lowerString(&buffer, hash[2..][0..hash_prefix_digits]));
-        return self.new_hashes[0].contains(key) or self.new_hashes[1].contains(key);
-    }
-
     /// The entry for `key`, if it is of this generation and not older than the head `since`.
     pub fn get(self: *Store, key: []const u8, generation: u64, since: u64) ?*Entry {
         const entry = self.entries.get(key) orelse return null;
@@ -270,7 +239,6 @@ pub const Store = struct {
     /// Remove expired and invalidated entries.
     fn sweep(self: *Store, now: i64) void {
         self.swept_at = now;
-        if (now -| self.rotated_at >= new_hash_ms) self.rotateNewHashes();
         var each = self.iterator();
         while (each.next()) |entry| {
             const pool = self.pools.getPtr(entry.pool()).?;

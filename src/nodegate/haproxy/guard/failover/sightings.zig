@@ -152,18 +152,18 @@ pub const Response = struct {
 
     /// Whether `node` is known to have a block that `other` may have lacked when it got the request.
     fn isAhead(self: Response, node: *const Node, other: *const Node) bool {
-        if (self.isOnNewestBranch(node) and !self.wasOnNewestBranch(other)) return true;
+        if (self.mayBeOnNewestBranch(node) and !self.wasOnNewestBranch(other)) return true;
         const height = node.height(self.now);
         const others_height = other.height(self.now) -| @intFromBool(self.hasAdvanced(other));
         if (node.shownHeight(self.now) > others_height) return true;
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
     }
 
-    fn isOnNewestBranch(self: Response, node: *const Node) bool {
-        return self.pool.isOnNewestBranch(node, self.pool.last_stamp);
+    fn mayBeOnNewestBranch(self: Response, node: *const Node) bool {
+        return self.pool.mayBeOnNewestBranch(node, self.pool.last_stamp);
     }
 
-    /// Whether the node was known to be there when it got the request.
+    /// Whether the node was known to be on the newest branch when it got the request.
     fn wasOnNewestBranch(self: Response, node: *const Node) bool {
         return self.pool.isOnNewestBranch(node, block_history.stampAt(self.request.at));
     }
@@ -171,7 +171,7 @@ pub const Response = struct {
     fn isOnNewerBranch(self: Response, id: u64, other_id: u64) bool {
         const node = self.nodeWithId(id) orelse return false;
         const other = self.nodeWithId(other_id) orelse return false;
-        return self.isOnNewestBranch(node) and !self.isOnNewestBranch(other);
+        return self.mayBeOnNewestBranch(node) and !self.mayBeOnNewestBranch(other);
     }
 
     /// The blocks that a node gains between two probes.
