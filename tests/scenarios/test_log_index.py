@@ -26,7 +26,7 @@ def hash_of(height: int) -> str:
     return f"0x{height:064x}"
 
 
-def node_with(indexed: int) -> Answer:
+def node_with(indexed: int, head: int = HEAD) -> Answer:
     """A node that has all receipts, and has indexed this many of the newest logs."""
 
     def respond(call: dict[str, Any]) -> dict[str, object]:
@@ -34,7 +34,7 @@ def node_with(indexed: int) -> Answer:
             return {"result": LOGS[:indexed]}
         if call["method"] == "eth_getBlockReceipts":
             return {"result": [{"logs": LOGS}]}
-        height = HEAD if call["params"][0] == "latest" else int(call["params"][0], 16)
+        height = head if call["params"][0] == "latest" else int(call["params"][0], 16)
         block = {"number": hex(height), "hash": hash_of(height), "parentHash": hash_of(height - 1)}
         return {"result": {**block, "transactions": [] if height == HEAD else [hash_of(0)]}}
 
@@ -127,6 +127,37 @@ async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check(
             nonlocal has_reorganised
             has_reorganised = False
             response = await call_as_new_client(pool, by_range)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused")
+
+
+async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrived_after_the_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+    partial_logs = responding({"result": [{**LOGS[0], "blockNumber": hex(HEAD + 1)}]})
+    has_imported = False
+
+    def importing(request: Request) -> bytes | None:
+        """The block arrives just before the client's call."""
+        nonlocal has_imported
+        if hex(HEAD - 5).encode() in request.body:
+            has_imported = True
+            return partial_logs(request)
+        if has_imported:
+            return node_with(1, head=HEAD + 1)(request)
+        return node_with(4)(request)
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(importing)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_imported
+            has_imported = False
+            response = await call_as_new_client(pool, to_latest)
             return "logs of the newest blocks" in response.get("error", {}).get("message", "")
 
         await until(is_refused, what="the range is refused")

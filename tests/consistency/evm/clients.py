@@ -202,7 +202,10 @@ class Indexer(Client):
         first = min(max(self._cursor, head - 2 * FINALITY_DEPTH), head)
         self._cursor = head + 1
         query = FILTERS[self._number % len(FILTERS)]
-        await self._fetch_logs(query, first, head)
+        if self._random.random() < 0.2:
+            await self._call("eth_getLogs", {**query, "fromBlock": hex(first), "toBlock": "latest"})
+        else:
+            await self._fetch_logs(query, first, head)
         final = head - FINALITY_DEPTH - self._random.randint(0, 12)
         if self._random.random() < 0.5:
             await self._fetch_logs(query, final - 8, self._random.choice((final, head)))

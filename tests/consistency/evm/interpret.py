@@ -204,13 +204,16 @@ class Interpreter:
 
     def _candidate_ranges(self, query: Json, operation: Operation) -> Iterator[list[Block]]:
         """The blocks of a query on each branch, newest first. The client has seen the end of its range, so a range is
-        shorter only if the chain has shrunk since."""
+        shorter only if the chain has shrunk since. One up to `latest` may end at any head."""
         if "blockHash" in query:
             yield [self.chain.by_hash[query["blockHash"]]]
             return
         first = int(query["fromBlock"], 16)
-        last = int(query["toBlock"], 16)
         views = self.chain.views[: self.truth.newest_version(operation.completed) + 1]
+        if query["toBlock"] == "latest":
+            yield from (list(view.blocks(first, view.head.number)) for view in reversed(views))
+            return
+        last = int(query["toBlock"], 16)
         reached = next(
             (version for version, view in enumerate(views) if view.head.number >= last), len(views)
         )

@@ -7,7 +7,8 @@
 --                                         is late, it sets txn.ahead to one that is not, or to "?", and lists the others in
 --                                         txn.unindexed
 --   lua.nodegate_recheck_logs READS       an action on the response, if txn.indexed has the blocks that were checked. Adds the
---                                         node to txn.unindexed if a reorg has replaced its block since
+--                                         node to txn.unindexed if a reorg has replaced its block since, or if a range up to
+--                                         `latest` may end in a newer block that is not fully indexed
 
 do
   local RECENT_BLOCKS, RECENT_FINAL_BLOCKS = 128, 16 -- older blocks count as indexed
@@ -18,7 +19,10 @@ do
   local STATE_LINE = "(%a+) (%d+) (%S+) ([^\n]+)" -- from the relay: STATE HEIGHT HASH SERVER
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
 
+  local OPEN_ENDED = "latest\n" -- precedes the relay's lines in txn.indexed if the range has no fixed last block
+
   local last_check = {} -- by pool
+  local relay_socket
 
   -- The block whose logs the request needs last, as a parameter for nodes, and whether it is final; nil if it is old.
   local function last_block(txn, pool)
@@ -48,21 +52,27 @@ do
     return string.find("\n" .. guard.nodes_by_block(pool, newest + 1), "\n%d+ %d 1 ") ~= nil
   end
 
-  -- The relay's lines `STATE HEIGHT HASH SERVER` for these nodes; nil if it does not respond.
-  local function check(socket, pool, block, nodes)
+  -- The relay's lines `STATE HEIGHT HASH SERVER` for the query `BLOCK SERVER...`; nil if it does not respond.
+  local function ask_relay(pool, query)
+    local response = core.httpclient():get({
+      url = "http://relay/", dst = "unix@" .. relay_socket, timeout = CHECK_TIMEOUT_MS,
+      headers = { ["x-nodegate-pool"] = { pool }, ["x-nodegate-log-index"] = { query } },
+    })
+    if not response or response.status ~= 200 then return nil end
+    local lines = response.body or ""
+    guard.record_log_check(pool, string.find("\n" .. lines, "\nlate ") ~= nil)
+    return lines
+  end
+
+  -- Like `ask_relay`, unless these nodes have just been checked.
+  local function check(pool, block, nodes)
     local servers = {}
     for index = 1, math.min(#nodes, MAX_NODES) do servers[index] = nodes[index].server end
     local query, last = block .. " " .. concat(servers, " "), last_check[pool]
     local is_reusable = last and last.query == query and now_ms() - last.at < REUSE_MS and not has_late_nodes(pool)
     if is_reusable and not (block == "latest" and has_new_head(pool, last.lines)) then return last.lines end
-    local response = core.httpclient():get({
-      url = "http://relay/", dst = "unix@" .. socket, timeout = CHECK_TIMEOUT_MS,
-      headers = { ["x-nodegate-pool"] = { pool }, ["x-nodegate-log-index"] = { query } },
-    })
-    if not response or response.status ~= 200 then return nil end
-    local lines = response.body or ""
-    last_check[pool] = { query = query, at = now_ms(), lines = lines }
-    guard.record_log_check(pool, string.find("\n" .. lines, "\nlate ") ~= nil)
+    local lines = ask_relay(pool, query)
+    if lines then last_check[pool] = { query = query, at = now_ms(), lines = lines } end
     return lines
   end
 
@@ -94,20 +104,20 @@ do
   end
 
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
-  local function route(txn, sockets, pool, block)
+  local function route(txn, reads, pool, block)
     local nodes = lane_nodes(txn, pool, 0)
     if #nodes == 0 then return true end
-    local lines = check(sockets.relay, pool, block, nodes)
+    local lines = check(pool, block, nodes)
     if not lines then -- the relay is down
       local has_late, was_checked = guard.log_checks(pool)
       return not (has_late or was_checked), block
     end
     local hash = block == "latest" and has_late_nodes(pool) and block_hash(txn)
-    if hash then return route(txn, sockets, pool, hash) end
+    if hash then return route(txn, reads, pool, hash) end
     txn:set_var("txn.indexed", lines)
     local states = parse_states(txn, lines)
     if #states.others == 0 then return true end
-    local usable = with_floor(txn, sockets.reads, states.indexed)
+    local usable = with_floor(txn, reads, states.indexed)
     if #usable > 0 then
       divert(txn, pool, usable, states.others)
       return true
@@ -120,11 +130,14 @@ do
     local pool, deadline = txn:get_var("txn.pool"), now_ms() + DEADLINE_MS
     local block, is_final = last_block(txn, pool)
     if not block then return end
+    local is_open_ended = block == "latest"
+    relay_socket = relay
     for _, delay in ipairs(RETRY_DELAYS_MS) do
       local is_routed
-      is_routed, block = route(txn, { relay = relay, reads = reads }, pool, block)
+      is_routed, block = route(txn, reads, pool, block)
       if is_routed then
         if is_final or block_hash(txn) then return txn:unset_var("txn.indexed") end -- no reorg can change the result
+        if is_open_ended then txn:set_var("txn.indexed", OPEN_ENDED .. (txn:get_var("txn.indexed") or "")) end
         return txn:set_var("txn.not_indexed", not_indexed_error(txn, pool)) -- the body is gone once a node responds
       end
       if now_ms() + delay > deadline then break end
@@ -141,10 +154,27 @@ do
     end
   end
 
-  function has_complete_logs(txn, reads, node)
+  -- The newest block of the logs in a response; nil if the text is compressed or only its beginning.
+  local function newest_block_in(text)
+    if not (string.find(text, "^%s*%b{}%s*$") or string.find(text, "^%s*%b[]%s*$")) then return end
+    local newest = 0
+    for digits in string.gmatch(text, '"blockNumber"%s*:%s*"0x(%x+)"') do newest = math.max(newest, tonumber(digits, 16)) end
+    return newest
+  end
+
+  -- True if the node may have added part of the logs of a block that it imported after the check of `height`.
+  local function may_end_in_late_block(pool, node, height, text)
+    local newest = newest_block_in(text)
+    if newest and newest <= height then return false end
+    local _, head = match(ask_relay(pool, "latest " .. node.server) or "", STATE_LINE)
+    return has_late_nodes(pool) and tonumber(head) ~= height
+  end
+
+  function has_complete_logs(txn, reads, node, text)
     local pool, lines = txn:get_var("txn.pool"), txn:get_var("txn.indexed")
     local height, hash = indexed_block(lines or "", node.server)
     if not height then return not is_unindexed(txn, node.server) end
+    if string.find(lines, "^" .. OPEN_ENDED) and may_end_in_late_block(pool, node, height, text) then return false end
     local response = call_node(reads, pool, node, block_requests(pool, height)[1], CHECK_TIMEOUT_MS)
     if not response then return not has_late_nodes(pool) end
     return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil
@@ -152,7 +182,7 @@ do
 
   core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
     local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
-    if has_complete_logs(txn, reads, node) then return end
+    if has_complete_logs(txn, reads, node, txn.f:res_body() or "") then return end
     txn:set_var("txn.no_block", txn:get_var("txn.not_indexed"))
     txn:set_var("txn.unindexed", " " .. node.server .. " ")
   end, 1)

@@ -14,7 +14,7 @@
 --   nodegate heads POOL REPORT               a command on the runtime socket
 
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
-local has_complete_logs -- (txn, socket, node): false if the node's last response may have lacked logs (log_index.lua)
+local has_complete_logs -- (txn, socket, node, text): false if the node's last response may lack logs (log_index.lua)
 
 do
   local MAX_ASKS = 3 -- nodes per look
@@ -273,7 +273,7 @@ do
   -- on another branch. If that is the newer one, the client follows it, and if it is the older one, its result is an orphan.
   -- While nobody can tell, either copy may be wrong, so the request waits. `own` is a copy that the finder's must improve on.
   local function resend(txn, socket, max_bytes, finder, own)
-    local function is_usable(copy) return #copy.text <= max_bytes and has_complete_logs(txn, socket, copy.node) end
+    local function is_usable(copy) return #copy.text <= max_bytes and has_complete_logs(txn, socket, copy.node, copy.text) end
     local deadline = now_ms() + LOOK_DEADLINE_MS
     local failures = 0
     for _, delay in ipairs(LOOK_DELAYS_MS) do
@@ -375,7 +375,7 @@ do
     local ticket = ticket_for(txn, socket, node)
     local copy = call_again(txn, socket, node)
     -- A preconfirmed receipt may have the same grade as the real one.
-    if not (copy and is_better(txn, copy, own, is_unconfirmed) and has_complete_logs(txn, socket, node)) then return end
+    if not (copy and is_better(txn, copy, own, is_unconfirmed) and has_complete_logs(txn, socket, node, copy.text)) then return end
     if #copy.text > max_bytes then return not is_unconfirmed and error_reply(txn, ONLY_OUTSIDE) end
     if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end
     if is_better(txn, copy, own) then return resent_reply(txn, socket, max_bytes, node, own) end
