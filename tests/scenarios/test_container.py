@@ -21,6 +21,7 @@ import pytest
 from nodegate.haproxy.guard import library
 from nodegate.tools.lab.lab import Lab
 from support import free_port, until
+from support.bytecode import LIST_UNCOMPILED
 from support.hostimage import NEXT, base, overlay
 from support.wayout import way_out
 
@@ -145,6 +146,14 @@ def test_the_image_has_a_numeric_user_and_only_the_guard_of_its_architecture(ima
     find = ("find", "/opt/nodegate", "-name", "libguard-*.so", "-printf", "%f\n")
     libraries = image("run", "--isolation", "chroot", container, "--", *find)
     assert libraries.split() == [library.FILE.name]
+
+
+def test_the_image_has_bytecode(image: Buildah) -> None:
+    container = image("from", "--pull-never", *LIMITS, "nodegate")
+    assert (
+        image("run", "--isolation", "chroot", container, "--", "/opt/nodegate/bin/python", *LIST_UNCOMPILED)
+        == ""
+    )
 
 
 def test_a_container_that_cannot_keep_its_state_says_so(image: Buildah, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from support import hostimage, hostlab, netlab, until_sync
+from support.bytecode import LIST_UNCOMPILED
 from support.checkout import bring_checkout
 from support.manual import Page
 from support.provisionbed import HOME, INSTALLS, LARGE
@@ -32,6 +33,7 @@ def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: Path) 
         bring_checkout(host)
         for start in ("sudo apt update", "pipx install uv", "uv tool install"):
             _typed(host, _command(README, start))
+        assert host.must(f"/{HOME}/.local/share/uv/tools/nodegate/bin/python", *LIST_UNCOMPILED) == ""
         up, curl = _command(README, "nodegate up"), _command(README, "curl")
         lab = f"/{HOME}/.local/bin/nodegate"
         host.must(
@@ -79,6 +81,7 @@ def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: Path) 
             "an upgrade"
         )
         host.must("/opt/nodegate/bin/python", "-c", "import apprise")
+        assert host.must("/opt/nodegate/bin/python", *LIST_UNCOMPILED) == ""
         _typed(host, "uv tool uninstall nodegate")  # sudo has left nothing in it that its owner cannot remove
         _typed(host, "sudo nodegate status")
 

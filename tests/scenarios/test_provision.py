@@ -14,6 +14,7 @@ from nodegate.tools.host.provision.run import ROLE
 from nodegate.tools.host.provision.variables import GATEWAY
 from support import PATIENCE, until_sync
 from support.acme import AcmeServer
+from support.bytecode import LIST_UNCOMPILED
 from support.consulpackage import consul_binary
 from support.gatewaypair import Pair, become_a_pair
 from support.provisionbed import ADDRESS, HOME, NAME, Bed, bare_host, commands, documents, snapshot
@@ -100,6 +101,7 @@ def _the_guide_is_true(bed: Bed) -> None:
 
     until_sync(lambda: bed.typed(status).returncode == 0, what="the gateway is content")
     assert "latestMilestoneIndex" in bed.typed(curl).stdout
+    assert bed.host.must("/opt/nodegate/bin/python", *LIST_UNCOMPILED) == ""
     found = _audit(bed, doctor)
     assert found["fail"] <= {"haproxy-fixes"}  # fails once the newest package of HAProxy is some months old
     assert {

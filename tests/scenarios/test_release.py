@@ -6,6 +6,7 @@ import asyncio
 import os
 import platform
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from nodegate import __version__
 from nodegate.haproxy.guard import library
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import PATIENCE, until
+from support.bytecode import LIST_UNCOMPILED
 from support.checkout import ROOT, copy_checkout
 from support.conda import conda_program
 from support.gateway import QUICK, Gateway, ids, quick_lab
@@ -121,6 +123,7 @@ def install(command: str, folder: Path) -> Path:
     """Install into `folder`, with the newest dependencies that the bounds allow, and return the program."""
     places = {f"UV_{name}_DIR": str(folder / name.lower()) for name in ("TOOL", "TOOL_BIN", "CACHE")}
     shell(command, folder, **places, **uv_environment(), UV_NO_CONFIG="1", UV_PYTHON_DOWNLOADS="never")
+    assert shell(shlex.join(["tool/nodegate/bin/python", *LIST_UNCOMPILED]), folder) == ""
     return folder / "tool_bin/nodegate"
 
 

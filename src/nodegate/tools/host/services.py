@@ -133,7 +133,7 @@ def install(
 def disown_bytecode(environment: Path) -> None:
     """Give the bytecode directories that root has created in a user's installation to that user, and create no more.
 
-    uv installs without bytecode, so Python writes it at the first import, also under sudo. The user could not upgrade
+    By default uv installs without bytecode, so Python writes it at the first import, also under sudo. The user could not upgrade
     or remove an installation that has directories of root's.
     """
     owner = environment.stat()
@@ -217,9 +217,12 @@ def _differ(target: Path, origin: Path) -> bool:
 
 
 def _runnable_program(report: Callable[[str], None]) -> Path:
-    """Return a nodegate executable that services can run, copying this one if it is in a home directory."""
+    """Return a compiled nodegate that services can run, copying this one if it is in a home directory."""
     program, python = own_program(), Path(sys.executable).resolve()
     if not str(program).startswith(HIDDEN) and closed_to(USER, program) is None:
+        if sys.prefix != sys.base_prefix:  # the system's own packages are up to its package manager
+            _compile(Path(sysconfig.get_path("purelib")))
+            disown_bytecode(Path(sys.prefix))
         return program
     # The copy keeps using this Python, and uv puts those that it downloads into the home directory.
     if sys.prefix == sys.base_prefix or str(python).startswith(HIDDEN) or closed_to(USER, python):
@@ -263,13 +266,17 @@ def _populate(draft: Path, packages: Path, python: Path) -> None:
     elsewhere = shutil.ignore_patterns("pipx_shared.pth", "_editable_*")
     shutil.copytree(packages, target, ignore=elsewhere, dirs_exist_ok=True)
     shutil.copytree(Path(nodegate.__file__).parent, Path(target, "nodegate"), dirs_exist_ok=True)
-    # The services cannot write bytecode, and would compile what they import at every start.
-    subprocess.run([sys.executable, "-m", "compileall", "-qq", "-j0", target], check=False)
+    _compile(Path(target))
     program = draft / "bin/nodegate"
     program.write_text(f"#!{python}\nfrom nodegate.cli import main\n\nmain()\n")
     program.chmod(0o755)
     (draft / ORIGIN_FILE).write_text(f"{installer_command()}\n{shlex.quote(str(own_program()))}\n")
     _run("chmod", "--recursive", "a+rX,go-w", str(draft))
+
+
+def _compile(packages: Path) -> None:
+    """The services cannot write bytecode, and would compile what they import at every start."""
+    subprocess.run([sys.executable, "-I", "-m", "compileall", "-qq", "-j0", packages], check=False)
 
 
 def _write(file: Rendered) -> bool:

@@ -77,6 +77,20 @@ def test_services_are_not_set_up_with_a_python_from_a_home_directory(monkeypatch
         services._runnable_program(print)
 
 
+def test_an_installation_that_the_services_run_in_place_is_compiled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = Path("/opt/tools/bin/nodegate")
+    (tmp_path / "library.py").touch()
+    monkeypatch.setattr(services, "own_program", lambda: program)
+    monkeypatch.setattr(sys, "prefix", str(tmp_path))
+    monkeypatch.setattr(sys, "dont_write_bytecode", sys.dont_write_bytecode)
+    monkeypatch.setattr(services, "sysconfig", SimpleNamespace(get_path=lambda _: str(tmp_path)))
+    monkeypatch.setattr(services, "closed_to", lambda *_: None)
+    assert services._runnable_program(print) == program
+    assert list(tmp_path.glob("__pycache__/library.*.pyc"))
+
+
 def test_a_copy_runs_without_what_it_was_made_from(tmp_path: Path) -> None:
     packages, place = tmp_path / "packages", tmp_path / "nodegate"
     for path in (packages, place):
