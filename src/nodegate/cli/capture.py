@@ -18,7 +18,7 @@ from typer import Argument, Option
 
 from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.output import Listing, clean, console, json_text, latency
-from nodegate.common.errors import BadDocument, Malformed, NodegateError, install_command
+from nodegate.common.errors import BadDocument, Malformed
 from nodegate.core.views.formats import span
 from nodegate.tools.host.capture.live import FileSource, FrameSource, InterfaceSource
 from nodegate.tools.host.capture.packets import KNOWN_LINKS
@@ -66,13 +66,8 @@ def capture(
     ports = tuple(dict.fromkeys(port or [14265]))
     if len(ports) > 50:
         raise BadDocument.at("command line", "50 ports at most", key="--port")
-    try:
-        from nodegate.tools.host.capture.analysis import Analysis
-        from nodegate.tools.host.capture.report import report_of
-    except ModuleNotFoundError as error:
-        if error.name != "httptools":
-            raise
-        raise NodegateError(f"httptools is missing: {install_command('httptools>=0.6.4')}") from None
+    from nodegate.tools.host.capture.analysis import Analysis
+    from nodegate.tools.host.capture.report import report_of
 
     analysis = Analysis(ports, keep=max(top, 100))
     source = FileSource(file or "-") if interface is None else InterfaceSource(interface, ports, seconds)

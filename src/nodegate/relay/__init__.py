@@ -7,6 +7,7 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 - `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`.
 - `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
 - `grpc`: gRPC-Web and gRPC streams.
+- `http`: the HTTP server and client on the sockets to HAProxy.
 - `memory`: the budget that everything held for a client counts against.
 - `reads`: the relay's own calls to nodes. `announcements`: the blocks that it shows to clients.
 - `jsonrpc`: messages and WebSocket frames.

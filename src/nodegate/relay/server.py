@@ -34,6 +34,9 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay import BACKLOG, REVISION
 from nodegate.relay.grpc.server import GrpcProxy
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.messages import MAX_HEAD_BYTES
+from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.jsonrpc import (
     NO_RESPONSE,
     OVER_BUDGET,
@@ -49,8 +52,8 @@ from nodegate.relay.jsonrpc import (
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.block_ranges import TOO_LARGE, result_items
+from nodegate.relay.requests.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.dispatch import Dispatcher
-from nodegate.relay.requests.responses import CHUNK_BYTES, REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.sender import Sender, call_headers
 from nodegate.relay.revocation import Revocations
 from nodegate.relay.subscriptions.admission import Admission
@@ -58,9 +61,6 @@ from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
 from nodegate.relay.subscriptions.follower import Follower, keep_running
 from nodegate.relay.workers import WORKER_DRAIN_TIMEOUT, Workers, max_workers, report_load
-
-MAX_HEAD_BYTES = 1_048_576
-"""Generous, because HAProxy enforces the limits for clients."""
 
 MAX_PARSED_BYTES = 2**20
 """Limit for a response that the relay has to parse for a call of its own."""
@@ -74,11 +74,13 @@ DRAIN_TIMEOUT = 3.0
 TAKEOVER_CHECK_INTERVAL = 0.2
 """Seconds between checks whether another relay has taken over the socket."""
 
-RECHECK_TIMEOUT = aiohttp.ClientTimeout(total=5)
-"""For HAProxy's response when an open connection is rechecked."""
+RECHECK_TIMEOUT = 5.0
+"""Seconds for HAProxy's response when an open connection is rechecked."""
 
 RESTART_SPREAD_SECONDS, RESTART_STEPS = 2.0, 40
 """At shutdown, clients are disconnected over this many seconds and in this many groups, to avoid a thundering herd."""
+
+_JSON = {"content-type": "application/json"}
 
 _UPGRADE = {
     "connection": "upgrade",
@@ -89,7 +91,8 @@ _UPGRADE = {
 
 
 class Server:
-    """Routes requests: to the dispatcher, gRPC, WebSockets, subscription and filter calls (POST), or state (GET)."""
+    """Routes requests: to the dispatcher, gRPC, WebSockets, subscription and filter calls (POST), or state (GET).
+    `http` is the protocol factory for its sockets."""
 
     def __init__(self, paths: Paths) -> None:
         self._paths = paths
@@ -98,39 +101,50 @@ class Server:
         self._names = count(1)
         self._budget = MemoryBudget()
         self._calls = SubscriptionCalls(self._follower, self._budget)
-        # After a reload, a kept-alive connection reaches the old worker once more; a new connection never does.
-        self._gateway, self._fresh = (
-            aiohttp.ClientSession(
-                connector=aiohttp.UnixConnector(str(paths.calls_socket), limit=0, force_close=close),
-                timeout=aiohttp.ClientTimeout(total=3600),
-                cookie_jar=aiohttp.DummyCookieJar(),  # or one client's cookie would go with all calls
-                skip_auto_headers=("Accept-Encoding",),  # responses are forwarded as they are
-                read_bufsize=CHUNK_BYTES,
-            )
-            for close in (False, True)
-        )
-        self._dispatcher = Dispatcher(paths, self._fresh, self._budget)
+        self._gateway = Client(paths.calls_socket)
+        self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
         self._revocations = Revocations(paths.api_keys)
         self._admission = Admission(paths, self._connections.values, self._recheck)
+        self.http = HttpServer(self._handle, self._take_over)
+        self._streams = web.Server(
+            self._handle_stream,
+            access_log=None,
+            handler_cancellation=True,  # a client that has left needs no response
+            auto_decompress=False,
+            read_bufsize=16_384,  # what is buffered of an upload is outside the memory budget
+            max_line_size=MAX_HEAD_BYTES,
+            max_field_size=MAX_HEAD_BYTES,
+        )
 
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _handle(self, request: Request) -> None:
         if HEIGHTS in request.headers:
-            return await self._dispatcher.handle(request)
-        if GRPC in request.headers:
-            with self._revocations.watching(request):
-                return await self._grpc.handle(request)
-        if "upgrade" in request.headers:
-            if request.headers.get(CONNECTION):  # from `_recheck`
-                return web.Response(status=204)
+            await self._dispatcher.handle(request)
+        elif _is_recheck(request):
+            await request.respond(HTTPStatus.NO_CONTENT, {})
+        elif LOG_INDEX in request.headers:
+            await self._log_index(request)
+        elif request.method == "POST":
+            await self._call(request)
+        elif CLIENT_KEY in request.headers:  # a client's request that HAProxy allowed
+            await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
+        elif request.path == "/clients":
+            await request.respond(HTTPStatus.OK, _JSON, to_bytes(self.clients()))
+        else:
+            await request.respond(HTTPStatus.OK, _JSON, to_bytes(self.state()))
+
+    def _take_over(self, request: Request) -> asyncio.Protocol | None:
+        """aiohttp serves WebSockets and gRPC, for which HAProxy uses connections of their own."""
+        headers = request.headers
+        if HEIGHTS in headers or _is_recheck(request):
+            return None
+        return self._streams() if GRPC in headers or "upgrade" in headers else None
+
+    async def _handle_stream(self, request: web.BaseRequest) -> web.StreamResponse:
+        if GRPC not in request.headers:
             return await self._websocket(request)
-        if LOG_INDEX in request.headers:
-            return await self._log_index(request)
-        if request.method == "POST":
-            return await self._call(request)
-        if CLIENT_KEY in request.headers:  # a client's request that HAProxy allowed
-            return web.Response(status=HTTPStatus.UPGRADE_REQUIRED)
-        return web.json_response(self.clients() if request.path == "/clients" else self.state())
+        with self._revocations.watching(request):
+            return await self._grpc.handle(request)
 
     def state(self) -> dict[str, Any]:
         """The relay's identity, and the open counts and head of each pool."""
@@ -165,15 +179,16 @@ class Server:
                 while self._connections:  # noqa: ASYNC110 -- any of thousands may be the last to close
                     await asyncio.sleep(0.05)
 
-    async def close(self) -> None:
-        """Shut down. Requests that are still in flight fail."""
+    async def close(self, within: float = 0.0) -> None:
+        """Shut down. Requests that are still in flight after `within` seconds fail."""
         await self.disconnect()
+        self._streams.pre_shutdown()  # closes idle connections
+        await asyncio.gather(self.http.shutdown(within), self._streams.shutdown(max(within, 0.01)))
         for follower in self._followers.values():
             await follower.close()
         await self._admission.close()
         await self._dispatcher.close()
-        await self._fresh.close()
-        await self._gateway.close()
+        self._gateway.close()
 
     def _open(self) -> list[Connection]:
         """The connections, except dropped ones whose clients may still be reading the reason."""
@@ -184,12 +199,12 @@ class Server:
             self._followers[pool] = Follower(pool, self._paths.reads_socket, self._budget)
         return self._followers[pool]
 
-    async def _log_index(self, request: web.BaseRequest) -> web.Response:
+    async def _log_index(self, request: Request) -> None:
         """A line `STATE HEIGHT HASH SERVER` for each server that HAProxy asks about."""
         block, *servers = request.headers[LOG_INDEX].split(" ")
         states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
         lines = (f"{index.state} {index.height} {index.hash} {server}\n" for server, index in states.items())
-        return web.Response(text="".join(lines))
+        await request.respond(HTTPStatus.OK, {"content-type": "text/plain"}, "".join(lines).encode())
 
     async def _websocket(self, request: web.BaseRequest) -> web.StreamResponse:
         socket = web.WebSocketResponse(
@@ -203,12 +218,12 @@ class Server:
             who=request.headers[CLIENT_KEY], pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
             policy_version=request.headers.get(POLICY_VERSION, ""),
-            url=f"http://calls{request.path_qs}", headers={**call_headers(request.headers), CONNECTION: name},
+            target=request.rel_url.raw_path_qs, headers={**call_headers(request.headers), CONNECTION: name},
         )  # fmt: skip
         self._connections[name] = connection
         try:
             with self._revocations.watching(request, connection.drop):
-                await connection.serve(self._gateway, self._fresh)
+                await connection.serve(self._gateway)
         finally:
             del self._connections[name]
             self._calls.forget(connection)
@@ -217,33 +232,37 @@ class Server:
         return socket
 
     async def _recheck(self, connection: Connection) -> int:
-        """Repeat the connection's upgrade request, and return HAProxy's status. If allowed, it arrives at `handle`."""
+        """Repeat the connection's upgrade request, and return HAProxy's status. If allowed, it arrives at `_handle`."""
         headers = {**connection.headers, **_UPGRADE}
-        async with self._fresh.get(connection.url, headers=headers, timeout=RECHECK_TIMEOUT) as response:
-            return response.status
+        async with asyncio.timeout(RECHECK_TIMEOUT):
+            with await self._gateway.request(
+                "GET", connection.target, headers.items(), b"", reuse=False
+            ) as reply:
+                return reply.status
 
-    async def _call(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _call(self, request: Request) -> None:
         with self._budget.reserve(request.headers[CLIENT_KEY]) as reservation:
             try:
                 await reservation.grow(REQUEST_BYTES)
-                body = await read_body(request, reservation, MAX_BODY_BYTES)
+                body = await read_body(request.content, reservation, MAX_BODY_BYTES)
                 await reservation.grow(parsed_size(body))
                 calls, is_batch = parse_calls(body)
             except Malformed as cause:
-                return web.json_response(error({}, error_object(INVALID_PARAMS, str(cause))))
+                refusal = error({}, error_object(INVALID_PARAMS, str(cause)))
+                await request.respond(HTTPStatus.OK, _JSON, to_bytes(refusal))
+                return
             except OverBudget:
-                return web.json_response(error({}, OVER_BUDGET), status=HTTPStatus.SERVICE_UNAVAILABLE)
-            writer = BodyWriter(request, {"content-type": "application/json"})
-            with suppress(ConnectionError):  # the client has left
-                await writer.write(b"[" if is_batch else b"")
-                for number, call in enumerate(calls):
-                    await writer.write(b"," if number else b"")
-                    await self._respond(request, call, writer)
-                await writer.write(b"]" if is_batch else b"")
-                await writer.end()
-            return writer.response
+                await request.respond(HTTPStatus.SERVICE_UNAVAILABLE, _JSON, to_bytes(error({}, OVER_BUDGET)))
+                return
+            writer = BodyWriter(request, _JSON)
+            await writer.write(b"[" if is_batch else b"")
+            for number, call in enumerate(calls):
+                await writer.write(b"," if number else b"")
+                await self._respond(request, call, writer)
+            await writer.write(b"]" if is_batch else b"")
+            await writer.end()
 
-    async def _respond(self, request: web.BaseRequest, call: dict[str, Any], writer: BodyWriter) -> None:
+    async def _respond(self, request: Request, call: dict[str, Any], writer: BodyWriter) -> None:
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_KEY]) as reservation:
             caller = Caller(
@@ -263,14 +282,14 @@ class Server:
                 await writer.write(chunk)
 
     async def _call_as_client(
-        self, request: web.BaseRequest, reservation: Reservation, method: str, params: list[Any]
+        self, request: Request, reservation: Reservation, method: str, params: list[Any]
     ) -> Any:
         """Make a call on the client's behalf and within its limits. Logs come as `RawJson`. Raises CallFailed."""
         body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
         is_logs = method == "eth_getLogs"
         try:
-            response = await Sender(self._fresh, request, reservation).fetch(body)
-        except (aiohttp.ClientError, OSError) as cause:
+            response = await Sender(self._gateway, request, reservation).fetch(body)
+        except OSError as cause:
             raise CallFailed(NO_RESPONSE) from cause
         except OverBudget:
             raise CallFailed(TOO_LARGE if is_logs else OVER_BUDGET) from None
@@ -298,12 +317,15 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
         shared.close()
         return
     server = Server(paths)
-    http = _http_server(server)
-    sharing = await asyncio.get_running_loop().create_unix_server(http, sock=shared.dup(), backlog=BACKLOG)
+    sharing = await asyncio.get_running_loop().create_unix_server(
+        server.http, sock=shared.dup(), backlog=BACKLOG
+    )
     paths.new_requests_socket.replace(paths.requests_socket)
     with suppress(FileExistsError):
         paths.ready_socket.symlink_to(paths.requests_socket.name)
-    listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)
+    listening = await asyncio.get_running_loop().create_unix_server(
+        server.http, sock=listener, backlog=BACKLOG
+    )
     with suppress(FileNotFoundError):  # the daemon has already moved it, if no other relay was running
         paths.new_subscriptions_socket.replace(paths.subscriptions_socket)
     jobs = [asyncio.create_task(run) for run in (server.maintain(), _until_replaced(paths, stop))]
@@ -314,38 +336,27 @@ async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -
     shared.close()
     for job in jobs:
         job.cancel()
-    await server.disconnect()
-    http.pre_shutdown()  # closes idle connections
-    await http.shutdown(DRAIN_TIMEOUT)
-    await server.close()
+    await server.close(DRAIN_TIMEOUT)
 
 
 async def serve_as_worker(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:
     """Serve requests from the shared `listener` until `stop` is set, or the main process is gone."""
     server = Server(Paths(directory=directory))
-    http = _http_server(server)
-    listening = await asyncio.get_running_loop().create_unix_server(http, sock=listener, backlog=BACKLOG)
+    listening = await asyncio.get_running_loop().create_unix_server(
+        server.http, sock=listener, backlog=BACKLOG
+    )
     reporting = asyncio.create_task(report_load())
     reporting.add_done_callback(lambda _: stop.set())
     await stop.wait()
     listening.close()
     reporting.cancel()
     await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)  # for the requests of connections that it has just accepted
-    http.pre_shutdown()
-    await http.shutdown(WORKER_DRAIN_TIMEOUT)
-    await server.close()
+    await server.close(WORKER_DRAIN_TIMEOUT)
 
 
-def _http_server(server: Server) -> web.Server:
-    return web.Server(
-        server.handle,
-        access_log=None,
-        handler_cancellation=True,  # a client that has left needs no response
-        auto_decompress=False,
-        read_bufsize=16_384,  # what is buffered of an upload is outside the memory budget
-        max_line_size=MAX_HEAD_BYTES,
-        max_field_size=MAX_HEAD_BYTES,
-    )
+def _is_recheck(request: Request) -> bool:
+    """Whether this is the upgrade request of `Server._recheck`."""
+    return "upgrade" in request.headers and bool(request.headers.get(CONNECTION))
 
 
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:

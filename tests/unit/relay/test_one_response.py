@@ -132,7 +132,6 @@ async def running() -> AsyncIterator[Site]:
     handlers = {
         site.paths.calls_socket: site.node,
         site.paths.reads_socket: site.node,
-        site.paths.subscriptions_socket: site.server.handle,
     }
     async with AsyncExitStack() as stack:
         stack.push_async_callback(remove_folder, site.paths.directory)
@@ -141,6 +140,9 @@ async def running() -> AsyncIterator[Site]:
             await runner.setup()
             stack.push_async_callback(runner.cleanup)
             await web.UnixSite(runner, str(path)).start()
+        loop = asyncio.get_running_loop()
+        listener = await loop.create_unix_server(site.server.http, str(site.paths.subscriptions_socket))
+        stack.callback(listener.close)
         stack.push_async_callback(site.server.close)
         await stack.enter_async_context(site.client)
         yield site

@@ -12,7 +12,6 @@ from typing import Any
 
 import aiohttp
 import pytest
-from aiohttp import web
 
 from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
 from nodegate.haproxy.contract.headers import (
@@ -45,7 +44,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
     server, place = Server(Paths(directory=tmp_path)), str(tmp_path / "socket")
     client = {CLIENT_KEY: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
     async with (
-        await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),
+        await asyncio.get_running_loop().create_unix_server(server.http, place),
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
         session.ws_connect("http://service/", headers=client) as socket,
         asyncio.timeout(PATIENCE),
@@ -76,7 +75,7 @@ async def asked(directory: Path, call: dict[str, Any]) -> Any:
     headers = {CLIENT: "192.0.2.1", CLIENT_KEY: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
     try:
         async with (
-            await asyncio.get_running_loop().create_unix_server(web.Server(server.handle), place),
+            await asyncio.get_running_loop().create_unix_server(server.http, place),
             aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
             session.post("http://service/", json=call, headers=headers) as response,
         ):

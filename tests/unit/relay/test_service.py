@@ -125,16 +125,14 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     site, loop = Site(), asyncio.get_running_loop()
     paths = site.paths
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket))
-    service = web.Server(site.server.handle, handler_cancellation=True, lingering_time=0)
     async with (
         await loop.create_unix_server(web.Server(site.reads), str(paths.reads_socket)),
         await loop.create_unix_server(web.Server(site.calls), str(paths.calls_socket)),
-        await loop.create_unix_server(service, str(paths.subscriptions_socket)),
+        await loop.create_unix_server(site.server.http, str(paths.subscriptions_socket)),
         aiohttp.ClientSession(connector=connector) as site.client,
     ):
         yield site
         await site.server.close()
-        await service.shutdown(0.1)
     await remove_folder(paths.directory)
 
 

@@ -18,6 +18,8 @@ from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, ROUTE
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.server import HttpServer
 from nodegate.relay.memory.budget import TOTAL_BYTES, MemoryBudget
 from nodegate.relay.requests.dispatch import Dispatcher
 from support import remove_folder, until
@@ -69,9 +71,7 @@ async def service(
             request.transport.abort()
         return web.json_response(answer, headers={NODE: number})
 
-    gateway = aiohttp.ClientSession(
-        connector=aiohttp.UnixConnector(str(paths.calls_socket), force_close=True)
-    )
+    gateway = Client(paths.calls_socket)
     budget = MemoryBudget(memory)
     bodies = Dispatcher(paths, gateway, budget)
     loop = asyncio.get_running_loop()
@@ -88,7 +88,7 @@ async def service(
         async with (
             await loop.create_unix_server(web.Server(node), str(paths.calls_socket)),
             await loop.create_unix_server(web.Server(node), str(paths.reads_socket)),
-            await loop.create_unix_server(web.Server(bodies.handle), str(paths.subscriptions_socket)),
+            await loop.create_unix_server(HttpServer(bodies.handle), str(paths.subscriptions_socket)),
             aiohttp.ClientSession(
                 connector=aiohttp.UnixConnector(str(paths.subscriptions_socket)), headers=headers
             ) as session,
@@ -102,7 +102,7 @@ async def service(
             await until(lambda: not budget.used, what="all memory is released")
     finally:
         await bodies.close()
-        await gateway.close()
+        gateway.close()
         await remove_folder(paths.directory)
 
 

@@ -82,6 +82,9 @@ CACHED_CALLS = "x-nodegate-divided"
 FILL = "x-nodegate-fill"
 """The cache's state of a request whose large response it will store (`firewall.cache`)."""
 
+POOLED = "x-nodegate-pooled"
+"""From the relay: if an old worker refuses this request, the relay sends it again on a new connection."""
+
 LOGGED = "x-nodegate-logged"
 """The response is already in the access log."""
 

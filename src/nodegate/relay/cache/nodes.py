@@ -2,66 +2,76 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
 
-import aiohttp
-from yarl import URL
-
+from nodegate import __version__
 from nodegate.haproxy.contract.headers import POOL, SERVER, SOURCE
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.relay.cache.calls import result_of
 from nodegate.relay.cache.evidence import Query, pack_document
 from nodegate.relay.cache.state import PoolState
+from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import to_bytes
 
 SPARE_BYTES = 2**20
 """A response may exceed three times the expected size by this much. A larger one counts as none."""
+
+_USER_AGENT = f"nodegate/{__version__}"
 
 
 class Nodes:
     """`socket` is that frontend's."""
 
     def __init__(self, socket: Path) -> None:
-        self._session = aiohttp.ClientSession(
-            # After a reload, an open connection would lead to the old HAProxy worker, with its old nodes.
-            connector=aiohttp.UnixConnector(str(socket), force_close=True),
-            timeout=aiohttp.ClientTimeout(total=EVIDENCE_TIMEOUT),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            skip_auto_headers=("accept", "accept-encoding"),
-        )
+        self._client = Client(socket)
 
     async def close(self) -> None:
-        await self._session.close()
+        self._client.close()
 
     async def fetch(
         self, pool: str, state: PoolState, node: str, query: Query, expected_bytes: int = 0
     ) -> bytes | None:
         """The result from one of the pool's sources, as it would be stored. None after any error, and for `null`."""
-        headers = {POOL: pool, SERVER: state.sources[node].server}
+        max_bytes = 3 * expected_bytes + SPARE_BYTES
         if query.target:
-            headers |= {"accept": query.accept} if query.accept else {}
-            url = URL(f"http://evidence{query.target}", encoded=True)
-            request = self._session.get(url, headers=headers, allow_redirects=False)
-        else:
-            headers["content-type"] = "application/json"
-            body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
-            request = self._session.post(
-                "http://evidence/", headers=headers, data=body, allow_redirects=False
-            )
-        with suppress(aiohttp.ClientError, OSError):
-            async with request as response:
-                # HAProxy chooses another node if this one has just left the pool.
-                if response.status != HTTPStatus.OK or response.headers.get(SOURCE) != node:
-                    return None
-                content = bytearray()
-                async for chunk in response.content.iter_any():
-                    content += chunk
-                    if len(content) > 3 * expected_bytes + SPARE_BYTES:
+            headers = _headers(pool, state, node)
+            if query.accept:
+                headers["accept"] = query.accept
+            document = await self._request(node, "GET", query.target, headers, b"", max_bytes)
+            return None if document is None else pack_document(*document)
+        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
+        response = await self.post(pool, state, node, body, max_bytes)
+        result = None if response is None else result_of(response, b"1")
+        return None if result is None else bytes(result)
+
+    async def post(self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int) -> bytes | None:
+        """The source's response to a JSON-RPC request. None after any error, and if it has over `max_bytes`."""
+        headers = {**_headers(pool, state, node), "content-type": "application/json"}
+        response = await self._request(node, "POST", "/", headers, body, max_bytes)
+        return None if response is None else response[1]
+
+    async def _request(
+        self, node: str, method: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int
+    ) -> tuple[Mapping[str, str], bytes] | None:
+        with suppress(OSError):
+            async with asyncio.timeout(EVIDENCE_TIMEOUT):
+                with await self._client.request(method, target, headers.items(), body, reuse=True) as reply:
+                    # HAProxy chooses another node if this one has just left the pool.
+                    if reply.status != HTTPStatus.OK or reply.headers.get(SOURCE) != node:
                         return None
-            if query.target:
-                return pack_document(response.headers, content)
-            result = result_of(content, b"1")
-            return None if result is None else bytes(result)
+                    chunks = []
+                    while chunk := await reply.content.read(max_bytes + 1):
+                        max_bytes -= len(chunk)
+                        if max_bytes < 0:
+                            return None
+                        chunks.append(chunk)
+                    return reply.headers, b"".join(chunks)
         return None
+
+
+def _headers(pool: str, state: PoolState, node: str) -> dict[str, str]:
+    return {"host": "evidence", "user-agent": _USER_AGENT, POOL: pool, SERVER: state.sources[node].server}

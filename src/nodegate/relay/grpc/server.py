@@ -330,7 +330,7 @@ async def _message(request: web.BaseRequest, reservation: Reservation) -> bytes:
     """The call's one message with its prefix. Raises Malformed, OverBudget, and TimeoutError for an upload that stalls."""
     text = request.content_type.startswith(TEXT)
     max_bytes = (MAX_MESSAGE_BYTES + GRPC_PREFIX_BYTES) * (4 if text else 3) // 3 + 4
-    body = await read_body(request, reservation, max_bytes)
+    body = await read_body(request.content, reservation, max_bytes)
     if len(body) > max_bytes:
         raise Malformed(f"the message is longer than {MAX_MESSAGE_BYTES} bytes")
     message = decode_base64(body) if text else body

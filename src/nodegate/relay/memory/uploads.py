@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-
-from aiohttp import web
+from typing import Protocol
 
 from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
 
@@ -18,17 +17,29 @@ MIN_UPLOAD_RATE = 16_384
 """Bytes per second."""
 
 
-async def read_body(request: web.BaseRequest, reservation: Reservation, max_bytes: int) -> bytes:
+class Upload(Protocol):
+    """A request's body as it arrives."""
+
+    def at_eof(self) -> bool: ...
+
+    def is_eof(self) -> bool:
+        """Whether all of it has arrived, read or not."""
+
+    async def readany(self) -> bytes: ...
+
+
+async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) -> bytes:
     """The body, or over `max_bytes` of it, reserved as it arrives. Raises OverBudget, or TimeoutError on a stall."""
     clock = asyncio.get_running_loop().time
     body, allowance, waited = bytearray(), UPLOAD_TIMEOUT, 0.0
     try:
-        while len(body) <= max_bytes:
+        while len(body) <= max_bytes and not upload.at_eof():
             start = clock()
-            async with asyncio.timeout(allowance):
-                chunk = await request.content.readany()
-            if not chunk:
-                break
+            if upload.is_eof():  # as most bodies are, which saves a timer
+                chunk = await upload.readany()
+            else:
+                async with asyncio.timeout(allowance):
+                    chunk = await upload.readany()
             # Capped, so that a fast start does not pay for a long stall. Waiting for memory is not the client's delay.
             allowance = min(UPLOAD_TIMEOUT, allowance - (clock() - start) + len(chunk) / MIN_UPLOAD_RATE)
             if not reservation.try_grow(len(chunk)):

@@ -14,15 +14,14 @@ from http import HTTPStatus
 from itertools import groupby
 from operator import attrgetter
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Outcome
 from nodegate.haproxy.contract.errors import Style, retry_after
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.responses import MISSING_RESPONSE, BodyWriter, Responses, failure
+from nodegate.relay.requests.bodies import BodyWriter, failure
+from nodegate.relay.requests.responses import MISSING_RESPONSE, Responses
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 MAX_CONCURRENT_PARTS = 3
@@ -48,7 +47,7 @@ async def handle_batch(
     *,
     writer: BatchWriter | None = None,
     is_charged: bool = False,
-) -> web.StreamResponse:
+) -> None:
     """Stream one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
     if a node fails during a response that was too large to buffer; only then is the body cut off. `writer` continues a
     response that has begun. `is_charged`: the client has already paid for these calls."""
@@ -59,30 +58,26 @@ async def handle_batch(
     writer = writer or BatchWriter(sender.request)
     parts: dict[int, asyncio.Task[_Part]] = {}  # by index in `waiting`, until they are forwarded
     started = 0
-    try:
-        async with AsyncExitStack() as open_parts:
-            try:
-                for number, group in groupby(calls, key=attrgetter("group")):
-                    index, adjacent = numbers.index(number), tuple(group)
-                    while started < min(len(waiting), index + MAX_CONCURRENT_PARTS) and (
-                        started == index
-                        or all(call.is_read_only for each in waiting[index : started + 1] for call in each)
-                    ):
-                        parts[started] = asyncio.create_task(
-                            _send_part(sender, waiting[started], validate, open_parts, is_charged)
-                        )
-                        started += 1
-                    await (await parts[index]).forward(adjacent, writer)
-                    if adjacent[-1] is waiting[index][-1]:
-                        await parts.pop(index).result().close()
-            finally:
-                for part in parts.values():
-                    part.cancel()
-                await asyncio.gather(*parts.values(), return_exceptions=True)
-        return await writer.end()
-    except OSError:
-        writer.body.abort()
-        raise
+    async with AsyncExitStack() as open_parts:
+        try:
+            for number, group in groupby(calls, key=attrgetter("group")):
+                index, adjacent = numbers.index(number), tuple(group)
+                while started < min(len(waiting), index + MAX_CONCURRENT_PARTS) and (
+                    started == index
+                    or all(call.is_read_only for each in waiting[index : started + 1] for call in each)
+                ):
+                    parts[started] = asyncio.create_task(
+                        _send_part(sender, waiting[started], validate, open_parts, is_charged)
+                    )
+                    started += 1
+                await (await parts[index]).forward(adjacent, writer)
+                if adjacent[-1] is waiting[index][-1]:
+                    await parts.pop(index).result().close()
+        finally:
+            for part in parts.values():
+                part.cancel()
+            await asyncio.gather(*parts.values(), return_exceptions=True)
+    return await writer.end()
 
 
 async def _send_part(
@@ -104,7 +99,7 @@ async def _send_part(
     exchange = await open_parts.enter_async_context(AsyncExitStack())
     try:
         response = await exchange.enter_async_context(sender.send(text, decision))
-    except (aiohttp.ClientError, OSError):
+    except OSError:
         response = failure(MISSING_RESPONSE)
     except OverBudget:
         response = failure(OVER_BUDGET)
@@ -149,7 +144,7 @@ class BatchWriter:
     """The array of responses to the client. Libraries retry after status 429, which is safe only if no call was
     executed. So the status is held back until a call is allowed, or the batch ends."""
 
-    def __init__(self, request: web.BaseRequest) -> None:
+    def __init__(self, request: Request) -> None:
         self.body = BodyWriter(request, RESPONSE_HEADERS)
         self._begun = False
         self._rate_limited: list[bytes] = []
@@ -166,10 +161,10 @@ class BatchWriter:
             await self.body.write((b"," if self._begun else b"[") + each)
             self._begun = True
 
-    async def end(self) -> web.StreamResponse:
+    async def end(self) -> None:
         if self._rate_limited and not self._begun:
-            self.body.response.set_status(HTTPStatus.TOO_MANY_REQUESTS)
-            self.body.response.headers["retry-after"] = retry_after(Style.JSON_RPC, str(self._retry_after))
+            self.body.status = HTTPStatus.TOO_MANY_REQUESTS
+            self.body.headers["retry-after"] = retry_after(Style.JSON_RPC, str(self._retry_after))
         if self._rate_limited:
             await self.add(self._rate_limited.pop())
         if self._begun:

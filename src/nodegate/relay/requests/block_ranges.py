@@ -15,9 +15,6 @@ from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, NamedTuple, Self
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.common.errors import Malformed
 from nodegate.common.model import BlockRef, Heights
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
@@ -25,14 +22,8 @@ from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.jsonrpc import CallFailed, error_object, error_responses, json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import fetch_block, requiring
-from nodegate.relay.requests.responses import (
-    CHUNK_BYTES,
-    MISSING_RESPONSE,
-    BodyWriter,
-    HttpResponse,
-    failure,
-    ids_in,
-)
+from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse, failure
+from nodegate.relay.requests.responses import MISSING_RESPONSE, ids_in
 from nodegate.relay.requests.scanner import items_of
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
 
@@ -71,8 +62,8 @@ class BlockRanges:
     def __init__(self) -> None:
         self._limits: dict[tuple[str, str], _Limit] = {}  # by pool and method
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
-        """Handle an allowed call. Raises OverBudget, and aiohttp's errors once the response has begun."""
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> None:
+        """Handle an allowed call. Raises OverBudget and OSError once the response has begun."""
         call = json.loads(body)
         try:
             requested = parse_range(call, heights_of(sender.request).head)
@@ -85,7 +76,7 @@ class BlockRanges:
             async with AsyncExitStack() as stack:
                 try:
                     response = await stack.enter_async_context(sender.send(body, decision, encoded=True))
-                except (aiohttp.ClientError, OSError):
+                except OSError:
                     response = failure(MISSING_RESPONSE)
                 refusal = _error_in(response)
                 if requested is None or (limit := parse_block_limit(refusal)) is None:
@@ -97,9 +88,8 @@ class BlockRanges:
             items = await _fetch_parts(sender, call, decision, requested, blocks, refusal)
         except CallFailed as failed:
             headers = {**RESPONSE_HEADERS, **failed.headers}
-            return web.Response(
-                status=failed.status, headers=headers, body=error_responses([decision.id], failed.error)
-            )
+            error = error_responses([decision.id], failed.error)
+            return await sender.request.respond(failed.status, headers, error)
         return await _write_result(sender, decision.id, items)
 
 
@@ -137,9 +127,9 @@ def _settled_block(heights: Heights) -> int:
     return max((heights.head or 0) - MAX_REORG_BLOCKS, heights.final or 0)
 
 
-async def _write_result(sender: Sender, call_id: str, parts: list[memoryview]) -> web.StreamResponse:
+async def _write_result(sender: Sender, call_id: str, parts: list[memoryview]) -> None:
     """Send the items of all parts as one result. Each part is released once it is sent."""
-    writer = BodyWriter(sender.request, RESPONSE_HEADERS, compress=True)
+    writer = BodyWriter(sender.request, RESPONSE_HEADERS)
     await writer.write(b'{"jsonrpc":"2.0","id":%s,"result":[' % call_id.encode())
     while parts:
         await writer.write(parts[0])
@@ -178,7 +168,7 @@ class _RangeFetcher:
                 response = await self._sender.fetch(
                     to_bytes({**with_range(self._call, part), "id": 1}), decision
                 )
-            except (aiohttp.ClientError, OSError) as cause:
+            except OSError as cause:
                 raise CallFailed(_PART_FAILED, HTTPStatus.BAD_GATEWAY) from cause
             except OverBudget:
                 raise CallFailed(TOO_LARGE) from None

@@ -5,20 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.common.model import BlockRef
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import FLOOR
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
-from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.sender import Sender
 
 
-def floor_of(request: web.BaseRequest) -> int:
+def floor_of(request: Request) -> int:
     """The newest block that the request's client is known to have seen; 0 if none."""
     return int(request.headers.get(FLOOR) or 0)
 
@@ -40,7 +38,7 @@ async def fetch_block(
     try:
         async with sender.send(body, decision.without_cost(), whole=True, node=node) as response:
             return await block_in_response(sender, response)
-    except (aiohttp.ClientError, OSError):
+    except OSError:
         return None
 
 

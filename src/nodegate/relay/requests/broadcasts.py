@@ -7,20 +7,12 @@ import json
 from http import HTTPStatus
 from pathlib import Path
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.haproxy.contract.decision import NO_ID, Decision
 from nodegate.relay.jsonrpc import OVER_BUDGET, json_field
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.reads import NodeClient
-from nodegate.relay.requests.responses import (
-    CHUNK_BYTES,
-    MISSING_RESPONSE,
-    REQUEST_BYTES,
-    HttpResponse,
-    failure,
-)
+from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES, HttpResponse, failure
+from nodegate.relay.requests.responses import MISSING_RESPONSE
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 MAX_ATTEMPTS_PER_NODE = 4
@@ -41,7 +33,7 @@ class Broadcasts:
         for reads in self._reads.values():
             await reads.session.close()
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> None:
         """Send an allowed call to the decided number of nodes; the first success wins, else the client's own node."""
         if (reads := self._reads.get(sender.pool)) is None:
             reads = self._reads[sender.pool] = NodeClient(sender.pool, self._socket_path)
@@ -64,7 +56,7 @@ class Broadcasts:
         finally:
             own.cancel()
         if decision.id == NO_ID:
-            return web.Response(headers=RESPONSE_HEADERS)
+            return await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
         return await sender.relay(
             HttpResponse(status=HTTPStatus.OK, headers=RESPONSE_HEADERS, body=response), decision.id
         )
@@ -73,7 +65,7 @@ class Broadcasts:
 async def _send_as_client(sender: Sender, decision: Decision, body: bytes) -> bytes | bytearray:
     try:
         return (await sender.fetch(body, decision)).body
-    except (aiohttp.ClientError, OSError):
+    except OSError:
         return failure(MISSING_RESPONSE).body
     except OverBudget:
         return failure(OVER_BUDGET).body

@@ -20,7 +20,7 @@ from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.store import Compressed, PoolCache
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation
-from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.sender import Sender, heights_of
 
 MAX_REPORTED_HASHES = 32

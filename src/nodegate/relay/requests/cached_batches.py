@@ -6,14 +6,12 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from http import HTTPStatus
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.relay.cache.calls import Call
 from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, PoolCache
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import Validate
+from nodegate.relay.requests.bodies import BodyWriter, HttpResponse
 from nodegate.relay.requests.cache_access import (
     CacheAccess,
     for_nodes,
@@ -23,7 +21,7 @@ from nodegate.relay.requests.cache_access import (
     with_results,
 )
 from nodegate.relay.requests.cached_logs import read_segments
-from nodegate.relay.requests.responses import BodyWriter, HttpResponse, Responses
+from nodegate.relay.requests.responses import Responses
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 
@@ -41,7 +39,7 @@ class CachedBatch:
         self._fetched: list[tuple[Call, Buffer]] = []
         self._fetched_bytes = 0
 
-    async def serve(self, calls: Sequence[Call]) -> web.StreamResponse:
+    async def serve(self, calls: Sequence[Call]) -> None:
         sender, cacheable = self._sender, [call for call in calls if call.block is not None]
         await self._admission.wait_for(self._cache, [call.key for call in cacheable])
         for call in cacheable:
@@ -68,13 +66,12 @@ class CachedBatch:
                 await self._write(writer, calls, hits, responses, source_of(response))
                 await responses.finish()
             unfinalized = await self._admission.offer(self._cache, source_of(response), self._fetched)
-            if not writer.response.prepared:
-                writer.response.headers.update(unfinalized_header(sender, unfinalized))
+            if not writer.has_started:
+                writer.headers.update(unfinalized_header(sender, unfinalized))
             return await writer.end()
-        except (aiohttp.ClientError, OSError, OverBudget):
-            if not writer.response.prepared:
+        except (OSError, OverBudget):
+            if not writer.has_started:
                 raise
-            writer.abort()
             raise ConnectionResetError from None
 
     @asynccontextmanager

@@ -10,7 +10,6 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
 
-import aiohttp
 import msgspec
 
 from nodegate.haproxy.contract.decision import Decision
@@ -18,10 +17,11 @@ from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Call, canonical, parse_calls, result_of
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, PoolCache
+from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation
+from nodegate.relay.requests.bodies import HttpResponse, read_ahead
 from nodegate.relay.requests.cache_access import CacheAccess, source_of, with_headers, with_results
-from nodegate.relay.requests.responses import HttpResponse, read_ahead
 from nodegate.relay.requests.sender import Sender
 
 MAX_SEGMENTS = 12_000
@@ -93,7 +93,7 @@ class LogSender(Sender):
 
     def __init__(
         self,
-        gateway: aiohttp.ClientSession,
+        gateway: Client,
         sender: Sender,
         access: CacheAccess,
         *,

@@ -6,15 +6,13 @@ import json
 from collections import OrderedDict
 from typing import Final
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.common.model import BlockRef
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.relay.jsonrpc import json_field, to_bytes
 from nodegate.relay.requests.blocks import block_in_response
-from nodegate.relay.requests.responses import MISSING_RESPONSE, HttpResponse, failure
+from nodegate.relay.requests.bodies import HttpResponse, failure
+from nodegate.relay.requests.responses import MISSING_RESPONSE
 from nodegate.relay.requests.sender import Sender
 
 MAX_CLIENTS: Final = 20_000
@@ -28,7 +26,7 @@ class FinalityTags:
     def __init__(self) -> None:
         self._seen: OrderedDict[tuple[str, str, str], BlockRef] = OrderedDict()
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> None:
         """Handle an allowed call with `Route.FINALITY`. If its node is behind, the client gets the block that it had
         before, unless the chain no longer has that block. Raises OverBudget."""
         call = json.loads(body)
@@ -53,6 +51,6 @@ async def _fetch(
     """The response to a call for a block, and that block if it has one."""
     try:
         response = await sender.fetch(body, decision)
-    except (aiohttp.ClientError, OSError):
+    except OSError:
         return failure(MISSING_RESPONSE), None
     return response, await block_in_response(sender, response)

@@ -12,9 +12,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import RATED, UNITS
 from nodegate.haproxy.contract.paths import Paths
@@ -27,9 +24,12 @@ from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.state import cache_directory
 from nodegate.relay.cache.store import MAX_VALUE_BYTES, Entry, PoolCache, Store
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Buffer, parsed_size
 from nodegate.relay.requests.batches import Validate
 from nodegate.relay.requests.block_ranges import BlockRanges
+from nodegate.relay.requests.bodies import BodyWriter, HttpResponse, read_ahead
 from nodegate.relay.requests.cache_access import (
     CacheAccess,
     for_nodes,
@@ -42,8 +42,7 @@ from nodegate.relay.requests.cache_access import (
 )
 from nodegate.relay.requests.cached_batches import CachedBatch
 from nodegate.relay.requests.cached_logs import LogSender, read_logs
-from nodegate.relay.requests.responses import BodyWriter, HttpResponse, read_ahead, receive
-from nodegate.relay.requests.sender import Sender, call_headers, heights_of
+from nodegate.relay.requests.sender import Sender, heights_of
 
 LIGHT_CLIENT_UNITS = 200
 """A call waits for an identical one only if that one's client has used at most this many units more than twice its own."""
@@ -62,7 +61,7 @@ class _Leader:
 class FinalizedRequests:
     """`gateway` is the dispatcher's session to HAProxy."""
 
-    def __init__(self, paths: Paths, gateway: aiohttp.ClientSession, ranges: BlockRanges) -> None:
+    def __init__(self, paths: Paths, gateway: Client, ranges: BlockRanges) -> None:
         directory = cache_directory(paths.directory.parent)
         self._nodes = Nodes(paths.evidence_socket)
         self._anchors = Anchors(self._nodes)
@@ -77,10 +76,8 @@ class FinalizedRequests:
         for part in (self._admission, self._rechecks, self._anchors, self._nodes, self._store):
             await part.close()
 
-    async def handle(
-        self, sender: Sender, decision: Decision, body: bytes, validate: Validate
-    ) -> web.StreamResponse:
-        """Handle a request that the guard has marked as finalized. Raises OverBudget, and aiohttp's errors."""
+    async def handle(self, sender: Sender, decision: Decision, body: bytes, validate: Validate) -> None:
+        """Handle a request that the guard has marked as finalized. Raises OverBudget and OSError."""
         request = sender.request
         cache = None if _must_bypass(request, decision) else self._store.pool(sender.pool)
         decision = for_nodes(decision, sender)
@@ -102,9 +99,7 @@ class FinalizedRequests:
     def _access(self, cache: PoolCache) -> CacheAccess:
         return CacheAccess(cache, self._admission, self._rechecks)
 
-    async def _call(
-        self, sender: Sender, cache: PoolCache, decision: Decision, call: Call
-    ) -> web.StreamResponse:
+    async def _call(self, sender: Sender, cache: PoolCache, decision: Decision, call: Call) -> None:
         async with self._coalesced(sender, cache, call.method, call.key) as release:
             if (result := await self._access(cache).load(call, sender.reservation)) is not None:
                 release()
@@ -120,9 +115,7 @@ class FinalizedRequests:
                 release()
                 return await sender.relay(_as_miss(sender, response, unfinalized))
 
-    async def _logs(
-        self, sender: Sender, cache: PoolCache, decision: Decision, call: Call
-    ) -> web.StreamResponse:
+    async def _logs(self, sender: Sender, cache: PoolCache, decision: Decision, call: Call) -> None:
         access = self._access(cache)
         async with self._coalesced(sender, cache, call.method, call.key) as release:
             if (found := await read_logs(access, call, sender.reservation)) is not None:
@@ -132,16 +125,14 @@ class FinalizedRequests:
             caching = LogSender(self._gateway, sender, access, fetched=release)
             return await self._ranges.handle(caching, decision, call.text)
 
-    async def _document(
-        self, sender: Sender, cache: PoolCache | None, decision: Decision
-    ) -> web.StreamResponse:
+    async def _document(self, sender: Sender, cache: PoolCache | None, decision: Decision) -> None:
         """A REST request."""
         request, method = sender.request, decision.call.method
         block = (
             _path_block(request.path, cache.state.methods.get(method, ""), cache.finalized) if cache else None
         )
         if cache is None or block is None or "cookie" in request.headers:
-            async with self._get(sender, decision) as response:
+            async with sender.get(decision) as response:
                 return await sender.relay(response)
         query = Query(method=method, target=request.raw_path, accept=request.headers.get("accept", ""))
         key = key_of(method, query.target, query.accept)
@@ -153,7 +144,7 @@ class FinalizedRequests:
                 headers, body = unpack_document(value)
                 return await _respond(sender, cache, decision, [body], headers)
             cache.count(misses=1)
-            async with self._get(sender, decision) as begun:
+            async with sender.get(decision) as begun:
                 response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
                 unfinalized: dict[str, int | None] = {}
                 if _is_final(response, block):
@@ -170,17 +161,6 @@ class FinalizedRequests:
                     unfinalized[block] = None
                 release()
                 return await sender.relay(_as_miss(sender, response, unfinalized))
-
-    @asynccontextmanager
-    async def _get(self, sender: Sender, decision: Decision) -> AsyncIterator[HttpResponse]:
-        headers = call_headers(sender.request.headers, decision)
-        del headers["content-type"]
-        url = f"http://calls{sender.request.path_qs}"
-        async with (
-            self._gateway.get(url, headers=headers, auto_decompress=False, allow_redirects=False) as raw,
-            receive(raw, sender.reservation) as response,
-        ):
-            yield response
 
     @asynccontextmanager
     async def _coalesced(
@@ -210,7 +190,7 @@ class FinalizedRequests:
             release()
 
 
-def _must_bypass(request: web.BaseRequest, decision: Decision) -> bool:
+def _must_bypass(request: Request, decision: Decision) -> bool:
     # HAProxy has not counted a large body against its method's rate limits yet, and would not count a hit.
     uncounted = (
         decision.allowed is not None and decision.allowed.rate_limited and not request.headers.get(RATED)
@@ -219,7 +199,7 @@ def _must_bypass(request: web.BaseRequest, decision: Decision) -> bool:
     return uncounted or no_cache or any(name in request.headers for name in _BYPASS_HEADERS)
 
 
-def _cacheable_height(request: web.BaseRequest, cache: PoolCache) -> int:
+def _cacheable_height(request: Request, cache: PoolCache) -> int:
     """The guard may have seen a rewind before the cache."""
     return min(cache.finalized, heights_of(request).cacheable or 0)
 
@@ -255,7 +235,7 @@ async def _respond(
     decision: Decision,
     parts: Iterable[Buffer],
     headers: Mapping[str, str] | None = None,
-) -> web.StreamResponse:
+) -> None:
     cache.count(hits=1)
     writer = BodyWriter(sender.request, {**hit_headers(decision), **(headers or {})})
     for part in parts:

@@ -9,15 +9,12 @@ import random
 import re
 from contextlib import suppress
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import PICK
 from nodegate.relay.jsonrpc import json_field, to_bytes
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.responses import BodyWriter
+from nodegate.relay.requests.bodies import BodyWriter
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 TRANSACTION_TRYTES = 2673
@@ -32,9 +29,9 @@ _TRANSACTION = re.compile(f"[9A-Z]{{{TRANSACTION_TRYTES}}}")
 _MISSING = "9" * TRANSACTION_TRYTES
 
 
-async def handle_get_trytes(sender: Sender, decision: Decision, body: bytes) -> web.StreamResponse:
+async def handle_get_trytes(sender: Sender, decision: Decision, body: bytes) -> None:
     """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
-    OverBudget and aiohttp's errors."""
+    OverBudget and OSError."""
     call = json.loads(body)
     hashes = call.get("hashes", [])
     response = await sender.fetch(body, decision)
@@ -68,7 +65,7 @@ async def _fill(sender: Sender, decision: Decision, call: dict[str, object], fou
         missing = [name for name, each in found.items() if each == _MISSING]
         if not missing:
             return
-        with suppress(OverBudget, aiohttp.ClientError, OSError):
+        with suppress(OverBudget, OSError):
             body = to_bytes({**call, "hashes": missing})
             node = {PICK: f"{seed} {index} primary"}
             async with sender.send(body, decision, whole=True, node=node) as response:

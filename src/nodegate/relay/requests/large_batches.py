@@ -13,23 +13,14 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from http import HTTPStatus
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome
 from nodegate.haproxy.contract.headers import CLIENT_KEY, METERED
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import BatchWriter, Validate, handle_batch
-from nodegate.relay.requests.responses import (
-    MISSING_RESPONSE,
-    SMALL_RESPONSE_BYTES,
-    HttpResponse,
-    Responses,
-    failure,
-    read_ahead,
-)
+from nodegate.relay.requests.bodies import SMALL_RESPONSE_BYTES, HttpResponse, failure, read_ahead
+from nodegate.relay.requests.responses import MISSING_RESPONSE, Responses
 from nodegate.relay.requests.sender import Sender
 
 REFUSAL_TTL = 600.0
@@ -61,7 +52,7 @@ class LargeBatches:
 
     async def handle(
         self, sender: Sender, decision: Decision, body: bytes, parse: ParseCalls, validate: Validate
-    ) -> web.StreamResponse:
+    ) -> None:
         """Raises like `handle_batch`."""
         assert decision.allowed is not None
         client, count = (sender.pool, sender.request.headers[CLIENT_KEY]), decision.allowed.batch_size
@@ -79,7 +70,7 @@ class LargeBatches:
             try:
                 response = await stack.enter_async_context(sender.send(body, whole))
                 response = await read_ahead(response, sender.reservation, MAX_COMPARED_BYTES)
-            except (aiohttp.ClientError, OSError):
+            except OSError:
                 response = failure(MISSING_RESPONSE)
             except OverBudget:
                 response = failure(OVER_BUDGET)
@@ -129,18 +120,14 @@ async def _forward_calls(
 ) -> Sequence[BatchCall]:
     """Write one response for each call. Returns the calls that exceeded the node's limit on response size."""
     responses = Responses(response, [call.id for call in calls], reservation)
-    try:
-        for number, call in enumerate(calls):
-            chunks = responses.for_call(call.id)
-            first = await anext(chunks)
-            if _RESPONSE_TOO_LARGE.search(first, 0, SMALL_RESPONSE_BYTES):
-                await responses.finish()
-                return calls[number:]
-            await writer.add(first)
-            async for chunk in chunks:
-                await writer.body.write(chunk)
-    except OSError:
-        writer.body.abort()
-        raise
+    for number, call in enumerate(calls):
+        chunks = responses.for_call(call.id)
+        first = await anext(chunks)
+        if _RESPONSE_TOO_LARGE.search(first, 0, SMALL_RESPONSE_BYTES):
+            await responses.finish()
+            return calls[number:]
+        await writer.add(first)
+        async for chunk in chunks:
+            await writer.body.write(chunk)
     await responses.finish()
     return ()

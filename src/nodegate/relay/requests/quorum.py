@@ -10,9 +10,6 @@ from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from pathlib import Path
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
@@ -22,7 +19,7 @@ from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import OVER_BUDGET, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of, requiring
-from nodegate.relay.requests.responses import CHUNK_BYTES, BodyWriter, HttpResponse
+from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 from nodegate.relay.requests.votes import LATEST, at_block, newest_common, reads_latest, vote_of
 
@@ -88,9 +85,7 @@ class _Round:
             self.responses.setdefault(vote, response)
 
 
-async def handle_quorum_read(
-    sender: Sender, decision: Decision, body: bytes, reads_socket: Path
-) -> web.StreamResponse:
+async def handle_quorum_read(sender: Sender, decision: Decision, body: bytes, reads_socket: Path) -> None:
     """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
     assert decision.allowed is not None
     needed, method = decision.allowed.nodes, decision.call.method
@@ -105,7 +100,9 @@ async def handle_quorum_read(
                 reads_socket, sender.pool, height=shown.height, hashes=hashes, clients=clients
             )
     except OverBudget:
-        return web.Response(body=error_responses([decision.id], OVER_BUDGET), headers=RESPONSE_HEADERS)
+        return await sender.request.respond(
+            HTTPStatus.OK, RESPONSE_HEADERS, error_responses([decision.id], OVER_BUDGET)
+        )
     if votes.winner is not None:
         report = {QUORUM: f"{OUTVOTED} nodes disagree on {method}: {votes.sides}"}
         writer = BodyWriter(sender.request, RESPONSE_HEADERS | (report if len(votes.groups) > 1 else {}))
@@ -118,10 +115,9 @@ async def handle_quorum_read(
         if len(votes.groups) > 1
         else f"only {votes.voters} returned a result"
     )
-    return web.Response(
-        body=error_responses([decision.id], error_object(SERVER_ERROR, problem)),
-        headers={**RESPONSE_HEADERS, QUORUM: f"{FAILED} {problem}: {votes.sides or 'none'}"},
-    )
+    headers = {**RESPONSE_HEADERS, QUORUM: f"{FAILED} {problem}: {votes.sides or 'none'}"}
+    error = error_responses([decision.id], error_object(SERVER_ERROR, problem))
+    return await sender.request.respond(HTTPStatus.OK, headers, error)
 
 
 async def _decide(
@@ -216,7 +212,7 @@ async def _call(sender: Sender, decision: Decision, body: bytes, pick: str) -> H
     try:
         async with sender.send(body, decision, whole=True, node={PICK: pick}) as response:
             return response
-    except (aiohttp.ClientError, OSError):
+    except OSError:
         return None
 
 

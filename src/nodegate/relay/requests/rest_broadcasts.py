@@ -7,20 +7,18 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
 
-import aiohttp
-
 from nodegate.haproxy.contract.decision import Decision
+from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.sender import Sender
 from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, first_accepted
 
 
 class RestBroadcasts:
-    """Owns the copies that are still in flight after their client has its response. `gateway` opens a new connection to
-    HAProxy for each one."""
+    """Owns the copies that are still in flight after their client has its response."""
 
-    def __init__(self, gateway: aiohttp.ClientSession) -> None:
+    def __init__(self, gateway: Client) -> None:
         self._gateway = gateway
         self._tasks: set[asyncio.Future[Any]] = set()
 

@@ -6,12 +6,11 @@ from __future__ import annotations
 import base64
 import random
 import re
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from http import HTTPStatus
 
-import aiohttp
-from aiohttp import web
+from multidict import CIMultiDict
 
 from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.contract.decision import Decision
@@ -21,6 +20,7 @@ from nodegate.haproxy.contract.headers import (
     CONNECTION,
     DECISION,
     HEIGHTS,
+    HITS,
     ID,
     LOGGED,
     PEER,
@@ -29,8 +29,12 @@ from nodegate.haproxy.contract.headers import (
     TRIED,
 )
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.messages import Content, Fields
+from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.responses import CHUNK_BYTES, HttpResponse, Responses, chunks_of, receive
+from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, receive
+from nodegate.relay.requests.responses import Responses
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """For a response that the relay has assembled. Its parts are already in the access log."""
@@ -38,13 +42,17 @@ RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-sto
 MAX_ATTEMPTS = 3
 """For idempotent requests."""
 
-_HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length"})
-_DROPPED_REQUEST_HEADERS = re.compile(
-    r"accept-encoding|connection|content-length|expect|keep-alive|te|transfer-encoding|upgrade"
-    r"|(?:sec-websocket|x-forwarded|x-nodegate)-.*",
-    re.IGNORECASE,
-)
+_HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
+"""They describe one connection, or the framing of one message."""
+
+_CLIENT_ONLY_HEADERS = _HOP_HEADERS | {"accept-encoding", "te", "upgrade"}
+_CLIENT_ONLY_PREFIXES = ("sec-websocket-", "x-forwarded-", "x-nodegate-")
 """Client headers that are not copied to its calls."""
+
+_INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
+"""Headers with which HAProxy identifies the client."""
+
+_IDENTITY_HEADERS = (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)
 
 _POOL_WIDE_RULES = frozenset({"queue", "no-node"})
 """HAProxy rules that apply to all nodes, so that a retry cannot help."""
@@ -60,7 +68,7 @@ def avoiding(tried: str) -> dict[str, str]:
     return {TRIED: tried, PICK: f"{random.randrange(1000)} 0"} if tried else {}
 
 
-def heights_of(request: web.BaseRequest) -> Heights:
+def heights_of(request: Request) -> Heights:
     """The pool's heights, from the header that `nodegate.haproxy.protocol.wire` formats; -1 stands for unknown."""
     # An HAProxy of an earlier release, which may still run during an upgrade, omits the last number.
     head, *past, final, cacheable = map(int, [*request.headers[HEIGHTS].split("|"), "-1"][:9])
@@ -74,32 +82,45 @@ def heights_of(request: web.BaseRequest) -> Heights:
     )
 
 
-def identity_headers(headers: Mapping[str, str], decision: Decision | None) -> dict[str, str]:
-    """The headers that identify a returning request's client to HAProxy, and carry the guard's decision, if any."""
-    own = {name: headers.get(name, "") for name in (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)}
-    return own | ({DECISION: base64.b64encode(decision.serialize().encode()).decode()} if decision else {})
+def client_headers(request: Request) -> Iterable[tuple[str, str]]:
+    """The request's headers, without those that HAProxy has added for the relay."""
+    return (field for field in request.headers.items() if _INTERNAL_HEADERS.match(field[0]) is None)
 
 
-def call_headers(headers: Mapping[str, str], decision: Decision | None = None) -> dict[str, str]:
-    """The headers for calls made on behalf of a client's request with these `headers`."""
-    kept = {name: text for name, text in headers.items() if _DROPPED_REQUEST_HEADERS.fullmatch(name) is None}
-    return {**kept, **identity_headers(headers, decision), "content-type": "application/json"}
+def identity_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers that identify a returning request's client to HAProxy."""
+    own = {name: headers.get(name, "") for name in _IDENTITY_HEADERS}
+    own["host"] = headers.get("host", "calls")
+    return own
+
+
+def decision_header(decision: Decision | None) -> dict[str, str]:
+    """Saves HAProxy from validating a returning request again."""
+    if decision is None:
+        return {}
+    return {DECISION: base64.b64encode(decision.serialize().encode()).decode()}
+
+
+def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers, in lower case, for calls made on behalf of a client's request with these `headers`."""
+    kept = {}
+    for name, text in headers.items():
+        lower = name.lower()
+        if not lower.startswith(_CLIENT_ONLY_PREFIXES) and lower not in _CLIENT_ONLY_HEADERS:
+            kept[lower] = text
+    return {**kept, **identity_headers(headers), "content-type": "application/json"}
 
 
 class Sender:
-    """Sends calls on behalf of a client's `request`; responses count against `reservation`. `gateway` opens a new
-    connection for each call, because after a reload an existing one leads to the old worker."""
+    """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`."""
 
-    def __init__(
-        self, gateway: aiohttp.ClientSession, request: web.BaseRequest, reservation: Reservation
-    ) -> None:
+    def __init__(self, gateway: Client, request: Request, reservation: Reservation) -> None:
         self.request = request
         self.reservation = reservation
         self.pool = request.headers[ROUTE].partition("/")[0]
         self._gateway = gateway
 
-    @asynccontextmanager
-    async def send(
+    def send(
         self,
         body: bytes,
         decision: Decision | None = None,
@@ -107,30 +128,41 @@ class Sender:
         whole: bool = False,
         encoded: bool = False,
         node: Mapping[str, str] | None = None,
-    ) -> AsyncIterator[HttpResponse]:
+    ) -> AbstractAsyncContextManager[HttpResponse]:
         """Send a part, with the guard's `decision` if known. Yields the response once it has begun, or is `whole`;
         if `encoded`, in an encoding that the client accepts. An idempotent part is retried if a node fails before
-        that. `node` are headers that choose the node. Raises OverBudget and aiohttp's errors."""
-        for retries_left in reversed(range(attempts_for(decision))):
-            async with AsyncExitStack() as stack:
-                try:
-                    raw = await stack.enter_async_context(self._post(body, decision, node, encoded=encoded))
-                    response = await stack.enter_async_context(receive(raw, self.reservation, whole=whole))
-                except (aiohttp.ClientError, OSError):
-                    if not retries_left:
-                        raise
-                else:
-                    failed = is_retryable(response.status, response.headers.get("x-nodegate-rule", ""))
-                    node = avoiding(response.headers.get(TRIED, ""))
-                    if not retries_left or not (node or (failed and len(body) > MAX_BUFFERED_BODY_BYTES)):
-                        yield response
-                        return
-            decision = decision and decision.without_cost()
+        that. `node` are headers that choose the node. Raises OverBudget and OSError."""
+        headers = call_headers(self.request.headers)
+        if encoded and (accepted := self.request.headers.get("accept-encoding")):
+            headers["accept-encoding"] = accepted
+        read = Read.WHOLE if whole else Read.FIRST_CHUNK
+        return self._exchange("POST", headers.items(), body, decision, node or {}, read)
+
+    def get(self, decision: Decision) -> AbstractAsyncContextManager[HttpResponse]:
+        """Like `send`, for the client's GET request."""
+        headers = call_headers(self.request.headers)
+        del headers["content-type"]
+        return self._exchange("GET", headers.items(), b"", decision, {}, Read.FIRST_CHUNK)
 
     async def fetch(self, body: bytes, decision: Decision | None = None) -> HttpResponse:
-        """Send a part and read the whole response, which stays reserved. Raises OverBudget and aiohttp's errors."""
+        """Send a part and read the whole response, which stays reserved. Raises OverBudget and OSError."""
         async with self.send(body, decision, whole=True) as response:
             return response
+
+    async def forward(self, decision: Decision, body: bytes) -> None:
+        """Send the client's request as it came, and stream the response to the client, with gRPC's trailers. That needs
+        nothing of the memory budget. Raises OSError."""
+        request = self.request
+        identity = identity_headers(request.headers)
+        dropped = _HOP_HEADERS | identity.keys()
+        fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
+        fields += identity.items()
+        exchange = self._exchange(request.method, fields, body, decision.uncached(), {}, Read.HEAD)
+        async with exchange as response:
+            assert response.rest is not None
+            length = response.headers.get("content-length")
+            request.start(response.status, _relayed_headers(response), int(length) if length else None)
+            await self._copy(response.rest)
 
     async def response_to(self, call_id: str, response: HttpResponse) -> bytes:
         """Extract one call's response from a small HTTP response, or else an error."""
@@ -138,45 +170,73 @@ class Sender:
             [chunk async for chunk in Responses(response, [call_id], self.reservation).for_call(call_id)]
         )
 
-    async def relay(self, response: HttpResponse, call_id: str = "") -> web.StreamResponse:
+    async def relay(self, response: HttpResponse, call_id: str = "") -> None:
         """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
-        outgoing = web.StreamResponse(status=response.status)
-        for name, text in response.headers.items():
-            if name.lower() not in _HOP_HEADERS:
-                outgoing.headers.add(name, text)
-        outgoing.headers[LOGGED] = "1"
+        headers = _relayed_headers(response)
+        if response.rest is not None:
+            self.request.start(response.status, headers)
+            await self.request.write(response.body)
+            await self._copy(response.rest)
+            return
         body = response.body
-        if call_id and response.rest is None and "content-encoding" not in response.headers:
-            body, outgoing.content_type = await self.response_to(call_id, response), "application/json"
-        if response.rest is None and len(body) <= CHUNK_BYTES:
-            # One write for head and body, so that HAProxy wakes up once.
-            whole = web.Response(status=outgoing.status, headers=outgoing.headers, body=bytes(body))
-            await whole.prepare(self.request)
-            await whole.write_eof()
-            return whole
-        if response.rest is None:
-            outgoing.content_length = len(body)
-        await outgoing.prepare(self.request)
-        try:
-            async for chunk in chunks_of(body):
-                await outgoing.write(chunk)
-            while response.rest is not None and (chunk := await response.rest.read(CHUNK_BYTES)):
-                await outgoing.write(chunk)
-        except (aiohttp.ClientError, OSError):
-            if self.request.transport is not None:
-                self.request.transport.abort()  # a partial response must not look complete
-            raise
-        await outgoing.write_eof()
-        return outgoing
+        if call_id and "content-encoding" not in headers:
+            body = await self.response_to(call_id, response)
+            headers["content-type"] = "application/json"
+        await self.request.respond(response.status, headers, body)
 
-    def _post(
-        self, body: bytes, decision: Decision | None, node: Mapping[str, str] | None, *, encoded: bool
-    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        headers = {**call_headers(self.request.headers, decision), **(node or {})}
-        if encoded and (accepted := self.request.headers.get("accept-encoding")):
-            headers["accept-encoding"] = accepted
-        url = f"http://calls{self.request.path_qs}"
-        return self._gateway.post(url, data=body, headers=headers, auto_decompress=False)
+    async def _copy(self, content: Content) -> None:
+        while chunk := await content.read(CHUNK_BYTES):
+            await self.request.write(chunk)
+        await self.request.end(content.trailers)
+
+    @asynccontextmanager
+    async def _exchange(
+        self,
+        method: str,
+        fields: Fields,
+        body: bytes,
+        decision: Decision | None,
+        node: Mapping[str, str],
+        read: Read,
+    ) -> AsyncIterator[HttpResponse]:
+        """The relay's retry loop. Yields the first response that is not to be retried."""
+        attempts = attempts_for(decision)
+        for attempt in range(1, attempts + 1):
+            is_last = attempt == attempts
+            if attempt > 1 and decision is not None:
+                decision = decision.without_cost()
+            headers = [*fields, *decision_header(decision).items(), *node.items()]
+            # An idle connection may be closing, which only a request that has a retry left can afford.
+            reuse = attempt == 1 and not is_last
+            has_yielded = False
+            try:
+                reply = await self._gateway.request(method, self.request.raw_path, headers, body, reuse=reuse)
+                async with receive(reply, self.reservation, read) as response:
+                    node = avoiding(response.headers.get(TRIED, ""))
+                    if is_last or not (node or _needs_retry(response, body)):
+                        has_yielded = True
+                        yield response
+                        return
+            except OSError:
+                if is_last or has_yielded:
+                    raise
+
+
+def _needs_retry(response: HttpResponse, body: bytes) -> bool:
+    """Whether HAProxy would have retried on another node, if the request's `body` had fitted into its buffer."""
+    if len(body) <= MAX_BUFFERED_BODY_BYTES:
+        return False
+    return is_retryable(response.status, response.headers.get("x-nodegate-rule", ""))
+
+
+def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
+    """A response without cache hits is in the access log already."""
+    headers = CIMultiDict(response.headers)
+    for name in _HOP_HEADERS:
+        headers.popall(name, None)
+    if HITS not in headers:
+        headers[LOGGED] = "1"
+    return headers
 
 
 def attempts_for(decision: Decision | None) -> int:

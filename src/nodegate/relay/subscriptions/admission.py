@@ -47,7 +47,7 @@ def count_to_drop(connections: int, seconds_left: float) -> int:
 @dataclass(eq=False)
 class Admission:
     """Watches `connections`. `recheck` repeats a connection's upgrade request to HAProxy and returns the status, 204
-    if it is still allowed; it raises aiohttp's errors."""
+    if it is still allowed; it raises OSError."""
 
     paths: Paths
     connections: Callable[[], Iterable[Connection]]

@@ -6,21 +6,14 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
-from http import HTTPStatus
 
-from aiohttp import ClientError, ClientSession, WSCloseCode, WSMsgType, web
+from aiohttp import WSCloseCode, WSMsgType, web
 
+from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
-from nodegate.relay.requests.responses import (
-    REQUEST_BYTES,
-    BrokenResponse,
-    HttpResponse,
-    Responses,
-    failure,
-    ids_in,
-    receive,
-)
+from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, failure, receive
+from nodegate.relay.requests.responses import BrokenResponse, Responses, ids_in
 from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.subscriptions.channel import NO_MEMORY, Channel
 from nodegate.relay.subscriptions.feed import Subscription
@@ -48,7 +41,7 @@ CLOSE_TIMEOUT = 4.0
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
     """`who` is the key under which the client is counted, `worker` the HAProxy process that carries the connection.
-    `headers` go with its calls: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
+    Its calls have the path `target`, and `headers`: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
     id. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
 
     socket: web.WebSocketResponse
@@ -58,7 +51,7 @@ class Connection:
     pool: str
     policy: str
     worker: str
-    url: str
+    target: str
     headers: Mapping[str, str]
     policy_version: str = ""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
@@ -97,12 +90,12 @@ class Connection:
             self.transport.write(bytes((0x88, len(text))) + text)
         asyncio.get_running_loop().call_later(CLOSE_TIMEOUT, self.transport.abort)
 
-    async def serve(self, gateway: ClientSession, fresh: ClientSession) -> None:
-        """Serve the client's calls until it leaves. `fresh` opens a new connection to HAProxy for each call."""
+    async def serve(self, gateway: Client) -> None:
+        """Serve the client's calls until it leaves."""
         try:
             while (body := await self._receive()) is not None:
                 if not self.dropped:
-                    await self._start(gateway, fresh, body)
+                    await self._start(gateway, body)
                 self._channel.handled(len(body))
                 del body  # it may be megabytes, and the next message may take long
         finally:
@@ -131,7 +124,7 @@ class Connection:
                 return None
             return message.data.encode() if isinstance(message.data, str) else bytes(message.data)
 
-    async def _start(self, gateway: ClientSession, fresh: ClientSession, body: bytes) -> None:
+    async def _start(self, gateway: Client, body: bytes) -> None:
         """Start a call once the client reads and there is memory for it, or refuse it. Meanwhile no further message is taken."""
         while len(self._calls) >= MAX_CALLS_IN_FLIGHT or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
@@ -142,32 +135,18 @@ class Connection:
         except OverBudget:
             await self._respond(failure(OVER_BUDGET), body, ids, reservation)
             return
-        task = asyncio.create_task(self._call(gateway, fresh, body, ids, reservation))
+        task = asyncio.create_task(self._call(gateway, body, ids, reservation))
         self._calls[task] = reservation.size
         task.add_done_callback(self._calls.pop)
         task.add_done_callback(lambda _: reservation.release())
 
-    async def _call(
-        self,
-        gateway: ClientSession,
-        fresh: ClientSession,
-        body: bytes,
-        ids: list[str],
-        reservation: Reservation,
-    ) -> None:
+    async def _call(self, gateway: Client, body: bytes, ids: list[str], reservation: Reservation) -> None:
         """Send a message through the gateway, and the response to the client."""
         async with AsyncExitStack() as stack:
             try:
-                for session in (gateway, fresh):
-                    raw = await stack.enter_async_context(
-                        session.post(self.url, data=body, headers=self.headers)
-                    )
-                    # An old worker refuses the call, and closes the connection.
-                    closes = raw.headers.get("connection", "").lower() == "close"
-                    if raw.status != HTTPStatus.SERVICE_UNAVAILABLE or not closes:
-                        break
-                response = await stack.enter_async_context(receive(raw, reservation))
-            except (ClientError, OSError):
+                reply = await gateway.request("POST", self.target, self.headers.items(), body, reuse=True)
+                response = await stack.enter_async_context(receive(reply, reservation))
+            except OSError:
                 response = failure(NO_RESPONSE)
             except OverBudget:
                 await stack.aclose()

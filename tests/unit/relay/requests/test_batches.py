@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
@@ -7,11 +8,11 @@ from typing import Any
 
 import aiohttp
 import pytest
-from aiohttp import web
 
 from nodegate.haproxy.contract.decision import BatchCall
+from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.requests.batches import BatchWriter, group_by_cache
-from nodegate.relay.requests.responses import CHUNK_BYTES
+from nodegate.relay.requests.bodies import CHUNK_BYTES
 
 Ask = Callable[[Callable[[BatchWriter], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
 
@@ -21,22 +22,23 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     """What a client gets whose batch is answered so: status, document, and after how long to come back."""
     steps: list[Callable[[BatchWriter], Awaitable[None]]] = []
 
-    async def serve(request: web.BaseRequest) -> web.StreamResponse:
+    async def serve(request: Request) -> None:
         answers = BatchWriter(request)
         await steps[-1](answers)
-        return await answers.end()
+        await answers.end()
 
     async def ask(step: Callable[[BatchWriter], Awaitable[None]]) -> tuple[int, Any, str | None]:
         steps.append(step)
         async with client.post("http://gateway/") as response:
             return response.status, json.loads(await response.read()), response.headers.get("retry-after")
 
-    server = web.ServerRunner(web.Server(serve))
-    await server.setup()
-    await web.UnixSite(server, str(tmp_path / "s")).start()
-    async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(tmp_path / "s"))) as client:
+    server = HttpServer(serve)
+    async with (
+        await asyncio.get_running_loop().create_unix_server(server, tmp_path / "s"),
+        aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(tmp_path / "s"))) as client,
+    ):
         yield ask
-    await server.cleanup()
+        await server.shutdown(0)
 
 
 async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_longest_wait(ask: Ask) -> None:

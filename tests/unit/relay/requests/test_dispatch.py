@@ -10,21 +10,24 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import aiohttp
 import pytest
-from aiohttp import web
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.server import HttpServer
 from nodegate.relay.memory import budget, uploads
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.dispatch import Dispatcher
 from support import remove_folder, until
 
-GOOD, BAD = (b"HTTP/1.1 %s x\r\ncontent-length: 2\r\n\r\n{}" % status for status in (b"200", b"502"))
+GOOD, BAD = (
+    b"HTTP/1.1 %s x\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}" % status
+    for status in (b"200", b"502")
+)
 
 
 class Gateway:
@@ -66,9 +69,9 @@ class Gateway:
 async def running() -> AsyncIterator[Gateway]:
     folder = Path(tempfile.mkdtemp(prefix="ng-"))
     gateway = Gateway(folder)
-    session = aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(gateway.paths.calls_socket)))
+    session = Client(gateway.paths.calls_socket)
     bodies = Dispatcher(gateway.paths, session, gateway.budget)
-    service = web.Server(bodies.handle, handler_cancellation=True, lingering_time=0)
+    service = HttpServer(bodies.handle)
     loop = asyncio.get_running_loop()
     try:
         async with (
@@ -79,7 +82,7 @@ async def running() -> AsyncIterator[Gateway]:
             await service.shutdown(0)
     finally:
         await bodies.close()
-        await session.close()
+        session.close()
         await remove_folder(folder)
 
 
@@ -99,7 +102,7 @@ async def begin(
     """Send the head of a request, as HAProxy does."""
     reader, writer = await asyncio.open_unix_connection(gateway.paths.subscriptions_socket)
     writer.write(
-        b"POST %s HTTP/1.1\r\nhost: x\r\nx-nodegate-client: 192.0.2.1\r\nx-nodegate-who: 192.0.2.1\r\n"
+        b"POST %s HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-nodegate-client: 192.0.2.1\r\nx-nodegate-who: 192.0.2.1\r\n"
         b"x-nodegate-route: main/0/evm\r\nx-nodegate-heights: -1|0|0|0|0\r\ncontent-length: %d\r\n\r\n"
         % (target, length)
     )

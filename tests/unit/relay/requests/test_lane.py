@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 import tempfile
+from pathlib import Path
+from unittest.mock import Mock
 
-import aiohttp
 from aiohttp import web
-from aiohttp.test_utils import make_mocked_request
 
 from nodegate.haproxy.config.firewall.failover import NO_SUCH_NODE
 from nodegate.haproxy.contract.decision import Decision, internal_call_line
 from nodegate.haproxy.contract.headers import CLIENT, CLIENT_KEY, ID, PICK, ROUTE
+from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.validators.lane import NO_NODE, Lane
 
@@ -33,11 +34,12 @@ async def test_a_request_for_a_node_that_has_left_the_lane_gets_503_and_not_hapr
     await runner.setup()
     with tempfile.TemporaryDirectory() as directory, MemoryBudget().reserve("client") as reservation:
         await web.UnixSite(runner, f"{directory}/calls").start()
-        async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(f"{directory}/calls")) as session:
-            lane = Lane(session, make_mocked_request("POST", "/", headers), decision, reservation)
-            size = await lane.size()
-            present = await lane.send(0, "POST", "/")
-            absent = await lane.send(1, "POST", "/")
+        gateway = Client(Path(directory, "calls"))
+        lane = Lane(gateway, Mock(headers=headers), decision, reservation)
+        size = await lane.size()
+        present = await lane.send(0, "POST", "/")
+        absent = await lane.send(1, "POST", "/")
+        gateway.close()
         await runner.cleanup()
     assert (size, present.status, absent.status) == (1, 200, 503)
     assert json.loads(absent.body)["message"] == NO_NODE

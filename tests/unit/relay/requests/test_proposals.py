@@ -12,7 +12,7 @@ import pytest
 
 from nodegate.haproxy.contract.headers import RESPONDER
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane
 from nodegate.relay.requests.validators.proposals import Proposal
 from nodegate.relay.validators.formats import FEE_RECIPIENTS, PROPOSER_PREFERENCES

@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from aiohttp import StreamReader
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.relay.http.messages import Content
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.requests.responses import (
-    MISSING_RESPONSE,
-    BrokenResponse,
-    HttpResponse,
-    Responses,
-    ids_in,
-)
+from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.responses import MISSING_RESPONSE, BrokenResponse, Responses, ids_in
 from nodegate.relay.requests.scanner import Scanner
 
 STRINGS = st.just("id") | st.text('{}[]",:\\id é', max_size=6)
@@ -69,9 +63,10 @@ async def test_a_truncated_body_has_no_ids() -> None:
 
 
 async def matched(body: bytes, ids: list[str], memory: int = 10**6) -> list[Any]:
-    rest = StreamReader(Mock(), limit=len(body) + 1, loop=asyncio.get_running_loop())
-    rest.feed_data(body)
-    rest.feed_eof()
+    rest = Content(Mock())
+    if body:
+        rest.feed(body)
+    rest.finish()
     budget = MemoryBudget(memory)
     responses = Responses(
         HttpResponse(status=200, headers={}, body=b"", rest=rest), ids, budget.reserve("ann")

@@ -30,8 +30,8 @@ def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection(
         CHARGED: "charged",
     }
     said = {
-        "Host": "rpc.example.org",
-        "Authorization": "Bearer x",
+        "host": "rpc.example.org",
+        "authorization": "Bearer x",
     }  # pools with `preserve_host` pass the name on
     others = {
         "Connection": "upgrade",

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, UnixConnector, WSCloseCode, WSMsgType, web
 
+from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import text_frame
 from nodegate.relay.memory import budget
 from nodegate.relay.memory.budget import MemoryBudget
@@ -36,6 +37,7 @@ class Service:
         self.calls = 0
         self.connections: list[Connection] = []
         self.session = ClientSession(connector=UnixConnector(self.place, limit=0))
+        self.gateway = Client(place)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if request.method == "POST":
@@ -48,10 +50,10 @@ class Service:
         assert request.transport is not None
         connection = Connection(
             socket=socket, transport=request.transport, budget=self.budget, who="x", pool="main", policy="evm", worker="1",
-            url="http://calls/", headers={},
+            target="/", headers={"host": "calls"},
         )  # fmt: skip
         self.connections.append(connection)
-        await connection.serve(self.session, self.session)
+        await connection.serve(self.gateway)
         return socket
 
 
@@ -61,6 +63,7 @@ async def service(tmp_path: Path) -> AsyncIterator[Service]:
     server = web.Server(service.handle)
     async with await asyncio.get_running_loop().create_unix_server(server, service.place), service.session:
         yield service
+        service.gateway.close()
     await until(lambda: not service.budget.used, what="all memory is released")
 
 
@@ -238,19 +241,20 @@ async def test_only_who_neither_says_nor_subscribes_to_anything_is_sent_away(
 
 
 async def test_a_call_that_an_outdated_worker_refuses_is_asked_anew_and_notifications_have_no_answer(
-    service: Service,
+    service: Service, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("nodegate.relay.http.client.IDLE_CHECK_INTERVAL", 3600)
     hangs_up = {"Connection": "close"}
     service.answers = [
         web.Response(body=b"\n"),
-        web.json_response({"id": 1, "error": "outdated"}, status=503, headers=hangs_up),
+        web.Response(status=503, headers=hangs_up),
         web.json_response({"id": 1, "error": "anew"}),
         web.json_response({"id": 1, "error": "no node"}, status=503),
         web.json_response({"id": 1, "error": "the last one"}, headers=hangs_up),
     ]
     async with service.session.ws_connect("http://x/") as client:
         await client.send_str("{}")
-        await until(lambda: service.calls)
+        await until(lambda: service.gateway._idle)
         for answer in ("anew", "no node", "the last one"):
             await client.send_str(CALL)
             assert (await client.receive_json())["error"] == answer

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from nodegate.haproxy.config.firewall.cache import FILL_BACKEND
 from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.frontend.proxy_headers import REQUEST_ID
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -18,6 +19,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
+from nodegate.haproxy.config.relay.handover import stopping_lines
 from nodegate.haproxy.contract.decision import Outcome, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
@@ -71,13 +73,21 @@ def hit_lines() -> tuple[Words, ...]:
     )  # fmt: skip
 
 
-def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
+def with_fallback(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) -> Backend:
     """The `relay` backend with a second server. If the relay refuses the connection or dies, the request is retried
-    through `calls`, with a decision that leads to a node. That needs no health check, so no request fails."""
+    through `calls`, with a decision that leads to a node. That needs no health check, so no request fails.
+
+    That retry also covers a connection that the relay closes while it is idle, so connections are reused. A REST
+    policy's are not: its broadcasts come here too, and may be too large for a retry."""
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
-    replaced = (words("timeout", "connect"), words("server-template", "service"))
+    replaced = [words("timeout", "connect"), words("server-template", "service")]
+    reuse: tuple[Words, ...] = ()
+    if not policy.is_rest:
+        replaced += [words("http-reuse", "never"), words("option", "http-server-close")]
+        reuse = (words("http-reuse", "always"),)
     lines = (
         *(line for line in relay.lines if line[:2] not in replaced),
+        *reuse,
         words("balance", "first"),
         words("retry-on", "conn-failure", "empty-response"),
         words("timeout", "connect", "100ms"),  # also the pause before a retry
@@ -87,9 +97,9 @@ def with_fallback(gateway: GatewaySpec, policy: str, relay: Backend) -> Backend:
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *cond("srv_name", "-m", "beg", _FALLBACK)),
         words("server-template", "service", 1, f"unix@{gateway.paths.ready_socket}"),
-        words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}"),
+        words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
     )
-    return Backend(name=BACKEND + policy, lines=lines)
+    return Backend(name=BACKEND + policy.name, lines=lines)
 
 
 def evidence_frontend(gateway: GatewaySpec) -> Frontend:
@@ -102,6 +112,7 @@ def evidence_frontend(gateway: GatewaySpec) -> Frontend:
             words("bind", gateway.paths.evidence_socket, "mode", "600"),
             words("maxconn", MAX_EVIDENCE_CONNECTIONS),
             words("unique-id-format", REQUEST_ID),
+            *stopping_lines(),
             words("http-request", "set-src", "ipv4(127.0.0.1)"),
             *(set_var(name, "src") for name in (Var.SESS_CLIENT, Var.SESS_KEY, Var.CLIENT, Var.CLIENT_KEY)),
             set_var(Var.POOL, f"req.hdr({POOL})"),

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
-from nodegate.haproxy.contract.headers import CHARGED, CLIENT, CONNECTION, ID, PEER, ROUTE
+from nodegate.haproxy.contract.headers import CHARGED, CLIENT, CONNECTION, ID, PEER, POOLED, ROUTE
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.variables import Var
 
@@ -79,7 +79,7 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
-        *_stopping_lines(),
+        *stopping_lines(),
         set_var(Var.CHARGED, f"req.hdr({CHARGED})"),
         set_var(
             Var.UNBUFFERED, "int(1)", *cond("req.hdr_val(content-length)", "gt", MAX_BUFFERED_BODY_BYTES)
@@ -88,15 +88,10 @@ def client_lines() -> tuple[Words, ...]:
     )
 
 
-def _stopping_lines() -> tuple[Words, ...]:
-    """After a reload, the old worker refuses WebSocket calls on kept-alive connections, because its head cache no longer
-    learns of new blocks. The relay repeats them on a new connection."""
-    is_stale = (
-        *cond("stopping"),
-        *cond(f"var({Var.CONNECTION})", "-m", "len", "1:"),
-        "!",
-        *cond("http_first_req"),
-    )
+def stopping_lines() -> tuple[Words, ...]:
+    """After a reload, the old worker refuses the relay's requests on kept-alive connections, because it no longer learns
+    of new blocks, nodes and policies. The relay repeats them on a new connection."""
+    is_stale = (*cond("stopping"), *cond(f"req.hdr({POOLED})", "-m", "found"), "!", *cond("http_first_req"))
     return (
         words("http-request", "set-log-level", "silent", "if", *is_stale),
         words("http-request", "return", "status", 503, "hdr", "Connection", "close", "if", *is_stale),

@@ -39,8 +39,9 @@ _SERVER_TIMEOUT = "2h"
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    plain = {policy.name: _backend(gateway, policy) for policy in gateway.policies}
-    return (*plain.values(), *(finalized.with_fallback(gateway, *each) for each in plain.items()))
+    plain = [_backend(gateway, policy) for policy in gateway.policies]
+    pairs = zip(gateway.policies, plain, strict=True)
+    return (*plain, *(finalized.with_fallback(gateway, policy, relay) for policy, relay in pairs))
 
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:

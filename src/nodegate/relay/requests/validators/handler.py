@@ -7,10 +7,9 @@ import time
 from functools import partial
 from pathlib import Path
 
-import aiohttp
-
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.http.client import Client
+from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.sender import Sender, heights_of
 from nodegate.relay.requests.validators.lane import Lane
 from nodegate.relay.requests.validators.proposals import Proposal
@@ -23,9 +22,9 @@ _TOPIC_OF_PATH = {topic.path: topic for topic in TOPICS}
 
 
 class ValidatorRequests:
-    """`gateway` opens a new connection to HAProxy for each request."""
+    """`gateway` is the client for HAProxy."""
 
-    def __init__(self, state_directory: Path, gateway: aiohttp.ClientSession) -> None:
+    def __init__(self, state_directory: Path, gateway: Client) -> None:
         self._store = RegistrationStore(state_directory)
         self._registrar = Registrar(self._store)
         self._gateway = gateway
@@ -43,5 +42,5 @@ class ValidatorRequests:
         if request.method == "POST" and (topic := _TOPIC_OF_PATH.get(path)):
             return await self._registrar.register(lane, scope(topic), request.content_type, body)
         if request.method == "GET" and (match := _BLOCK_ROUTE.fullmatch(path)):
-            return await Proposal(lane, self._store, scope, int(match[1]), request.path_qs).produce()
+            return await Proposal(lane, self._store, scope, int(match[1]), request.raw_path).produce()
         return None

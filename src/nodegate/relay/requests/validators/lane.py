@@ -8,16 +8,15 @@ import zlib
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 
-import aiohttp
-from aiohttp import web
-
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Decision, Refusal
 from nodegate.haproxy.contract.headers import CLIENT_KEY, PICK, RATED
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.responses import HttpResponse, receive
-from nodegate.relay.requests.sender import call_headers
+from nodegate.relay.requests.bodies import HttpResponse, Read, receive
+from nodegate.relay.requests.sender import call_headers, decision_header
 
 NO_NODE = "no node for validators can take the request now, try again soon"
 
@@ -45,8 +44,8 @@ class Lane:
 
     def __init__(
         self,
-        gateway: aiohttp.ClientSession,
-        request: web.BaseRequest,
+        gateway: Client,
+        request: Request,
         decision: Decision,
         reservation: Reservation,
         *,
@@ -103,17 +102,13 @@ class Lane:
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> HttpResponse:
-        own = {name.lower(): text for name, text in call_headers(self._headers, decision).items()}
+        own = call_headers(self._headers) | decision_header(decision)
         own |= {PICK: f"{self._seed} {index}{self._tier}", **(headers or {})}
         try:
-            async with (
-                self._gateway.request(
-                    method, f"http://calls{target}", data=body, headers=own, allow_redirects=False
-                ) as raw,
-                receive(raw, self.reservation, whole=True) as response,
-            ):
+            reply = await self._gateway.request(method, target, own.items(), body or b"", reuse=False)
+            async with receive(reply, self.reservation, Read.WHOLE) as response:
                 return response
-        except (aiohttp.ClientError, OSError):
+        except OSError:
             return error_response(HTTPStatus.BAD_GATEWAY, errors.MESSAGES[HTTPStatus.BAD_GATEWAY])
 
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.headers import RESPONDER
-from nodegate.relay.requests.responses import HttpResponse
+from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, error_response
 from nodegate.relay.validators.formats import (
     FEE_RECIPIENTS,

@@ -11,7 +11,7 @@ from typing import Any
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.errors import REGISTRATION_ERRORS
-from nodegate.relay.requests.responses import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response, first_accepted
 from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, json_body, parse
 from nodegate.relay.validators.store import RegistrationStore, Scope

@@ -1,0 +1,135 @@
+"""What requests and responses share: heads, and bodies that are read with backpressure."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import deque
+from collections.abc import Collection, Sequence
+
+from multidict import CIMultiDict
+
+from nodegate.relay.jsonrpc import Buffer
+
+Fields = Collection[tuple[str, str]]
+"""Headers or trailers, as pairs of name and value."""
+
+MAX_HEAD_BYTES = 1_048_576
+"""Generous, because HAProxy enforces the limits for clients."""
+
+MAX_UNREAD_BYTES = 32_768
+"""A connection is not read while a body has more than this in its buffer, which is outside the memory budget."""
+
+_MAX_JOINED_BYTES = 16_384
+"""Up to this size, joining a message's parts is cheaper than a vectored write."""
+
+
+def encode_head(first_line: str, fields: Fields) -> bytes:
+    """Raises ValueError if a line break in one of the texts would inject a header."""
+    lines = [first_line, *map(": ".join, fields), "\r\n"]
+    head = encode("\r\n".join(lines))
+    if head.count(b"\n") != len(lines) or head.count(b"\r") != len(lines):
+        raise ValueError("line break in an HTTP header")
+    return head
+
+
+def decode(text: bytes) -> str:
+    """A part of a head. `encode` restores the same bytes, even if they are not UTF-8."""
+    return text.decode("utf-8", "surrogateescape")
+
+
+def encode(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def write_message(transport: asyncio.Transport, head: bytes, parts: Sequence[Buffer], length: int) -> None:
+    """Write `head` and `parts` of `length` bytes with one system call, so that HAProxy wakes up once."""
+    if length <= _MAX_JOINED_BYTES:
+        transport.write(b"".join((head, *parts)))
+    else:
+        transport.writelines((head, *parts))
+
+
+class Content:
+    """A body as it arrives on `transport`, for one reader. `trailers` are complete once it has been read."""
+
+    __slots__ = ("_chunks", "_error", "_is_complete", "_paused", "_size", "_transport", "_waiter", "trailers")
+
+    def __init__(self, transport: asyncio.ReadTransport) -> None:
+        self._is_complete = False
+        self.trailers: CIMultiDict[str] | None = None
+        self._transport = transport
+        self._chunks: deque[bytes] = deque()
+        self._size = 0
+        self._paused = False
+        self._error = ""
+        self._waiter: asyncio.Future[None] | None = None
+
+    def is_eof(self) -> bool:
+        """Whether the whole body has arrived."""
+        return self._is_complete
+
+    def at_eof(self) -> bool:
+        """Whether the whole body has been read."""
+        return self._is_complete and not self._chunks
+
+    async def read(self, max_bytes: int) -> bytes:
+        """Up to `max_bytes` of what has arrived, or nothing at the end. Raises ConnectionError where the body is cut off."""
+        while not self._chunks:
+            if self._is_complete:
+                return b""
+            if self._error:
+                raise ConnectionResetError(self._error)
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
+        taken = []
+        while self._chunks and max_bytes:
+            chunk = self._chunks.popleft()
+            if len(chunk) > max_bytes:
+                self._chunks.appendleft(chunk[max_bytes:])
+                chunk = chunk[:max_bytes]
+            taken.append(chunk)
+            max_bytes -= len(chunk)
+        data = b"".join(taken)
+        self._size -= len(data)
+        if self._paused and self._size <= MAX_UNREAD_BYTES:
+            self._resume()
+        return data
+
+    async def readany(self) -> bytes:
+        """Like `read`, without a limit."""
+        return await self.read(sys.maxsize)
+
+    def feed(self, chunk: bytes) -> None:
+        self._chunks.append(chunk)
+        self._size += len(chunk)
+        if self._size > MAX_UNREAD_BYTES and not self._paused:
+            self._paused = True
+            self._transport.pause_reading()
+        self._wake()
+
+    def add_trailer(self, name: str, value: str) -> None:
+        if self.trailers is None:
+            self.trailers = CIMultiDict()
+        self.trailers.add(name, value)
+
+    def finish(self) -> None:
+        """The whole body has arrived. The connection may go on to its next message."""
+        self._is_complete = True
+        if self._paused:
+            self._resume()
+        self._wake()
+
+    def fail(self, reason: str) -> None:
+        """No more will arrive. The reader gets an error after what is buffered, unless the body is complete."""
+        self._error = reason
+        self._wake()
+
+    def _resume(self) -> None:
+        self._paused = False
+        if not self._transport.is_closing():
+            self._transport.resume_reading()
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
