@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from nodegate.haproxy.contract import decision, limits
+from nodegate.haproxy.contract import decision, headers, limits
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Part, Route, Rules
 from nodegate.haproxy.contract.variables import Var
 
@@ -61,12 +61,32 @@ def _zig_type(name: str, kind: str, lines: Iterable[str]) -> str:
     return f"pub const {name} = {kind} {{\n{_indented(lines, 4)}}};"
 
 
+def lua() -> str:
+    names = {name: value for name, value in vars(headers).items() if name.isupper()}
+    sections = [
+        f"-- {NOTICE}",
+        f'local BATCH_ID = "{decision.BATCH_ID}"\nlocal NO_ID = "{decision.NO_ID}"',
+        _lua_table("DECISION_PARTS", (f'"{each}"' for each in Part)),
+        _lua_table("Var", (f'{each.name} = "{each}"' for each in Var)),
+        _lua_table(
+            "Header",
+            (f'{name} = "{value}"' for name, value in names.items() if value.startswith(headers.PREFIX)),
+        ),
+    ]
+    return "\n\n".join(sections) + "\n"
+
+
+def _lua_table(name: str, entries: Iterable[str]) -> str:
+    lines = (f"{entry}," for entry in entries)
+    return f"local {name} = {{\n{_indented(lines, 2)}}}"
+
+
 def _indented(lines: Iterable[str], width: int) -> str:
     return "".join(f"{' ' * width}{line}".rstrip() + "\n" for line in lines)
 
 
 def files() -> dict[Path, str]:
-    return {GUARD / "contract.zig": zig()}
+    return {GUARD / "contract.zig": zig(), GUARD / "contract.lua": lua()}
 
 
 if __name__ == "__main__":

@@ -38,22 +38,22 @@ def _library() -> ctypes.CDLL:
     library, policy, now, out = ctypes.CDLL(str(FILE)), ctypes.c_void_p, ctypes.c_int64, ctypes.c_char_p
     functions: dict[str, tuple[Any, Sequence[Any]]] = {
         "guard_load": (policy, (_Text, _Text)),
-        "guard_faults": (ctypes.c_uint64, ()),
-        "answers_ask": (ctypes.c_size_t, (policy, _Text, _Text, now, out, ctypes.c_size_t)),
-        "answers_divide": (
+        "guard_panics": (ctypes.c_uint64, ()),
+        "cache_lookup": (ctypes.c_size_t, (policy, _Text, _Text, now, out, ctypes.c_size_t)),
+        "cache_split": (
             ctypes.c_size_t,
             (policy, _Text, _Text, ctypes.c_bool, now, out, ctypes.c_size_t),
         ),
-        "answers_again": (ctypes.c_size_t, (policy, _Text, ctypes.c_bool, now, out, ctypes.c_size_t)),
-        "answers_keep": (None, (policy, _Text, _Text, ctypes.c_bool, _Text, _Text, _Text, now)),
-        "answers_end": (None, (_Text, ctypes.c_bool)),
-        "answers_write": (None, (_Text, _Text, now)),
-        "answers_see": (None, (_Text, ctypes.POINTER(_Seen), now)),
-        "answers_announce": (None, (_Text, ctypes.c_uint64, _Text, _Text, now)),
-        "answers_trust": (None, (_Text, ctypes.c_uint64, _Text, now)),
-        "answers_read": (ctypes.c_size_t, (ctypes.c_uint64, now, out, ctypes.c_size_t)),
+        "cache_poll": (ctypes.c_size_t, (policy, _Text, ctypes.c_bool, now, out, ctypes.c_size_t)),
+        "cache_store": (None, (policy, _Text, _Text, ctypes.c_bool, _Text, _Text, _Text, now)),
+        "cache_end": (None, (_Text, ctypes.c_bool)),
+        "cache_add_writer": (None, (_Text, _Text, now)),
+        "cache_update_pool": (None, (_Text, ctypes.POINTER(_Seen), now)),
+        "cache_announce": (None, (_Text, ctypes.c_uint64, _Text, _Text, now)),
+        "cache_set_trust": (None, (_Text, ctypes.c_uint64, _Text, now)),
+        "cache_read": (ctypes.c_size_t, (ctypes.c_uint64, now, out, ctypes.c_size_t)),
         "routing_update": (ctypes.c_bool, (_Text, _Text, now)),
-        "answers_forget": (ctypes.c_size_t, (_Text, _Text, out, ctypes.c_size_t)),
+        "cache_purge": (ctypes.c_size_t, (_Text, _Text, out, ctypes.c_size_t)),
     }
     for name, (result, arguments) in functions.items():
         function = getattr(library, name)
@@ -106,15 +106,15 @@ class Answers:
     ) -> None:  # fmt: skip
         """What nodegate tells of the pool: the height that nodes have reached, and how long a block lasts (ms)."""
         seen = _Seen(generation, reached, 600, block, level, affine, paid)
-        _library().answers_see(_text(self.pool), ctypes.byref(seen), self.now)
+        _library().cache_update_pool(_text(self.pool), ctypes.byref(seen), self.now)
 
     def announce(self, height: int, node: str = "1") -> None:
         """Subscribers hear of this block, which `node` has."""
-        _library().answers_announce(_text(self.pool), height, _text(node), _text(f"node-{node}"), self.now)
+        _library().cache_announce(_text(self.pool), height, _text(node), _text(f"node-{node}"), self.now)
 
     def trust(self, *, chain: int = 0, distrusted: str = "") -> None:
         """Set the pool's chain id, and the server ids of the nodes whose responses must not be cached."""
-        _library().answers_trust(_text(self.pool), chain, _text(distrusted), self.now)
+        _library().cache_set_trust(_text(self.pool), chain, _text(distrusted), self.now)
 
     def probe(self, *heights: int) -> None:
         """Report the heights of the nodes 1, 2 and so on."""
@@ -131,7 +131,7 @@ class Answers:
             ctypes.create_string_buffer(capacity),
             bytearray(),
         )
-        while length := _library().answers_read(delivery, self.now, out, capacity):
+        while length := _library().cache_read(delivery, self.now, out, capacity):
             body += out.raw[:length]
         return bytes(body)
 
@@ -141,33 +141,33 @@ class Answers:
         """A request."""
         asker = "|".join((near, client, self.pool, method, path, "")).encode() + headers
         out = ctypes.create_string_buffer(LONGEST)
-        length = _library().answers_ask(self._policy, _text(asker), _text(body), self.now, out, LONGEST)
+        length = _library().cache_lookup(self._policy, _text(asker), _text(body), self.now, out, LONGEST)
         return _told(out.raw[:length])
 
     def divide(self, body: bytes, *, mixed: bool, client: str = "192.0.2.1", headers: bytes = b"") -> str:
         """Which calls of a batch have answers, if it is to be divided for them."""
         asker = f"0|{client}|{self.pool}||/|".encode() + headers
         out = ctypes.create_string_buffer(LONGEST)
-        length = _library().answers_divide(
+        length = _library().cache_split(
             self._policy, _text(asker), _text(body), mixed, self.now, out, LONGEST
         )
         return out.raw[:length].decode()
 
     def write(self, client: str = "192.0.2.1") -> None:
         """The client sends a transaction."""
-        _library().answers_write(_text(self.pool), _text(client), self.now)
+        _library().cache_add_writer(_text(self.pool), _text(client), self.now)
 
     def again(self, told: Told, *, gone: bool = False) -> Told:
         """One that waits looks again."""
         out = ctypes.create_string_buffer(LONGEST)
-        length = _library().answers_again(self._policy, _text(told.line), gone, self.now, out, LONGEST)
+        length = _library().cache_poll(self._policy, _text(told.line), gone, self.now, out, LONGEST)
         return _told(out.raw[:length])
 
     def keep(
         self, told: Told, answer: bytes, *, node: str = "1", headers: bytes = b"", filled: bool = False
     ) -> None:
         """A node has responded; `filled`: on the fill route."""
-        _library().answers_keep(
+        _library().cache_store(
             self._policy,
             _text(node),
             _text(f"node-{node}"),
@@ -180,18 +180,18 @@ class Answers:
 
     def end(self, told: Told, *, left: bool = False) -> None:
         """There is no answer that could be kept."""
-        _library().answers_end(_text(told.line), left)
+        _library().cache_end(_text(told.line), left)
 
     def forget(self, method: str = "", text: str = "") -> int:
         """Delete answers; how many there were."""
         out = ctypes.create_string_buffer(LONGEST)
-        length = _library().answers_forget(_text(method), _text(text), out, LONGEST)
+        length = _library().cache_purge(_text(method), _text(text), out, LONGEST)
         return int(out.raw[:length])
 
 
 def faults() -> int:
     """How often the library has failed."""
-    count: int = _library().guard_faults()
+    count: int = _library().guard_panics()
     return count
 
 

@@ -28,7 +28,7 @@ from nodegate.haproxy.protocol import wire
 from support import PATIENCE, free_port, until_sync
 
 Headers = Sequence[tuple[str, bytes]]
-PROGRAM = resources.files("nodegate.haproxy.guard") / "guard.lua"
+PROGRAM = [resources.files("nodegate.haproxy.guard") / name for name in ("contract.lua", "guard.lua")]
 
 HONEST: Headers = (("X-IOTA-API-Version", b"1"),)
 """The headers of a request whose head no shipped policy refuses."""
@@ -144,8 +144,8 @@ defaults
 frontend guarded
     bind 127.0.0.1:{port}
     http-request set-var(txn.pool) str(main)
-    http-request set-var(txn.line) "${{NODEGATE_GUARD}}"
-    http-request return status 200 hdr x-policy %[lua.nodegate_policy({kind})] hdr x-line %[var(txn.line),hex] hdr x-upgrade %[req.hdr_cnt(upgrade)]
+    http-request set-var(txn.decision) "${{NODEGATE_GUARD}}"
+    http-request return status 200 hdr x-policy %[lua.nodegate_policy({kind})] hdr x-line %[var(txn.decision),hex] hdr x-upgrade %[req.hdr_cnt(upgrade)]
 """
 
 
@@ -165,7 +165,7 @@ class InHAProxy:
         (place / "maps").mkdir()
         write_map(place / self.map, guard_entries(policy))
         program = place / "guard.lua"
-        source = PROGRAM.read_text()
+        source = "".join(part.read_text() for part in PROGRAM)
         assert "guard.register()" in source
         program.write_text(source if native else source.replace("guard.register()", "false"))
         self._config.write_text(

@@ -131,7 +131,7 @@ _BODY = encoded(
 
 @given(st.sampled_from([_BODY, _BODY[1:], gzip.compress(_BODY), zlib.compress(_BODY)]), st.data())
 def test_a_truncated_or_damaged_body_causes_no_panic(body: bytes, data: st.DataObject) -> None:
-    panics = ctypes.CDLL(str(library.FILE)).guard_faults
+    panics = ctypes.CDLL(str(library.FILE)).guard_panics
     before = panics()
     cut = data.draw(st.integers(0, len(body)))
     classify("batch", 200, body[:cut] + data.draw(st.binary(max_size=20)))
@@ -139,7 +139,7 @@ def test_a_truncated_or_damaged_body_causes_no_panic(body: bytes, data: st.DataO
 
 
 def test_no_truncation_of_a_compressed_body_causes_a_panic() -> None:
-    panics = ctypes.CDLL(str(library.FILE)).guard_faults
+    panics = ctypes.CDLL(str(library.FILE)).guard_panics
     before, body = panics(), gzip.compress(_BODY)
     assert {classify("batch", 200, body[:cut]).is_fault for cut in range(len(body))} == {False}
     assert panics() == before

@@ -157,7 +157,7 @@ async def test_answers_are_the_same_where_lua_stands_between_haproxy_and_the_lib
     async with PolicyRig("", kind="evm") as rig:
         node = await rig.serve(answer=result(lambda _: "0x5"))
         await see(rig, 5)
-        assert "lua.nodegate_answer" in await said(rig, "show env NODEGATE_ANSWER")
+        assert "lua.nodegate_cache_lookup" in await said(rig, "show env NODEGATE_CACHE_LOOKUP")
         for id in ("a", 7):
             response = await rig.ask(rpc("eth_chainId", id=id), ME)
             assert response.json == {"jsonrpc": "2.0", "id": id, "result": "0x5"}

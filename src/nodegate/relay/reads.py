@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 import aiohttp
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.contract.headers import CLIENT, NODE, POOL, RESPONDER, SERVER
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, POOL, SERVER
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.jsonrpc import json_field, to_bytes
 
@@ -145,7 +145,7 @@ class NodeClient:
                     content += chunk
             if response.status != HTTPStatus.OK or len(content) > MAX_RESPONSE_BYTES:
                 return _Response()
-            responder = response.headers.get(RESPONDER, "")
+            responder = response.headers.get(ANSWERED, "")
             if isinstance(node, int):
                 self._servers[node % NODE_NUMBERS] = responder
             elif responder.partition(" ")[2] != node:  # HAProxy has failed over

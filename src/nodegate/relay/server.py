@@ -20,7 +20,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.haproxy.contract.headers import (
     CLIENT,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     CONNECTION,
     GRPC,
     HEIGHTS,
@@ -126,7 +126,7 @@ class Server:
             await self._log_index(request)
         elif request.method == "POST":
             await self._call(request)
-        elif CLIENT_KEY in request.headers:  # a client's request that HAProxy allowed
+        elif CLIENT_NETWORK in request.headers:  # a client's request that HAProxy allowed
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
         elif request.path == "/clients":
             await request.respond(HTTPStatus.OK, _JSON, to_bytes(self.clients()))
@@ -215,7 +215,7 @@ class Server:
         name = f"{os.getpid()}-{next(self._names)}"
         connection = Connection(
             socket=socket, transport=request.transport, budget=self._budget,
-            who=request.headers[CLIENT_KEY], pool=request.headers[POOL],
+            who=request.headers[CLIENT_NETWORK], pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
             policy_version=request.headers.get(POLICY_VERSION, ""),
             target=request.rel_url.raw_path_qs, headers={**call_headers(request.headers), CONNECTION: name},
@@ -241,7 +241,7 @@ class Server:
                 return reply.status
 
     async def _call(self, request: Request) -> None:
-        with self._budget.reserve(request.headers[CLIENT_KEY]) as reservation:
+        with self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation:
             try:
                 await reservation.grow(REQUEST_BYTES)
                 body = await read_body(request.content, reservation, MAX_BODY_BYTES)
@@ -264,9 +264,9 @@ class Server:
 
     async def _respond(self, request: Request, call: dict[str, Any], writer: BodyWriter) -> None:
         headers = request.headers
-        with self._budget.reserve(headers[CLIENT_KEY]) as reservation:
+        with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
-                who=headers[CLIENT_KEY], client=headers[CLIENT], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
+                who=headers[CLIENT_NETWORK], client=headers[CLIENT], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
                 connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
             )  # fmt: skip

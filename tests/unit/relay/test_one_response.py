@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.contract.headers import CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, POOL, ROUTE, WORKER
+from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, HEIGHTS, ID, NODE, POOL, ROUTE, WORKER
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.server import Server
@@ -34,7 +34,7 @@ nodes = 2
 """
 HEADERS = {
     CLIENT: "192.0.2.1",
-    CLIENT_KEY: "192.0.2.1",
+    CLIENT_NETWORK: "192.0.2.1",
     ID: "1",
     ROUTE: "main/0/evm",
     POOL: "main",

@@ -16,7 +16,7 @@ import pytest
 from nodegate.common.model.refusals import INTERNAL_ERROR, INVALID_PARAMS
 from nodegate.haproxy.contract.headers import (
     CLIENT,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     CONNECTION,
     ID,
     POOL,
@@ -42,7 +42,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
     tmp_path: Path,
 ) -> None:
     server, place = Server(Paths(directory=tmp_path)), str(tmp_path / "socket")
-    client = {CLIENT_KEY: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
+    client = {CLIENT_NETWORK: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
     async with (
         await asyncio.get_running_loop().create_unix_server(server.http, place),
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
@@ -72,7 +72,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
 async def asked(directory: Path, call: dict[str, Any]) -> Any:
     """The code of the error with which the service answers a call that HAProxy hands to it."""
     server, place = Server(Paths(directory=directory)), str(directory / "socket")
-    headers = {CLIENT: "192.0.2.1", CLIENT_KEY: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
+    headers = {CLIENT: "192.0.2.1", CLIENT_NETWORK: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
     try:
         async with (
             await asyncio.get_running_loop().create_unix_server(server.http, place),

@@ -16,7 +16,7 @@ from aiohttp import web
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     CLIENT,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     CONNECTION,
     ID,
     NODE,
@@ -82,7 +82,7 @@ class Site:
             result = self.answer(call["method"], call["params"])
             return web.json_response({"jsonrpc": "2.0", "id": call["id"], "result": result})
         headers = {name: request.headers.get(name, "") for name in (CLIENT, ID, ROUTE, CONNECTION)}
-        own = headers | {CLIENT_KEY: "me", POOL: "main", SUBSCRIPTION_LIMIT: "3"}
+        own = headers | {CLIENT_NETWORK: "me", POOL: "main", SUBSCRIPTION_LIMIT: "3"}
         async with self.client.post("http://service/", json=call, headers=own) as response:
             return web.Response(body=await response.read())
 
@@ -92,7 +92,7 @@ class Site:
             CLIENT: "192.0.2.1",
             ID: "1",
             ROUTE: "main/0/evm",
-            CLIENT_KEY: "me",
+            CLIENT_NETWORK: "me",
             POOL: "main",
             WORKER: "7",
         }

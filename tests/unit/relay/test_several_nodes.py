@@ -15,7 +15,7 @@ from aiohttp import web
 
 from nodegate.common.documents import parse
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, HEIGHTS, ID, NODE, ROUTE
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_NETWORK, HEIGHTS, ID, NODE, ROUTE
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.http.client import Client
@@ -77,7 +77,7 @@ async def service(
     loop = asyncio.get_running_loop()
     headers = {
         CLIENT: "192.0.2.1",
-        CLIENT_KEY: "192.0.2.1",
+        CLIENT_NETWORK: "192.0.2.1",
         ID: "1",
         ROUTE: f"main/0/{kind}",
         "X-IOTA-API-Version": "1",

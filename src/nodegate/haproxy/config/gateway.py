@@ -133,8 +133,8 @@ class GatewaySpec:
         return Var.CLIENT if self.proxied else Var.SESS_CLIENT
 
     @property
-    def client_key(self) -> Var:
-        return Var.CLIENT_KEY if self.proxied else Var.SESS_KEY
+    def client_network(self) -> Var:
+        return Var.CLIENT_NETWORK if self.proxied else Var.SESS_CLIENT_NETWORK
 
     @property
     def trusted_proxies(self) -> tuple[str, ...]:

@@ -159,8 +159,8 @@ class Part(StrEnum):
     READY = auto()  # it is plain, not cacheable, and has no `ENCODING`
     ONLY_KEYED = auto()  # `KEY`, if it needs only the rules for its API key
     ENCODING = auto()  # it may accept br or zstd, which the guard cannot inflate
-    DIVISIBLE = auto()  # it is a batch of reads with cacheable calls
-    REPEATABLE = auto()  # it may be retried
+    SPLITTABLE = auto()  # it is a batch of reads with cacheable calls
+    IDEMPOTENT = auto()  # it may be retried
     NEWEST = auto()  # `DecisionField.NEWEST_BLOCK`, unless that is 0
 
 

@@ -1,5 +1,10 @@
 """Internal headers between HAProxy and the relay, which sends requests back on behalf of clients. Only the gateway can
-connect to the listeners that trust them."""
+connect to the listeners that trust them.
+
+A value is `PREFIX` and its name in lower case. Renaming one breaks an upgrade, unless `compat` has its former name.
+"""
+
+PREFIX = "x-nodegate-"
 
 CLIENT = "x-nodegate-client"
 """The client's address."""
@@ -19,16 +24,23 @@ CONNECTION = "x-nodegate-connection"
 CHARGED = "x-nodegate-charged"
 """Whether the request that the call came with was charged to its API key (`firewall.api_keys`)."""
 
-CLIENT_KEY = "x-nodegate-who"
-"""The key by which the client is counted."""
+CLIENT_NETWORK = "x-nodegate-client-network"
+"""What the client's limits and bans apply to: its address, or its /64 for IPv6."""
+
+ACCOUNT = "x-nodegate-account"
+"""In the response to a gRPC call from the relay: the account that is charged for it."""
 
 POOL = "x-nodegate-pool"
+"""The pool that the request is for."""
+
+RULE = "x-nodegate-rule"
+"""The rule behind one of the gateway's own error responses. This header also goes to clients."""
 
 NODE = "x-nodegate-node"
 """The node that responded to one of the gateway's own requests."""
 
-ANNOUNCED = "x-nodegate-told"
-"""The block about to be announced to subscribers: its number, its hashes, and the `RESPONDER` of a node that has it."""
+ANNOUNCED = "x-nodegate-announced"
+"""The block about to be announced to subscribers: its number, its hashes, and the `ANSWERED` of a node that has it."""
 
 SHOWN_NODE = "x-nodegate-shown-node"
 """Beside `NODE`, if clients get a header of that name: its value for them, which may be an alias."""
@@ -48,7 +60,7 @@ LOG_INDEX = "x-nodegate-log-index"
 SERVER = "x-nodegate-server"
 """The server that HAProxy has chosen."""
 
-RESPONDER = "x-nodegate-answered"
+ANSWERED = "x-nodegate-answered"
 """The id and name of the server that responded to one of the gateway's own requests."""
 
 PICK = "x-nodegate-pick"
@@ -64,8 +76,8 @@ QUORUM = "x-nodegate-quorum"
 SOURCE = "x-nodegate-source"
 """To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
 
-DECISION = "x-nodegate-verdict"
-"""The guard's decision on a body that HAProxy cannot buffer completely, in base64."""
+DECISION = "x-nodegate-decision"
+"""The guard's decision on a returning request, in base64. Without it, HAProxy validates the request again."""
 
 RATED = "x-nodegate-rated"
 """Not empty if the request has already been counted for its method's rate limits."""
@@ -76,7 +88,7 @@ HEIGHTS = "x-nodegate-heights"
 METERED = "x-nodegate-metered"
 """The pools with nodes whose providers count or limit calls, separated by commas."""
 
-CACHED_CALLS = "x-nodegate-divided"
+CACHED_CALLS = "x-nodegate-cached-calls"
 """Which calls of a batch are cached (0 or 1 for each), if it is split for that reason."""
 
 FILL = "x-nodegate-fill"
@@ -100,10 +112,10 @@ GRPC = "x-nodegate-grpc"
 CALL, STREAM = "call", "stream"
 """The values of `GRPC`: a short call, or a stream that stays open."""
 
-HISTORY_RETRY = "x-nodegate-older"
+HISTORY_RETRY = "x-nodegate-history-retry"
 """The call is for the least-pruned nodes, because another node did not have the data."""
 
-SUBSCRIPTION_LIMIT = "x-nodegate-most"
+SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit"
 """How many subscriptions and filters the client may have."""
 
 HITS = "x-nodegate-hits"

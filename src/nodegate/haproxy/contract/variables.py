@@ -8,11 +8,13 @@ from enum import StrEnum
 class Var(StrEnum):
     """Grouped by the module that mainly uses them. Others may set them too: search for `set.*Var.NAME`.
 
-    `sess` variables last for a connection, `txn` variables for a request and its response. Lua and Zig use the values."""
+    `sess` variables last for a connection, `txn` variables for a request and its response. A value is its name in lower case."""
 
     # `listeners` and `pool_lookup`: the client and the pool.
     SESS_CLIENT = "sess.client"  # the connection's address, as a string
-    SESS_KEY = "sess.who"  # the key by which that client is counted: the /64 for IPv6
+    SESS_CLIENT_NETWORK = (
+        "sess.client_network"  # what limits and bans apply to: that address, or its /64 for IPv6
+    )
     CLIENT = "txn.client"  # the connection's address, or the one that trusted proxies report
     ROUTE = "txn.route"  # the value from a routes map: POOL/DEPTH/KIND
     POOL = "txn.pool"
@@ -21,22 +23,24 @@ class Var(StrEnum):
     VERDICT = "txn.verdict"  # served or refused, for the log
 
     # `log_format`.
-    ARRIVAL = "txn.at"  # the arrival time, in ms
+    ARRIVAL = "txn.arrival"  # the arrival time, in ms
     BODY = "txn.body"  # the start of the body
     PATH = "txn.path"  # the original path
 
     # `proxy_headers`.
     REQUEST_ID = "txn.request_id"
-    TRUSTED = "txn.believed"  # the proxy is trusted
+    TRUSTED = "txn.trusted"  # the proxy is trusted
     PROTO = "txn.proto"  # the client's scheme, http or https
 
     # `firewall.counters`.
     SESS_CONNECTIONS = "sess.connections"  # the client's open connections
 
     # `firewall.rules`.
-    DECISION = "txn.line"  # the guard's decision (`nodegate.haproxy.contract.decision`)
+    DECISION = "txn.decision"  # the guard's decision (`nodegate.haproxy.contract.decision`)
     CORS = "txn.cors"  # the value for Access-Control-Allow-Origin
-    CLIENT_KEY = "txn.who"  # the key by which the client is counted, if proxies are trusted
+    CLIENT_NETWORK = (
+        "txn.client_network"  # as `SESS_CLIENT_NETWORK`, but for `CLIENT`, if proxies are trusted
+    )
     SIZE = "txn.size"  # bytes of the buffered request without its trailers
     SPENT = "txn.spent"  # usage of the limit being checked
     METHOD = "txn.method"  # the method's name
@@ -69,10 +73,10 @@ class Var(StrEnum):
     PINNED = "txn.pinned"  # that node's server
 
     # `firewall.history`.
-    RETRY_PATH = "txn.older"  # path and query of a read that the node may have pruned
+    RETRY_PATH = "txn.retry_path"  # path and query of a read that the node may have pruned
     HEADERS = "txn.headers"  # its headers
-    RETRY_BODY = "txn.asked"  # its body
-    NOT_FOUND = "txn.nothing"  # the node responded "not found"
+    RETRY_BODY = "txn.retry_body"  # its body
+    NOT_FOUND = "txn.not_found"  # the node responded "not found"
 
     ISSUER = "txn.issuer"  # `firewall.tokens`: the server of the node that issued the token
 
@@ -90,16 +94,16 @@ class Var(StrEnum):
     UNTIL = "txn.until"  # the end of the new ban
 
     # `firewall.cache`.
-    CACHE = "txn.answer"  # the cached response, or state that the cache needs later (`guard/cache/`)
+    CACHE = "txn.cache"  # the cached response, or state that the cache needs later (`guard/cache/`)
     FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
     RESPONDER = "txn.responder"  # the id and name of the server that responded on that second trip
-    STORED = "txn.kept"  # never set: evaluating its sample stores the response
-    SPLIT = "txn.divided"  # which calls of a batch are cached, if it is split for that reason
+    STORED = "txn.stored"  # never set: evaluating its sample stores the response
+    SPLIT = "txn.split"  # which calls of a batch are cached, if it is split for that reason
 
-    ANNOUNCED = "txn.told"  # `subscriptions`: the block about to be announced to subscribers
+    ANNOUNCED = "txn.announced"  # `subscriptions`: the block about to be announced to subscribers
 
     # `affinity`.
-    HASH_KEY = "txn.home"  # the value hashed to pick a node: the client's key, or a random number
+    HASH_KEY = "txn.hash_key"  # the value hashed to pick a node: the client's network, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
     INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
@@ -129,24 +133,24 @@ class Var(StrEnum):
     MOVED = "txn.moved"  # the request was slow, and failed over to a second node
 
     # `service_routes.rules`.
-    RAW_PATH = "txn.came"  # the original path, if it differs only by doubled slashes
+    RAW_PATH = "txn.raw_path"  # the original path, if it differs only by doubled slashes
     DECODED = "txn.decoded"  # the path that is matched against routes
-    MAP_KEY = "txn.place"  # the key that is looked up
+    MAP_KEY = "txn.map_key"  # the key that is looked up
     SERVICE = "txn.service"  # no route in the settings matches the request
     HOST = "txn.host"  # the Host header, for matching routes with ports
     FLAT = "txn.flat"  # the route for the path without doubled slashes
-    WEIGHTED = "txn.lot"  # the weighted route to pick a target from
-    BUCKET = "txn.drawn"  # the random bucket number
-    TREATMENT = "txn.how"  # the id of the route's treatment
-    STRIP = "txn.cut"  # characters to strip from the path
-    NEW_PATH = "txn.rest"  # the path for the node
+    WEIGHTED = "txn.weighted"  # the weighted route to pick a target from
+    BUCKET = "txn.bucket"  # the random bucket number
+    TREATMENT = "txn.treatment"  # the id of the route's treatment
+    STRIP = "txn.strip"  # characters to strip from the path
+    NEW_PATH = "txn.new_path"  # the path for the node
     PREPEND = "txn.prepend"
     REDIRECT = "txn.redirect"  # the status of the redirect
     X = "txn.x"  # parts of the request that a redirect reuses
     Y = "txn.y"
     LOCATION = "txn.location"
-    URL = "txn.here"  # the requested URL
-    LOOP = "txn.again"  # the redirect would lead to that same URL
+    URL = "txn.url"  # the requested URL
+    LOOP = "txn.loop"  # the redirect would lead to that same URL
     QUERY = "txn.query"
 
     # `service_routes.access`.

@@ -21,7 +21,7 @@ local function now_ms()
   return time.sec * 1000 + time.usec // 1000
 end
 
-local function has_batch(txn) return guard.cut(txn:get_var("txn.line"), "id") == "[" end
+local function has_batch(txn) return guard.cut(txn:get_var(Var.DECISION), "id") == BATCH_ID end
 
 local function count_in(text, pattern) return select(2, string.gsub(text, pattern, "")) end
 
@@ -32,7 +32,7 @@ end
 
 -- True if the request reads logs that the server has not been found to have indexed (log_index.lua).
 local function is_unindexed(txn, server)
-  return string.find(txn:get_var("txn.unindexed") or "", " " .. server .. " ", 1, true) ~= nil
+  return string.find(txn:get_var(Var.UNINDEXED) or "", " " .. server .. " ", 1, true) ~= nil
 end
 
 -- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept`.
@@ -43,14 +43,14 @@ local function call_node(socket, pool, node, request, timeout_ms)
     url = "http://reads" .. (request.target or "/"), dst = "unix@" .. socket, timeout = timeout_ms, body = request.body,
     headers = {
       ["content-type"] = { "application/json" }, ["accept"] = { request.accept or "application/json" },
-      ["x-iota-api-version"] = guard.form(pool) == "command" and { "1" } or nil, ["x-nodegate-pool"] = { pool },
-      ["x-nodegate-client"] = { "127.0.0.1" }, ["x-nodegate-server"] = { node.server },
+      ["x-iota-api-version"] = guard.form(pool) == "command" and { "1" } or nil, [Header.POOL] = { pool },
+      [Header.CLIENT] = { "127.0.0.1" }, [Header.SERVER] = { node.server },
       ["content-length"] = request.body and { tostring(#request.body) }, -- not every server accepts a chunked body
     },
   })
   local status = response and response.status or 0
   local has_responded = status == 200 or (request.target and status >= 400 and status < 500)
-  local responder = has_responded and response.headers and response.headers["x-nodegate-answered"]
+  local responder = has_responded and response.headers and response.headers[Header.ANSWERED]
   if responder and match(responder[0] or "", " (.*)") == node.server then return response end
   guard.report_unreachable(pool, node.server)
 end
@@ -93,11 +93,11 @@ do
   local NO_BLOCK = '{"code":-32603,"message":"block %d is not available yet, try again soon"}'
 
   if native then
-    guard.setenv("NODEGATE_BLOCK_SERVER", "var(txn.pool),concat(|,txn.home),concat(|,txn.line),nodegate_block_server")
+    guard.setenv("NODEGATE_BLOCK_SERVER", "var(" .. Var.POOL .. "),concat(|," .. Var.HASH_KEY .. "),concat(|," .. Var.DECISION .. "),nodegate_block_server")
   else
     guard.setenv("NODEGATE_BLOCK_SERVER", "lua.nodegate_block_server")
     core.register_fetches("nodegate_block_server", function(txn)
-      local input = txn:get_var("txn.pool") .. "|" .. tostring(txn:get_var("txn.home") or "") .. "|" .. txn:get_var("txn.line")
+      local input = txn:get_var(Var.POOL) .. "|" .. tostring(txn:get_var(Var.HASH_KEY) or "") .. "|" .. txn:get_var(Var.DECISION)
       return guard.block_server(input, txn.f:sc1_get_gpt0() or 0)
     end)
     core.register_converters("nodegate_own_node", guard.own_node)
@@ -111,7 +111,7 @@ do
   -- The usable nodes of the request's lane, which are backups only if there is no other; and whether the block is plausible.
   function lane_nodes(txn, pool, block)
     local lines, is_plausible = guard.nodes_by_block(pool, block)
-    local preferred, others, pinned = {}, {}, txn:get_var("txn.pinned") -- a quorum read has chosen its node
+    local preferred, others, pinned = {}, {}, txn:get_var(Var.PINNED) -- a quorum read has chosen its node
     for id, is_preferred, has, server in string.gmatch(lines, "(%d+) (%d) (%d) ([^\n]+)") do
       if (not pinned or server == pinned) and is_up(txn, server) then
         table.insert(is_preferred == "1" and preferred or others, { id = id, server = server, has_block = has == "1" })
@@ -122,7 +122,7 @@ do
 
   -- A server that is known to have the block: the client's last one if possible.
   local function known_server(txn, nodes)
-    local last = txn:get_var("txn.home") and tostring(guard.home_of(txn:get_var("txn.pool"), txn:get_var("txn.line")))
+    local last = txn:get_var(Var.HASH_KEY) and tostring(guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION)))
     local servers = {}
     for _, node in ipairs(nodes) do
       if node.has_block and node.id == last then return node.server end
@@ -155,33 +155,33 @@ do
   end
 
   core.register_action("nodegate_await_block", { "http-req" }, function(txn, socket)
-    local pool, block = txn:get_var("txn.pool"), guard.required_block(txn:get_var("txn.line"))
+    local pool, block = txn:get_var(Var.POOL), guard.required_block(txn:get_var(Var.DECISION))
     -- The error comes first, so that the request fails closed if this action does. The body is gone once a node responds.
     local calls, is_batch = calls_of(txn, pool)
     local errors = concat(errors_for(calls, string.format(NO_BLOCK, block)), ",")
-    txn:set_var("txn.no_block", is_batch and "[" .. errors .. "]" or errors)
+    txn:set_var(Var.NO_BLOCK, is_batch and "[" .. errors .. "]" or errors)
     -- Without any node, HAProxy's own error says more.
-    if txn.f:nbsrv() == 0 then return txn:unset_var("txn.ahead") end
-    txn:set_var("txn.ahead", await_block(txn, socket, pool, block) or "?")
+    if txn.f:nbsrv() == 0 then return txn:unset_var(Var.AHEAD) end
+    txn:set_var(Var.AHEAD, await_block(txn, socket, pool, block) or "?")
   end, 1)
 
   function has_block(txn, server)
-    if not txn:get_var("txn.no_block") then return true end
+    if not txn:get_var(Var.NO_BLOCK) then return true end
     if is_unindexed(txn, server) then return false end
-    local block = guard.required_block(txn:get_var("txn.line"))
-    if not block or server == txn:get_var("txn.ahead") then return true end
-    local lines = guard.nodes_by_block(txn:get_var("txn.pool"), block)
+    local block = guard.required_block(txn:get_var(Var.DECISION))
+    if not block or server == txn:get_var(Var.AHEAD) then return true end
+    local lines = guard.nodes_by_block(txn:get_var(Var.POOL), block)
     return string.find(lines, " 1 " .. server .. "\n", 1, true) ~= nil
   end
 
   core.register_action("nodegate_serving_node", { "http-req" }, function(txn)
-    local home, best, best_score = txn:get_var("txn.home") or math.random(1 << 30), nil, -1
-    for server in string.gmatch(txn:get_var("txn.serving"), "[^,]+") do
-      if server == txn:get_var("txn.ahead") then return end
+    local home, best, best_score = txn:get_var(Var.HASH_KEY) or math.random(1 << 30), nil, -1
+    for server in string.gmatch(txn:get_var(Var.SERVING), "[^,]+") do
+      if server == txn:get_var(Var.AHEAD) then return end
       local score = txn.c:crc32(home .. server, 1) -- rendezvous hashing keeps a client at one node
       if score > best_score and is_up(txn, server) and has_block(txn, server) then best, best_score = server, score end
     end
-    if best then txn:set_var("txn.ahead", best) end
+    if best then txn:set_var(Var.AHEAD, best) end
   end)
 
   core.register_fetches("nodegate_lacks_block", function(txn)

@@ -83,8 +83,8 @@ pub const Part = enum(usize) {
     ready,
     only_keyed,
     encoding,
-    divisible,
-    repeatable,
+    splittable,
+    idempotent,
     newest,
 };
 
@@ -111,6 +111,6 @@ pub const fields = struct {
 };
 
 pub const variables = struct {
-    pub const decision = "txn.line";
+    pub const decision = "txn.decision";
     pub const lookups = "txn.lookups";
 };

@@ -122,7 +122,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
             const is_cached = is_plain and !isCachedFor(decision, .nothing) and !isMixed(decision);
             return if (is_cached) span(decision, fields.cached_for) else "";
         },
-        .divisible => {
+        .splittable => {
             const has_cacheable_calls = is_idempotent and (isCachedFor(decision, .calls) or isMixed(decision));
             return if (has_cacheable_calls) span(decision, fields.cached_for) else "";
         },
@@ -138,7 +138,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
             const is_known = (is_plain and needsRules(decision, .by_outcome)) or (allowed and needsRules(decision, .key));
             return if (is_known) "" else decision[0..@min(2, decision.len)];
         },
-        .repeatable => return if (is_idempotent) span(decision, fields.idempotent) else "",
+        .idempotent => return if (is_idempotent) span(decision, fields.idempotent) else "",
         // The relay receives the request and chooses the lanes.
         .lane => if (needs_relay) return "-",
         .newest => return if (newestOf(decision) > 0) span(decision, fields.newest_block) else "",

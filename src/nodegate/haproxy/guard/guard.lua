@@ -1,13 +1,13 @@
--- The guard's Lua program: loads the native library into HAProxy and supplies it with policies.
+-- The guard's Lua program: loads the native library into HAProxy and supplies it with policies. It follows contract.lua.
 --
 -- Loaded with `lua-load-per-thread guard.lua MAP LIBRARY POOL=POLICY,… [lua]`; `lua` forces the Lua binding. It provides
---   ${NODEGATE_GUARD}                a sample: the decision on the current request, for the pool in txn.pool
---   ${NODEGATE_LIMIT}                the account limit, if any, that refuses the request whose decision is in txn.line
---   ${NODEGATE_TURN}                 the request's fair queuing delay in ms, based on its account's usage
---   lua.nodegate_cost and others     converters that extract a part of a decision: see `Part` in decision.zig
---   lua.nodegate_policy(POLICY)      the version active on this thread, "none" before the first
---   lua.nodegate_heights             a converter from a pool to its heights
---   nodegate heights POOL HEIGHTS    a command on the runtime socket
+--   ${NODEGATE_GUARD}              a sample: the decision on the current request, for the pool in txn.pool
+--   ${NODEGATE_LIMIT}              the account limit, if any, that refuses the request whose decision is in txn.decision
+--   ${NODEGATE_QUEUE_DELAY}        the request's fair queuing delay in ms, based on its account's usage
+--   lua.nodegate_cost and others   converters that extract a part of a decision: see `Part` in contract/decision.py
+--   lua.nodegate_policy(POLICY)    the version active on this thread, "none" before the first
+--   lua.nodegate_heights           a converter from a pool to its heights
+--   nodegate heights POOL HEIGHTS  a command on the runtime socket
 --
 -- Policies are read from the map, so a map transaction changes them without a reload. A version is activated atomically.
 -- Until then the previous one stays active, and without any, every request is refused. Each thread has its own copy of
@@ -23,31 +23,29 @@ if not guard.pools(POOLS) then error("the guard cannot read its pools: " .. POOL
 
 -- The sample expressions differ between the bindings, so the configuration reads them from the environment.
 local native = BINDING ~= "lua" and guard.register()
-local SAMPLES = { NODEGATE_GUARD = "var(txn.pool),nodegate_guard", NODEGATE_LIMIT = "var(txn.line),nodegate_limit",
-  NODEGATE_TURN = "var(txn.line),nodegate_turn" }
+local SAMPLES = {
+  NODEGATE_GUARD = "var(" .. Var.POOL .. "),nodegate_guard",
+  NODEGATE_LIMIT = "var(" .. Var.DECISION .. "),nodegate_limit",
+  NODEGATE_QUEUE_DELAY = "var(" .. Var.DECISION .. "),nodegate_queue_delay",
+}
 if not native then
-  SAMPLES = { NODEGATE_GUARD = "lua.nodegate_guard", NODEGATE_LIMIT = "lua.nodegate_limit", NODEGATE_TURN = "lua.nodegate_turn" }
+  SAMPLES = { NODEGATE_GUARD = "lua.nodegate_guard", NODEGATE_LIMIT = "lua.nodegate_limit", NODEGATE_QUEUE_DELAY = "lua.nodegate_queue_delay" }
   core.register_converters("nodegate_time", function(ms)
     return os.date("!%Y-%m-%dT%H:%M:%S", ms // 1000) .. string.format(".%03dZ", ms % 1000)
   end)
   core.register_fetches("nodegate_limit", function(txn)
     local f = txn.f
-    return guard.limit(txn:get_var("txn.line") or "", f:sc1_conn_cur() or 0, f:sc1_gpc0_rate() or 0, f:sc2_gpc0_rate() or 0)
+    return guard.limit(txn:get_var(Var.DECISION) or "", f:sc1_conn_cur() or 0, f:sc1_gpc0_rate() or 0, f:sc2_gpc0_rate() or 0)
   end)
-  core.register_fetches("nodegate_turn", function(txn)
-    return guard.queue_delay(txn:get_var("txn.line") or "", txn.f:sc1_gpc0_rate() or 0)
+  core.register_fetches("nodegate_queue_delay", function(txn)
+    return guard.queue_delay(txn:get_var(Var.DECISION) or "", txn.f:sc1_gpc0_rate() or 0)
   end)
   core.register_fetches("nodegate_guard", function(txn)
     local f = txn.f
     -- `OPTIONS *` has no path; the empty target is refused.
-    return guard.validate(txn:get_var("txn.pool") or "", f:method(), f:pathq() or "", f:req_hdrs(), f:req_body() or "", f:req_body_size(), f:src())
+    return guard.validate(txn:get_var(Var.POOL) or "", f:method(), f:pathq() or "", f:req_hdrs(), f:req_body() or "", f:req_body_size(), f:src())
   end)
-  local parts = {
-    "concurrent", "budget_10s", "budget_1m", "cost", "timeout", "batch_size", "client_10s", "client_1m", "all_10s", "all_1m", "key", "reason",
-    "id", "call", "client", "route", "account", "api_key", "method", "class", "lane", "plain", "main", "cached",
-    "ready", "only_keyed", "encoding", "divisible", "repeatable", "newest",
-  }
-  for _, part in ipairs(parts) do
+  for _, part in ipairs(DECISION_PARTS) do
     core.register_converters("nodegate_" .. part, function(decision) return guard.cut(decision, part) end)
   end
 end
@@ -105,8 +103,8 @@ core.register_converters("nodegate_heights", guard.get_heights)
 
 -- The relay has found that these hashes are not final yet: see finalized.zig.
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
-  for hash, height in string.gmatch(txn.f:res_fhdr("x-nodegate-unfinalized"), "(%w+)=(%d+)") do
-    guard.unfinalized(txn:get_var("txn.pool"), hash, tonumber(height))
+  for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%w+)=(%d+)") do
+    guard.unfinalized(txn:get_var(Var.POOL), hash, tonumber(height))
   end
 end)
 

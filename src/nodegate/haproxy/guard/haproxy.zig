@@ -185,7 +185,7 @@ fn register() void {
     verifyLayout() catch return;
     addConverter("nodegate_guard", validate, 0) catch return;
     addConverter("nodegate_limit", exceededLimit, 0) catch return;
-    addTypedConverter("nodegate_turn", queueDelay, 0, number_type) catch return;
+    addTypedConverter("nodegate_queue_delay", queueDelay, 0, number_type) catch return;
     addConverter("lua.nodegate_time", formatTime, 0) catch return;
     inline for (comptime std.enums.values(decisions.Part)) |part| {
         addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, if (decisions.isNumber(part)) number_type else string_type) catch return;

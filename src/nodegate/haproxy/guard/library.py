@@ -78,7 +78,7 @@ def _library() -> ctypes.CDLL:
     library.guard_load.argtypes = [_Slice, _Slice]
     library.guard_free.restype = None
     library.guard_free.argtypes = [ctypes.c_void_p]
-    for function in (library.guard_judge, library.guard_body, library.guard_calls):
+    for function in (library.guard_validate, library.guard_body, library.guard_calls):
         function.restype = ctypes.c_size_t
         function.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Request), ctypes.c_char_p, ctypes.c_size_t]
     library.guard_classify.restype = ctypes.c_char_p
@@ -146,7 +146,7 @@ class Guard:
         request = _request(headers, body, heights, peer)
         request.verb, request.target = _slice(method.encode()), _slice(target)
         request.size = -1 if size is None else size
-        return Decision.parse(self._invoke(self._library.guard_judge, request, MAX_DECISION_BYTES))
+        return Decision.parse(self._invoke(self._library.guard_validate, request, MAX_DECISION_BYTES))
 
     def validate_body(self, body: bytes, *, heights: Heights | None = None) -> Decision:
         return Decision.parse(

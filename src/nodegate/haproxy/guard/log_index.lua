@@ -26,7 +26,7 @@ do
 
   -- The block whose logs the request needs last, as a parameter for nodes, and whether it is final; nil if it is old.
   local function last_block(txn, pool)
-    local block = guard.required_block(txn:get_var("txn.line"))
+    local block = guard.required_block(txn:get_var(Var.DECISION))
     if not block then return "latest", false end
     local batch = has_batch(txn) and txn.f:req_body() or ""
     if string.find(batch, '"blockHash"', 1, true) or string.find(batch, '"toBlock"%s*:%s*"latest"') then return "latest", false end
@@ -56,7 +56,7 @@ do
   local function ask_relay(pool, query)
     local response = core.httpclient():get({
       url = "http://relay/", dst = "unix@" .. relay_socket, timeout = CHECK_TIMEOUT_MS,
-      headers = { ["x-nodegate-pool"] = { pool }, ["x-nodegate-log-index"] = { query } },
+      headers = { [Header.POOL] = { pool }, [Header.LOG_INDEX] = { query } },
     })
     if not response or response.status ~= 200 then return nil end
     local lines = response.body or ""
@@ -95,12 +95,12 @@ do
   end
 
   local function divert(txn, pool, indexed, others)
-    if not txn:get_var("txn.no_block") then txn:set_var("txn.no_block", not_indexed_error(txn, pool)) end
-    txn:set_var("txn.unindexed", " " .. concat(others, " ") .. " ")
+    if not txn:get_var(Var.NO_BLOCK) then txn:set_var(Var.NO_BLOCK, not_indexed_error(txn, pool)) end
+    txn:set_var(Var.UNINDEXED, " " .. concat(others, " ") .. " ")
     for _, server in ipairs(indexed) do
-      if server == txn:get_var("txn.ahead") then return end
+      if server == txn:get_var(Var.AHEAD) then return end
     end
-    txn:set_var("txn.ahead", indexed[math.random(#indexed)])
+    txn:set_var(Var.AHEAD, indexed[math.random(#indexed)])
   end
 
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
@@ -114,7 +114,7 @@ do
     end
     local hash = block == "latest" and has_late_nodes(pool) and block_hash(txn)
     if hash then return route(txn, reads, pool, hash) end
-    txn:set_var("txn.indexed", lines)
+    txn:set_var(Var.INDEXED, lines)
     local states = parse_states(txn, lines)
     if #states.others == 0 then return true end
     local usable = with_floor(txn, reads, states.indexed)
@@ -127,7 +127,7 @@ do
   end
 
   core.register_action("nodegate_await_logs", { "http-req" }, function(txn, relay, reads)
-    local pool, deadline = txn:get_var("txn.pool"), now_ms() + DEADLINE_MS
+    local pool, deadline = txn:get_var(Var.POOL), now_ms() + DEADLINE_MS
     local block, is_final = last_block(txn, pool)
     if not block then return end
     local is_open_ended = block == "latest"
@@ -136,15 +136,15 @@ do
       local is_routed
       is_routed, block = route(txn, reads, pool, block)
       if is_routed then
-        if is_final or block_hash(txn) then return txn:unset_var("txn.indexed") end -- no reorg can change the result
-        if is_open_ended then txn:set_var("txn.indexed", OPEN_ENDED .. (txn:get_var("txn.indexed") or "")) end
-        return txn:set_var("txn.not_indexed", not_indexed_error(txn, pool)) -- the body is gone once a node responds
+        if is_final or block_hash(txn) then return txn:unset_var(Var.INDEXED) end -- no reorg can change the result
+        if is_open_ended then txn:set_var(Var.INDEXED, OPEN_ENDED .. (txn:get_var(Var.INDEXED) or "")) end
+        return txn:set_var(Var.NOT_INDEXED, not_indexed_error(txn, pool)) -- the body is gone once a node responds
       end
       if now_ms() + delay > deadline then break end
       core.msleep(delay)
     end
-    txn:set_var("txn.no_block", not_indexed_error(txn, pool))
-    txn:set_var("txn.ahead", "?")
+    txn:set_var(Var.NO_BLOCK, not_indexed_error(txn, pool))
+    txn:set_var(Var.AHEAD, "?")
   end, 2)
 
   -- The height and hash of the block up to which the server had indexed the logs.
@@ -171,7 +171,7 @@ do
   end
 
   function has_complete_logs(txn, reads, node, text)
-    local pool, lines = txn:get_var("txn.pool"), txn:get_var("txn.indexed")
+    local pool, lines = txn:get_var(Var.POOL), txn:get_var(Var.INDEXED)
     local height, hash = indexed_block(lines or "", node.server)
     if not height then return not is_unindexed(txn, node.server) end
     if string.find(lines, "^" .. OPEN_ENDED) and may_end_in_late_block(pool, node, height, text) then return false end
@@ -183,7 +183,7 @@ do
   core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
     local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
     if has_complete_logs(txn, reads, node, txn.f:res_body() or "") then return end
-    txn:set_var("txn.no_block", txn:get_var("txn.not_indexed"))
-    txn:set_var("txn.unindexed", " " .. node.server .. " ")
+    txn:set_var(Var.NO_BLOCK, txn:get_var(Var.NOT_INDEXED))
+    txn:set_var(Var.UNINDEXED, " " .. node.server .. " ")
   end, 1)
 end

@@ -25,12 +25,11 @@ do
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
-  local NODE, SHOWN_NODE = "x-nodegate-node", "x-nodegate-shown-node" -- as in contract/headers.py
-  local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, ["x-nodegate-answered"] = true }
+  local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, [Header.ANSWERED] = true }
 
   local function check_input(txn)
-    local detour = (txn:get_var("txn.ahead") or "") .. (txn:get_var("txn.tried") or "")
-    return txn.f:srv_id() .. "|" .. detour .. "|" .. txn:get_var("txn.floor")
+    local detour = (txn:get_var(Var.AHEAD) or "") .. (txn:get_var(Var.TRIED) or "")
+    return txn.f:srv_id() .. "|" .. detour .. "|" .. txn:get_var(Var.FLOOR)
   end
 
   local function is_older(txn)
@@ -38,7 +37,7 @@ do
   end
 
   if native then
-    guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|,txn.ahead),concat(,txn.tried),concat(|,txn.floor),nodegate_floor_check")
+    guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|," .. Var.AHEAD .. "),concat(," .. Var.TRIED .. "),concat(|," .. Var.FLOOR .. "),nodegate_floor_check")
   else
     guard.setenv("NODEGATE_FLOOR_CHECK", "lua.nodegate_floor_check")
     core.register_converters("nodegate_floor_route", guard.floor_route)
@@ -54,10 +53,10 @@ do
   -- The client's floor as of now: a ticket, the height, whether it is still held, the nodes with open reads, and the usable
   -- nodes of the lane. With `release`, the floor is given up first.
   local function read_state(txn, release)
-    local text = guard.floor_state(txn:get_var("txn.floor"), release)
+    local text = guard.floor_state(txn:get_var(Var.FLOOR), release)
     local ticket, height, held, writing = match(text, "^([^\n]*)\n(%d+) (%d) (%d)\n")
     local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", is_writing = writing == "1", open = {}, nodes = {} }
-    local pinned = txn:get_var("txn.pinned") -- a quorum read has chosen its node
+    local pinned = txn:get_var(Var.PINNED) -- a quorum read has chosen its node
     for id, preferred, has, open, home, usable, newest, server in string.gmatch(text, NODE_LINE) do
       local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
       node.is_on_newest_branch = newest == "1"
@@ -116,15 +115,15 @@ do
   end
 
   function with_floor(txn, socket, servers)
-    if not txn:get_var("txn.floor") then return servers end
-    local pool, state = txn:get_var("txn.pool"), read_state(txn)
+    if not txn:get_var(Var.FLOOR) then return servers end
+    local pool, state = txn:get_var(Var.POOL), read_state(txn)
     local having, lacking = nodes_among(state, servers)
     if #having > 0 or #lacking == 0 then return having end
     close_reads(socket, pool, state)
     state = read_state(txn)
     for index = 1, math.min(#lacking, MAX_ASKS) do probe(socket, pool, lacking[index], state.height) end
     state = read_state(txn)
-    txn:set_var("txn.floor", state.ticket)
+    txn:set_var(Var.FLOOR, state.ticket)
     return (nodes_among(state, servers))
   end
 
@@ -137,7 +136,7 @@ do
 
   -- Wait for a node that has everything that the client has seen. Returns it, if there is one, and the state.
   local function await_floor(txn, socket)
-    local pool, deadline, turn = txn:get_var("txn.pool"), now_ms() + LOOK_DEADLINE_MS, math.random(1000)
+    local pool, deadline, turn = txn:get_var(Var.POOL), now_ms() + LOOK_DEADLINE_MS, math.random(1000)
     local state
     for look, delay in ipairs(LOOK_DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
@@ -176,15 +175,15 @@ do
   core.register_action("nodegate_await_floor", { "http-req" }, function(txn, socket)
     if txn.f:nbsrv() == 0 then return end -- HAProxy's own error says more
     local node, state = await_floor(txn, socket)
-    txn:set_var("txn.floor", state.ticket)
+    txn:set_var(Var.FLOOR, state.ticket)
     if #state.nodes == 0 then return end -- none responds, which HAProxy is about to find out
     if not node then
-      local pool = txn:get_var("txn.pool")
+      local pool = txn:get_var(Var.POOL)
       local calls, is_batch = calls_of(txn, pool)
-      return txn:set_var("txn.no_floor", error_body(pool, calls, is_batch, string.format(NO_FLOOR, state.height)))
+      return txn:set_var(Var.NO_FLOOR, error_body(pool, calls, is_batch, string.format(NO_FLOOR, state.height)))
     end
     local is_balanced = node == state.home or (not state.home and #state.open == 0 and all_have_floor(state))
-    if not is_balanced then txn:set_var("txn.ahead", node.server) end
+    if not is_balanced then txn:set_var(Var.AHEAD, node.server) end
   end, 1)
 
   -- In the following, a *copy* is one node's response to the client's request: { node, status, text, headers }.
@@ -196,9 +195,9 @@ do
 
   -- Send the client's request to `node`. Returns its copy, or nil if it has failed.
   local function call_again(txn, socket, node)
-    local body = txn:get_var("txn.resend")
-    local request = { body = body ~= "" and body or nil, target = txn:get_var("txn.target"), accept = txn:get_var("txn.accept") }
-    local response = call_node(socket, txn:get_var("txn.pool"), node, request, RESEND_TIMEOUT_MS)
+    local body = txn:get_var(Var.RESEND)
+    local request = { body = body ~= "" and body or nil, target = txn:get_var(Var.TARGET), accept = txn:get_var(Var.ACCEPT) }
+    local response = call_node(socket, txn:get_var(Var.POOL), node, request, RESEND_TIMEOUT_MS)
     return response and { node = node, status = response.status, text = response.body or "", headers = response.headers }
   end
 
@@ -211,7 +210,7 @@ do
   -- The ids of the nodes that may have what the copy's lookups lack, and the grade of each lookup. Records what its node has and
   -- lacks, so that polls for a pending transaction ask it only once per block.
   local function read_lookups(txn, copy)
-    local decision, lookups = txn:get_var("txn.line"), txn:get_var("txn.lookups")
+    local decision, lookups = txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS)
     local ids, _, grades = guard.alternatives(txn.f:be_name(), decision, lookups, tonumber(copy.node.id), copy.status, copy.text, false)
     return ids, grades or ""
   end
@@ -238,7 +237,7 @@ do
 
   -- A node of the lane that may have what the copy's lookups lack.
   local function node_ahead_of(txn, copy, state)
-    if not txn:get_var("txn.lookups") then return end
+    if not txn:get_var(Var.LOOKUPS) then return end
     for id in string.gmatch((read_lookups(txn, copy)), "%d+") do
       local node = node_with_id(state, id)
       if node then return node end
@@ -248,7 +247,7 @@ do
   -- Like `call_again`, once the guard knows how far the node and the client have got. The copy also has the node's `height`
   -- and the `ticket`.
   local function call_finder(txn, socket, node)
-    local pool = txn:get_var("txn.pool")
+    local pool = txn:get_var(Var.POOL)
     close_reads(socket, pool, read_state(txn), node)
     local height = ask_for_block(socket, pool, node)
     local ticket = read_state(txn).ticket
@@ -261,7 +260,7 @@ do
 
   -- True if `node` is further than the node of `found`. What only that one has found is then an orphan.
   local function has_passed(txn, socket, node, found)
-    local height = ask_for_block(socket, txn:get_var("txn.pool"), node) or 0
+    local height = ask_for_block(socket, txn:get_var(Var.POOL), node) or 0
     if height ~= found.height then return height > found.height end
     local known = node_with_id(read_state(txn), node.id)
     return known ~= nil and known.is_on_newest_branch
@@ -300,26 +299,26 @@ do
   end
 
   local function error_reply(txn, text)
-    local pool, body = txn:get_var("txn.pool"), txn:get_var("txn.resend")
+    local pool, body = txn:get_var(Var.POOL), txn:get_var(Var.RESEND)
     local calls, is_batch = calls_in(pool, body or "")
     if not body or #calls == 0 then calls, is_batch = { { id = "null" } }, false end
     local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, text) })
     reply:add_header("content-type", "application/json")
     reply:add_header("cache-control", "no-store")
-    reply:add_header("x-nodegate-rule", "block-unavailable")
+    reply:add_header(Header.RULE, "block-unavailable")
     return reply
   end
 
   local function node_reply(txn, copy)
     local reply = txn:reply({ status = copy.status, body = copy.text })
     for name, values in pairs(copy.headers) do
-      if name == SHOWN_NODE then
-        reply:add_header(NODE, values[0])
-      elseif not DROPPED_HEADERS[name] and name ~= NODE and not string.find(name, "^access%-control%-") then
+      if name == Header.SHOWN_NODE then
+        reply:add_header(Header.NODE, values[0])
+      elseif not DROPPED_HEADERS[name] and name ~= Header.NODE and not string.find(name, "^access%-control%-") then
         reply:add_header(name, values[0])
       end
     end
-    txn:set_var("txn.verdict", "served")
+    txn:set_var(Var.VERDICT, "served")
     return reply
   end
 
@@ -329,21 +328,21 @@ do
   end
 
   local function resent_reply(txn, socket, max_bytes, finder, own)
-    local copy = txn:get_var("txn.resend") and resend(txn, socket, max_bytes, finder, own)
+    local copy = txn:get_var(Var.RESEND) and resend(txn, socket, max_bytes, finder, own)
     if copy then return node_reply(txn, copy) end
     return error_reply(txn, string.format(NO_FLOOR, read_state(txn).height))
   end
 
   -- True if the responding node was chosen for a lookup, because it may have what the client's own node lacks.
   local function is_from_finder(txn)
-    local is_retried = string.find(txn:get_var("txn.tried") or "", "=behind$")
-    return txn:get_var("txn.lookups") and (is_retried or txn:get_var("txn.ahead") == txn.f:srv_name())
+    local is_retried = string.find(txn:get_var(Var.TRIED) or "", "=behind$")
+    return txn:get_var(Var.LOOKUPS) and (is_retried or txn:get_var(Var.AHEAD) == txn.f:srv_name())
   end
 
   core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes)
     -- Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
     local responder = current_copy(txn).node
-    close_reads(socket, txn:get_var("txn.pool"), read_state(txn), responder)
+    close_reads(socket, txn:get_var(Var.POOL), read_state(txn), responder)
     if not is_older(txn) then return end
     replace_response(txn, resent_reply(txn, socket, tonumber(max_bytes), is_from_finder(txn) and responder))
   end, 2)
@@ -360,17 +359,17 @@ do
 
   -- The ticket for a call to `node` that starts now; nil if the request needs none.
   local function ticket_for(txn, socket, node)
-    if not txn:get_var("txn.floor") then return end
+    if not txn:get_var(Var.FLOOR) then return end
     if has_batch(txn) then -- a batch also has calls that need the floor
-      close_reads(socket, txn:get_var("txn.pool"), read_state(txn), node)
-      ask_for_block(socket, txn:get_var("txn.pool"), node)
+      close_reads(socket, txn:get_var(Var.POOL), read_state(txn), node)
+      ask_for_block(socket, txn:get_var(Var.POOL), node)
     end
     return read_state(txn).ticket
   end
 
   -- The reply with which `node` improves on the current response, if it does.
   local function better_reply(txn, socket, node, max_bytes, is_unconfirmed)
-    if not is_up(txn, node.server) and not may_leave_lane(txn:get_var("txn.pool"), txn:get_var("txn.resend")) then return end
+    if not is_up(txn, node.server) and not may_leave_lane(txn:get_var(Var.POOL), txn:get_var(Var.RESEND)) then return end
     local own = current_copy(txn)
     local ticket = ticket_for(txn, socket, node)
     local copy = call_again(txn, socket, node)
@@ -382,8 +381,8 @@ do
   end
 
   core.register_action("nodegate_side_lookup", { "http-res" }, function(txn, socket, max_bytes)
-    local reason, responder, nodes = match(txn:get_var("txn.side_lookup"), "^(%a+) (%S+)(.*)$")
-    if responder ~= txn.f:srv_name() or not txn:get_var("txn.resend") then return end
+    local reason, responder, nodes = match(txn:get_var(Var.SIDE_LOOKUP), "^(%a+) (%S+)(.*)$")
+    if responder ~= txn.f:srv_name() or not txn:get_var(Var.RESEND) then return end
     for id, server in string.gmatch(nodes, " (%d+) (%S+)") do
       local reply = better_reply(txn, socket, { id = id, server = server }, tonumber(max_bytes), reason == "unconfirmed")
       if reply then return replace_response(txn, reply) end

@@ -144,7 +144,7 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     const is_old = newest == 0 and method.range == null and isHistoryLane(policy, lane);
     if (is_old and is_single) return null;
     options.in_partial_lane = isHistoryLane(policy, lane) or std.mem.findScalar(u8, lane, '.') != null;
-    const is_read = is_pinned or decisions.extract(decision, .repeatable).len > 0; // a quorum's calls are never retried
+    const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0; // a quorum's calls are never retried
     if (is_old or !is_read) return options;
     if (!is_volatile) {
         options.checks_null_only = options.is_lookup and method.idem and !is_pinned;

@@ -147,7 +147,7 @@ def encode_heights(heights: Heights) -> str:
     return "|".join(map(str, (heights.head, *heights.state, *heights.blocks, *heights.receipts, *final)))
 
 
-SHOW_CACHE = "nodegate answers"
+SHOW_CACHE = "nodegate entries"
 """Lists the cache entries. `guard/cache/binding.lua` implements this command and the next four."""
 
 

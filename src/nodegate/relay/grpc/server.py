@@ -17,8 +17,9 @@ from aiohttp import web
 from nodegate.common.errors import Malformed
 from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.headers import (
+    ACCOUNT,
     CALL,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
     STREAM,
@@ -48,7 +49,7 @@ NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the
 """The status of a call whose node is gone: UNAVAILABLE, which clients retry."""
 
 _DROPPED_RESPONSE_HEADERS = frozenset(
-    f"connection content-length content-type keep-alive transfer-encoding {CLIENT_KEY} {SUBSCRIPTION_LIMIT}".encode().split()
+    f"connection content-length content-type keep-alive transfer-encoding {ACCOUNT} {SUBSCRIPTION_LIMIT}".encode().split()
 )
 
 
@@ -143,7 +144,7 @@ class Upstream:
     def _read_head(self, head: h11.Response) -> None:
         received = dict(head.headers)
         self.account, self.max_streams = (
-            received.get(CLIENT_KEY.encode(), b""),
+            received.get(ACCOUNT.encode(), b""),
             int(received.get(SUBSCRIPTION_LIMIT.encode(), b"0")),
         )
         headers = [(name, value) for name, value in head.headers if name not in _DROPPED_RESPONSE_HEADERS]
@@ -236,7 +237,7 @@ class GrpcProxy:
 
     def _reserve(self, request: web.BaseRequest) -> Reservation:
         # After an upgrade, the previous HAProxy worker still sends calls without this header.
-        return self._budget.reserve(request.headers.get(CLIENT_KEY, ""))
+        return self._budget.reserve(request.headers.get(CLIENT_NETWORK, ""))
 
     async def _call(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
         """Send the call, and again to a node with more history if the first one lacks something. Raises as `_message`."""

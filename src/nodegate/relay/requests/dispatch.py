@@ -15,7 +15,7 @@ from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome, Refusal, Route
 from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
-from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_KEY, RATED, ROUTE
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_NETWORK, RATED, ROUTE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.haproxy.guard.library import Guard, refresh_keys
@@ -96,7 +96,7 @@ class Dispatcher:
     async def handle(self, request: Request) -> None:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
         here, HAProxy sends an error in the client's protocol."""
-        with self._budget.reserve(request.headers[CLIENT_KEY]) as reservation:
+        with self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation:
             sender = Sender(self._gateway, request, reservation)
             try:
                 return await self._read_and_dispatch(sender)

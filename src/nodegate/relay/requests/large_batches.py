@@ -14,7 +14,7 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome
-from nodegate.haproxy.contract.headers import CLIENT_KEY, METERED
+from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET
 from nodegate.relay.memory.budget import OverBudget, Reservation
@@ -55,7 +55,7 @@ class LargeBatches:
     ) -> None:
         """Raises like `handle_batch`."""
         assert decision.allowed is not None
-        client, count = (sender.pool, sender.request.headers[CLIENT_KEY]), decision.allowed.batch_size
+        client, count = (sender.pool, sender.request.headers[CLIENT_NETWORK]), decision.allowed.batch_size
         # A transaction must not be sent again after a doubtful refusal. Providers count and limit the calls of each part,
         # and the persistent cache looks them up.
         is_metered = sender.pool in sender.request.headers.get(METERED, "").split(",")

@@ -13,7 +13,7 @@ from pathlib import Path
 from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
-from nodegate.haproxy.contract.headers import CLIENT, PICK, QUORUM, RESPONDER
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM
 from nodegate.haproxy.guard.library import classify
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import OVER_BUDGET, error_object, error_responses, hash_prefix, parsed_size
@@ -218,7 +218,7 @@ async def _call(sender: Sender, decision: Decision, body: bytes, pick: str) -> H
 
 async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender) -> None:
     """Add a response to the votes, unless it is the gateway's own or shows a fault of its node. Raises OverBudget."""
-    node, start = response.headers.get(RESPONDER), bytes(response.body[:CHUNK_BYTES])
+    node, start = response.headers.get(ANSWERED), bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
     if node is None or response.status != HTTPStatus.OK or "x-nodegate-rule" in response.headers:

@@ -43,7 +43,7 @@ async def test_a_haproxy_without_a_cache_says_so(haproxy: HaproxyDouble, cache: 
 async def test_answers_are_listed_and_purged_by_method_and_by_what_was_asked(
     haproxy: HaproxyDouble, cache: Cache
 ) -> None:
-    haproxy.replies["nodegate answers"] = "main eth_a 12\nother get info 7\n"
+    haproxy.replies["nodegate entries"] = "main eth_a 12\nother get info 7\n"
     assert await cache.stored() == (
         CacheEntry(pool="main", method="eth_a", size=12),
         CacheEntry(pool="other", method="get info", size=7),

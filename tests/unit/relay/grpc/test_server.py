@@ -13,8 +13,8 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.contract.headers import (
+    ACCOUNT,
     CALL,
-    CLIENT_KEY,
     GRPC,
     HISTORY_RETRY,
     STREAM,
@@ -259,7 +259,7 @@ async def test_what_a_node_has_or_fails_at_is_asked_for_once(haproxy: Haproxy) -
 
 async def test_a_client_has_so_many_streams_at_once_and_trusted_ones_any_number(haproxy: Haproxy) -> None:
     haproxy.holds = True
-    own, others = (f"{CLIENT_KEY}: {name}\r\n{SUBSCRIPTION_LIMIT}: 1\r\n" for name in ("me", "you"))
+    own, others = (f"{ACCOUNT}: {name}\r\n{SUBSCRIPTION_LIMIT}: 1\r\n" for name in ("me", "you"))
     haproxy.answers = [answer(b"x", headers=who, end=False) for who in (own, others, own, "", "", own)]
     async with haproxy.call(WEB, way=STREAM) as first, haproxy.call(WEB, way=STREAM) as other:
         async with haproxy.call(WEB, way=STREAM) as refused:

@@ -53,9 +53,11 @@ class Gateway:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
         fields = dict(
-            line.lower().split(": ", 1) for line in head.split("\r\n")[1:-2] if "verdict" not in line
+            line.lower().split(": ", 1)
+            for line in head.split("\r\n")[1:-2]
+            if "x-nodegate-decision" not in line
         )
-        text = next(line.split(": ")[1] for line in head.split("\r\n") if "verdict" in line)
+        text = next(line.split(": ")[1] for line in head.split("\r\n") if "x-nodegate-decision" in line)
         self.decisions.append(Decision.parse(base64.b64decode(text).decode()))
         self.bodies.append(await reader.readexactly(int(fields["content-length"])))
         if self.answers:
@@ -102,7 +104,7 @@ async def begin(
     """Send the head of a request, as HAProxy does."""
     reader, writer = await asyncio.open_unix_connection(gateway.paths.subscriptions_socket)
     writer.write(
-        b"POST %s HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-nodegate-client: 192.0.2.1\r\nx-nodegate-who: 192.0.2.1\r\n"
+        b"POST %s HTTP/1.1\r\nhost: x\r\nconnection: close\r\nx-nodegate-client: 192.0.2.1\r\nx-nodegate-client-network: 192.0.2.1\r\n"
         b"x-nodegate-route: main/0/evm\r\nx-nodegate-heights: -1|0|0|0|0\r\ncontent-length: %d\r\n\r\n"
         % (target, length)
     )

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from nodegate.haproxy.config.firewall.failover import NO_SUCH_NODE
 from nodegate.haproxy.contract.decision import Decision, internal_call_line
-from nodegate.haproxy.contract.headers import CLIENT, CLIENT_KEY, ID, PICK, ROUTE
+from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, ID, PICK, ROUTE
 from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.validators.lane import NO_NODE, Lane
@@ -29,7 +29,7 @@ async def test_a_request_for_a_node_that_has_left_the_lane_gets_503_and_not_hapr
     decision = Decision.parse(
         f"{internal_call_line('publish', timeout=1000)}\n\n{LOG_FIELDS}\n192.0.2.1\nnode\n"
     )
-    headers = {CLIENT: "192.0.2.1", CLIENT_KEY: "192.0.2.1", ID: "1", ROUTE: "main/0/beacon"}
+    headers = {CLIENT: "192.0.2.1", CLIENT_NETWORK: "192.0.2.1", ID: "1", ROUTE: "main/0/beacon"}
     runner = web.ServerRunner(web.Server(lane_of_one_node))
     await runner.setup()
     with tempfile.TemporaryDirectory() as directory, MemoryBudget().reserve("client") as reservation:

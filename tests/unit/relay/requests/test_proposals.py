@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from nodegate.haproxy.contract.headers import RESPONDER
+from nodegate.haproxy.contract.headers import ANSWERED
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane
@@ -50,11 +50,11 @@ class TwoNodes:
         self.requests.append((index, path, json.loads(body or "null")))
         status, responder = self._behaviour(*self.requests[-1])
         document = json.dumps({"data": DATA.get(path), "message": "no"}).encode()
-        return HttpResponse(status=status, headers={RESPONDER: str(responder)}, body=document)
+        return HttpResponse(status=status, headers={ANSWERED: str(responder)}, body=document)
 
     async def produce(self, store: RegistrationStore) -> tuple[int, str | None]:
         response = await Proposal(cast("Lane", self), store, SCOPE, SLOT, BLOCK).produce()
-        return response.status, response.headers.get(RESPONDER)
+        return response.status, response.headers.get(ANSWERED)
 
 
 @pytest.fixture(autouse=True)

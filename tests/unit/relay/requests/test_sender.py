@@ -9,7 +9,7 @@ from nodegate.common.model import Heights, Retention
 from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     CONNECTION,
     HEIGHTS,
     ID,
@@ -39,7 +39,7 @@ def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection(
         "Sec-WebSocket-Key": "x",
         "Content-Length": "7",
     }
-    theirs = {CLIENT_KEY: "x", "X-Forwarded-For": "192.0.2.9"}
+    theirs = {CLIENT_NETWORK: "x", "X-Forwarded-For": "192.0.2.9"}
     assert call_headers(own | said | others | theirs) == own | said | {"content-type": "application/json"}
 
 

@@ -23,7 +23,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import SERVER_WITH_BLOCK, Words, stick_table, words
+from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Words, stick_table, words
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -51,12 +51,12 @@ def has_affinity(pool: PoolSettings, traffic: Traffic) -> bool:
 
 
 def affinity_lines(
-    client_key: str, pool: str, lane: str, lane_config: LaneConfig | None, *, guarded: bool = False
+    client_network: str, pool: str, lane: str, lane_config: LaneConfig | None, *, guarded: bool = False
 ) -> tuple[Words, ...]:
-    """Load balancing for a sticky lane of `pool`; the variable `client_key` identifies the client. Under a policy (`guarded`),
+    """Load balancing for a sticky lane of `pool`; the variable `client_network` identifies the client. Under a policy (`guarded`),
     a busy client's transactions and the reads that depend on them are not spread (read-your-writes).
 
-    Without `txn.home`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position even
+    Without `txn.hash_key`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position even
     while backups, which have their own ring, take over. Once the primaries return, it would first visit the remaining
     backups, and then search for that position forever if all nodes are full. So pools with backups pick at random instead.
     """
@@ -74,8 +74,16 @@ def affinity_lines(
         words("hash-type", "consistent"),
         # For clients without an account, such as trusted ones. Accounts are already tracked.
         stick_table(48, "100k", "1m", "conn_cur,http_req_rate(10s)"),
-        words("http-request", f"track-sc{TRACK_SHORT}", f"var({client_key})"),
-        (*set_var(Var.HASH_KEY, f"var({client_key})"), "unless", *busy, *movable, "or", *queued, *movable),
+        words("http-request", f"track-sc{TRACK_SHORT}", f"var({client_network})"),
+        (
+            *set_var(Var.HASH_KEY, f"var({client_network})"),
+            "unless",
+            *busy,
+            *movable,
+            "or",
+            *queued,
+            *movable,
+        ),
         set_var(
             Var.HASH_KEY,
             "rand",
@@ -93,7 +101,7 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
     undecided = if_equals(Var.AHEAD, _UNDECIDED)
     return (
-        set_var(Var.AHEAD, SERVER_WITH_BLOCK, *if_guard("newest"), "or", *via_websocket),
+        set_var(Var.AHEAD, BLOCK_SERVER, *if_guard("newest"), "or", *via_websocket),
         words("http-request", "lua.nodegate_await_block", gateway.paths.reads_socket, "if", *undecided),
         words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *undecided),
         *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),

@@ -145,9 +145,9 @@ def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:
 def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> tuple[Words, ...]:
     """The load balancing algorithm. Servers change at run time, so any hash must be consistent."""
     if affinity:
-        client_key = gateway.client_key if gateway.policies else gateway.client
+        client_network = gateway.client_network if gateway.policies else gateway.client
         lane_config, guarded = gateway.guarded.lanes(name).get(lane), gateway.guarded.of(name) is not None
-        return affinity_lines(client_key, name, lane, lane_config, guarded=guarded)
+        return affinity_lines(client_network, name, lane, lane_config, guarded=guarded)
     balance = gateway.pool(name).balance
     return (
         words("balance", balance),

@@ -109,4 +109,4 @@ def _content(style: Style, status: int, text: str, *, of_pool: bool, by_call: bo
     if style is not Style.JSON_RPC or not by_call:
         return words(*json_type, "string", body(style, status, text))
     error = status_error(status, text).encode().hex()
-    return words(*json_type, "lf-string", f"%[lua.nodegate_answers({error}),{ESCAPE_DEL}]")
+    return words(*json_type, "lf-string", f"%[lua.nodegate_error_body({error}),{ESCAPE_DEL}]")

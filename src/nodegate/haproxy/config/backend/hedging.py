@@ -70,7 +70,7 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
         ),
         # The check also hedges requests that had no timer.
         check=(*wait, _on_response("close", *hedge), *leave_hung),
-        latency=(*latency, set_var(Var.HEDGE_DELAY, delay, *if_guard("has_timers"), *if_guard("repeatable"))),
+        latency=(*latency, set_var(Var.HEDGE_DELAY, delay, *if_guard("has_timers"), *if_guard("idempotent"))),
     )
 
 
@@ -78,7 +78,7 @@ def _if_hedged(gateway: GatewaySpec) -> Words:
     """The condition that a waiting request is hedged now. If it holds, the budget is charged and `Var.MOVED` is set."""
     start = f"{gateway.node},{_request_fields()},lua.nodegate_start_hedge,set-var({Var.MOVED})"
     return (
-        *if_guard("repeatable"),
+        *if_guard("idempotent"),
         *cond("lua.nodegate_may_hedge", "-m", "found"),
         *cond(start, "-m", "found"),
     )

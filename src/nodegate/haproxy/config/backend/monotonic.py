@@ -18,7 +18,7 @@ from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.variables import Var
 
 MAY_BE_OLDER = Expanded("${NODEGATE_FLOOR_CHECK-lua.nodegate_floor_check}")
-"""The sample that is present if the response may be older than the client's floor. `syntax.GUARD` explains the form."""
+"""The sample that is present if the response may be older than the client's floor. `syntax._guard_sample` explains the form."""
 
 
 BODY_TIMEOUT = "1s"

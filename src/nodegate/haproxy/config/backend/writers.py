@@ -30,5 +30,5 @@ def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
     if lane != WRITE_LANE:
         return (stay,)
     # The copies of a broadcast would move the client to whichever node responds last.
-    record = f"srv_id,concat(|,{gateway.client_key}),{of_pool},lua.nodegate_record_write"
+    record = f"srv_id,concat(|,{gateway.client_network}),{of_pool},lua.nodegate_record_write"
     return (stay, words("http-response", f"set-var({Var.STORED})", record, "if", *unless_found(Var.PICK)))

@@ -3,13 +3,12 @@
 -- Appended to guard.lua: one error response per call for a batch that is refused as a whole or fails at the nodes. A single
 -- refused call of a batch comes back from the relay on its own, and is handled like any request (refusals.py).
 --
---   lua.nodegate_answers(ERROR)      a response for each call with ERROR, which is hex-encoded JSON
---   lua.nodegate_errors              a service that responds to each call of a refused batch with txn.error
+--   lua.nodegate_error_body(ERROR)  a response for each call with ERROR, which is hex-encoded JSON
+--   lua.nodegate_errors             a service that responds to each call of a refused batch with txn.error
 
 local concat, match, sub = table.concat, string.match, string.sub
 
 local MAX_RESPONSES = 200 -- per body, which must fit into a buffer
-local NO_ID = "*" -- marks a notification, which gets no response
 
 -- The library's record for a call: its group, the offset and length of its text, and the decision on that call alone.
 local CALL = "%d+|(%d+)|(%d+)\n([^\n]*\n([^\n]*)\n[^\n]*\n[^\n]*\n[^\n]*)\n"
@@ -40,8 +39,8 @@ end
 
 -- The calls of a request whose body is still buffered, and whether it is a batch. Defaults to one call with a null id.
 local function calls_of(txn, pool)
-  local id = guard.cut(txn:get_var("txn.line") or "", "id") or txn:get_var("txn.id")
-  if id and id ~= "[" and id ~= NO_ID then return { { id = id } }, false end
+  local id = guard.cut(txn:get_var(Var.DECISION) or "", "id") or txn:get_var(Var.ID)
+  if id and id ~= BATCH_ID and id ~= NO_ID then return { { id = id } }, false end
   local calls, is_batch = calls_in(pool, txn.f:req_body() or "")
   if #calls > 0 then return calls, is_batch end
   return { { id = "null" } }, false
@@ -59,16 +58,16 @@ local function unhex(text)
   return (string.gsub(text, "%x%x", function(pair) return string.char(tonumber(pair, 16)) end))
 end
 
-core.register_fetches("nodegate_answers", function(txn, problem)
-  local calls, is_batch = calls_of(txn, txn:get_var("txn.pool") or "")
+core.register_fetches("nodegate_error_body", function(txn, problem)
+  local calls, is_batch = calls_of(txn, txn:get_var(Var.POOL) or "")
   if not is_batch then return errors_for(calls, unhex(problem))[1] or "" end
   if #calls > MAX_RESPONSES then return error_response({ id = "null" }, unhex(problem)) end
   return "[" .. concat(errors_for(calls, unhex(problem)), ",") .. "]"
 end)
 
 core.register_service("nodegate_errors", "http", function(applet)
-  local calls = calls_in(applet:get_var("txn.pool"), applet:receive())
-  local responses = errors_for(calls, applet:get_var("txn.error"))
-  applet:add_header("x-nodegate-rule", applet:get_var("txn.rule"))
-  respond(applet, math.tointeger(applet:get_var("txn.status")), responses, applet:get_var("txn.retry"))
+  local calls = calls_in(applet:get_var(Var.POOL), applet:receive())
+  local responses = errors_for(calls, applet:get_var(Var.ERROR))
+  applet:add_header(Header.RULE, applet:get_var(Var.RULE))
+  respond(applet, math.tointeger(applet:get_var(Var.STATUS)), responses, applet:get_var(Var.RETRY))
 end)

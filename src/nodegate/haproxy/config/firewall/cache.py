@@ -23,14 +23,14 @@ from nodegate.haproxy.config.language.syntax import (
     CACHE_LOOKUP,
     CACHE_SPLIT,
     CACHE_STORE,
-    QUEUE_OFFSET,
+    QUEUE_DELAY,
     Backend,
     Words,
     words,
 )
 from nodegate.haproxy.config.relay.handover import CALLS, COMPRESSION, identity_headers, peer_line
 from nodegate.haproxy.contract.decision import Outcome
-from nodegate.haproxy.contract.headers import DECISION, FILL, RESPONDER, SOURCE
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, SOURCE
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
 from nodegate.haproxy.contract.variables import Var
 
@@ -61,7 +61,7 @@ def lookup_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
     return (
         # After a reload, the old process learns of no new blocks, but still gets one request on each idle connection.
         set_var(Var.CACHE, CACHE_LOOKUP, *when, "!", *cond("stopping")),
-        words("http-request", "lua.nodegate_wait", "if", *if_state("later")),
+        words("http-request", "lua.nodegate_cache_wait", "if", *if_state("later")),
     )
 
 
@@ -70,7 +70,7 @@ def split_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     if not (gateway.metered and is_enabled(gateway)):
         return ()
     return (
-        set_var(Var.SPLIT, CACHE_SPLIT, *if_guard("divisible")),
+        set_var(Var.SPLIT, CACHE_SPLIT, *if_guard("splittable")),
         set_var(Var.DECISION, f"var({Var.DECISION}),regsub(^..,{Outcome.SPLIT})", *if_found(Var.SPLIT)),
     )
 
@@ -100,7 +100,7 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
         (*respond, "unless", *tenth, "or", *delivered),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", 1, "if", *charged),
         words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", 1, "if", *charged),
-        words("http-request", "use-service", "lua.nodegate_deliver", "if", *delivered),
+        words("http-request", "use-service", "lua.nodegate_cache_deliver", "if", *delivered),
         respond,
     )
     return Backend(name=BACKEND, lines=lines)
@@ -129,8 +129,8 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         words("http-response", "set-log-level", "silent"),
         # From here on, waiters depend on how fast the leader's client reads.
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
-        words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({RESPONDER})"),
-        words("http-response", "del-header", RESPONDER),
+        words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({ANSWERED})"),
+        words("http-response", "del-header", ANSWERED),
         words("http-response", "del-header", SOURCE, "unless", *cond("fe_name", "-m", "str", CALLS)),
         # `server-template`, because `server` lines are reserved for nodes.
         words("server-template", "calls", 1, f"unix@{gateway.paths.calls_socket}"),
@@ -146,7 +146,7 @@ def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     return (
         set_var(Var.FILL, f"req.fhdr({FILL})"),
         set_var(Var.CACHE, f"var({Var.FILL})"),
-        words("http-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]", "if", *if_found(Var.FILL)),
+        words("http-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]", "if", *if_found(Var.FILL)),
     )
 
 
@@ -169,7 +169,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     return (
         _track_leader(),
         # If the leader is queued, a waiter with a better place in the queue replaces it.
-        words("http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_OFFSET, "if", *first, *cond("queue", "gt", 0)),
+        words("http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *first, *cond("queue", "gt", 0)),
         # The cache can read no other compression than gzip.
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
         # A request diverted for a new block does not identify the client's own node.
@@ -178,7 +178,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *cacheable, *good),
         words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),
         # Runs for every outcome, including HAProxy's own responses.
-        words("http-after-response", f"set-var({Var.STORED})", f"status,concat(|,{Var.CACHE}),lua.nodegate_ended",
+        words("http-after-response", f"set-var({Var.STORED})", f"status,concat(|,{Var.CACHE}),lua.nodegate_cache_end",
               "if", *first),
     )  # fmt: skip
 

@@ -117,7 +117,7 @@ def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     rule, tracked = connection_rule(gateway.settings.gateway), f"track-sc{TRACK_CONNECTIONS}"
     return (
         *(words(*rule, "accept", "if", *each) for each in exempt),
-        words(*rule, tracked, f"var({Var.SESS_KEY})", "table", CONNECTIONS),
+        words(*rule, tracked, f"var({Var.SESS_CLIENT_NETWORK})", "table", CONNECTIONS),
         words(*rule, f"set-var({Var.SESS_CONNECTIONS})", f"sc_conn_cur({TRACK_CONNECTIONS})"),
         words(*rule, "reject", "if", *cond(f"{bound},sub({Var.SESS_CONNECTIONS})", "lt", 0)),
         words(

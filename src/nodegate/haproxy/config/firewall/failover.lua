@@ -2,20 +2,20 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: failover on what a response contains. failover.py has the rules, and explains the mechanism.
 --
---   ${NODEGATE_INSPECTED}    a sample: present if the native binding has found no fault in the current response
---   lua.nodegate_failover    an action on any other response: after a fault, retries the request on another node
---   lua.nodegate_elsewhere   the same for any response, without blaming its node
---   ${NODEGATE_LOOKUPS}      a sample: the value for txn.lookups, if the current request is a lookup or a write
---   ${NODEGATE_FOUND_ELSEWHERE}  a sample: absent if the native binding knows no better node for the current lookup
---   lua.nodegate_retry_lookup    an action on a lookup's response: retries "not found" on a node that may have it
---   lua.nodegate_settle      an action on the last response after a retry: confirms the faults, or restores its status
---   lua.nodegate_pick        an action on a request from the relay: chooses its node
---   lua.nodegate_report      an action on a response from the relay: records a quorum read's disagreement
---   lua.nodegate_ring_key    a converter from the id of a server to a value for txn.home that selects it
---   nodegate outcomes        a command on the runtime socket: the counts since it was last used
+--   ${NODEGATE_INSPECTED}         a sample: present if the native binding has found no fault in the current response
+--   lua.nodegate_failover         an action on any other response: after a fault, retries the request on another node
+--   lua.nodegate_retry_elsewhere  the same for any response, without blaming its node
+--   ${NODEGATE_LOOKUPS}           a sample: the value for txn.lookups, if the current request is a lookup or a write
+--   ${NODEGATE_FOUND_ELSEWHERE}   a sample: absent if the native binding knows no better node for the current lookup
+--   lua.nodegate_retry_lookup     an action on a lookup's response: retries "not found" on a node that may have it
+--   lua.nodegate_finish_retry     an action on the last response after a retry: confirms the faults, or restores its status
+--   lua.nodegate_pick             an action on a request from the relay: chooses its node
+--   lua.nodegate_report_quorum    an action on a response from the relay: records a quorum read's disagreement
+--   lua.nodegate_ring_key         a converter from the id of a server to a value for txn.hash_key that selects it
+--   nodegate outcomes             a command on the runtime socket: the counts since it was last used
 
 guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
-guard.setenv("NODEGATE_LOOKUPS", native and "var(txn.line),nodegate_lookups" or "lua.nodegate_lookups")
+guard.setenv("NODEGATE_LOOKUPS", native and "var(" .. Var.DECISION .. "),nodegate_lookups" or "lua.nodegate_lookups")
 guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
 
 local reachable_servers -- (backend): the servers that take its requests now, each with its `name`
@@ -33,7 +33,7 @@ do
   -- txn.tried has a word `SERVER=FAULT` for each node that has failed.
   local function tried_by(txn)
     local faults, count = {}, 0
-    for server, fault in string.gmatch(txn:get_var("txn.tried") or "", "([^ =]+)=(%a+)") do
+    for server, fault in string.gmatch(txn:get_var(Var.TRIED) or "", "([^ =]+)=(%a+)") do
       faults[server], count = fault, count + (faults[server] and 0 or 1)
     end
     return faults, count
@@ -100,7 +100,7 @@ do
     return (id ~ 0xb55a4f09 ~ id >> 16) * 3221225473 & MASK
   end
 
-  -- A value for txn.home that HAProxy hashes to the server with this id. A retry ignores `use-server`, but hashes again.
+  -- A value for txn.hash_key that HAProxy hashes to the server with this id. A retry ignores `use-server`, but hashes again.
   local hash_keys = {}
   local function hash_key_for(id)
     if hash_keys[id] then return hash_keys[id] end
@@ -125,7 +125,7 @@ do
     local f = txn.f
     local backend, current = f:be_name(), f:srv_name()
     local tried, count = tried_by(txn)
-    if not guard.cut(txn:get_var("txn.line") or "", "repeatable") then return end
+    if not guard.cut(txn:get_var(Var.DECISION) or "", "idempotent") then return end
     local attempts = count + (tried[current] and 0 or 1)
     if attempts >= MAX_NODES[fault] then return end
     -- Even then an untried node may be left, because a tried one may have been ejected while it had the request.
@@ -141,17 +141,17 @@ do
         return not accepts or accepts(server)
       end)
       if #others == 0 then return end
-      txn:set_var("txn.home", hash_key_for(others[1].id))
+      txn:set_var(Var.HASH_KEY, hash_key_for(others[1].id))
     end
-    txn:set_var("txn.tried", (txn:get_var("txn.tried") or "") .. " " .. current .. "=" .. fault)
-    txn:set_var("txn.replaced", current .. " " .. f:status())
+    txn:set_var(Var.TRIED, (txn:get_var(Var.TRIED) or "") .. " " .. current .. "=" .. fault)
+    txn:set_var(Var.REPLACED, current .. " " .. f:status())
     txn.http:res_set_status(RETRIED_STATUS)
     return true
   end
 
   -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.
   local function can_serve(txn, name)
-    local serving = txn:get_var("txn.serving")
+    local serving = txn:get_var(Var.SERVING)
     return has_block(txn, name) and (not serving or string.find("," .. serving .. ",", "," .. name .. ",", 1, true))
   end
 
@@ -163,7 +163,7 @@ do
 
   local function classify(txn)
     local f = txn.f
-    return guard.classify(txn:get_var("txn.line") or "", f:be_name(), f:status(), f:res_body() or "")
+    return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "")
   end
 
   core.register_action("nodegate_failover", { "tcp-res" }, function(txn)
@@ -177,15 +177,15 @@ do
       end
       guard.count(txn.f:be_name(), txn.f:srv_name(), outcome, method)
     end
-    local status, serving = txn.f:status(), txn:get_var("txn.serving")
+    local status, serving = txn.f:status(), txn:get_var(Var.SERVING)
     if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
     local function accepts(server) return can_serve(txn, server.name) end
-    retry_elsewhere(txn, outcome, (serving or txn:get_var("txn.no_block")) and accepts)
+    retry_elsewhere(txn, outcome, (serving or txn:get_var(Var.NO_BLOCK)) and accepts)
   end)
 
   core.register_fetches("nodegate_lookups", function(txn)
     local f = txn.f
-    return guard.lookups(f:be_name(), txn:get_var("txn.line") or "", f:pathq() or "", f:req_body() or "")
+    return guard.lookups(f:be_name(), txn:get_var(Var.DECISION) or "", f:pathq() or "", f:req_body() or "")
   end)
 
   -- The ids of the servers that may have what the current response has not found, separated by spaces; and whether its
@@ -194,7 +194,7 @@ do
     local f = txn.f
     for poll = 0, BODY_POLLS do
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
-      local ids, is_usable = guard.alternatives(f:be_name(), txn:get_var("txn.line"), txn:get_var("txn.lookups"), f:srv_id(), f:status(), f:res_body() or "", is_partial)
+      local ids, is_usable = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial)
       if ids then return ids, is_usable end
       core.msleep(BODY_POLL_MS)
     end
@@ -206,7 +206,7 @@ do
   local function choose_side_lookup(txn, ids, is_usable)
     local nodes = {}
     for id in string.gmatch(ids, "%d+") do
-      for _, server in ipairs(servers_of("pool_" .. txn:get_var("txn.pool"))) do
+      for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL))) do
         local is_candidate = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
         if is_candidate and #nodes < MAX_NODES.behind - 1 and (is_usable or not is_up(txn, server.name)) then
           table.insert(nodes, id .. " " .. server.name)
@@ -215,11 +215,11 @@ do
     end
     if #nodes == 0 then return end
     local reason = is_usable and "unconfirmed" or "missing"
-    txn:set_var("txn.side_lookup", reason .. " " .. txn.f:srv_name() .. " " .. table.concat(nodes, " "))
+    txn:set_var(Var.SIDE_LOOKUP, reason .. " " .. txn.f:srv_name() .. " " .. table.concat(nodes, " "))
   end
 
   local function is_serving(txn, id)
-    for _, server in ipairs(servers_of("pool_" .. txn:get_var("txn.pool"), MAX_UNCACHED_PICK)) do
+    for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL), MAX_UNCACHED_PICK)) do
       if server.id == id then return true end
     end
     return false
@@ -227,14 +227,14 @@ do
 
   core.register_action("nodegate_retry_lookup", { "tcp-res" }, function(txn)
     local ids, is_usable = alternatives(txn)
-    if txn:get_var("txn.pinned") then return end -- the relay wants this node's own response
+    if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
     if is_usable then return choose_side_lookup(txn, ids, true) end
     local function is_able(server) return can_serve(txn, server.name) end
     local dead_id
     for id in string.gmatch(ids, "%d+") do
       local function accepts(server) return server.id == tonumber(id) and is_able(server) end
       -- If an earlier retry was meant for this node and has ended elsewhere, it has just died.
-      local has_refused = txn:get_var("txn.tried") and txn:get_var("txn.home") == hash_key_for(tonumber(id))
+      local has_refused = txn:get_var(Var.TRIED) and txn:get_var(Var.HASH_KEY) == hash_key_for(tonumber(id))
       if not has_refused and retry_elsewhere(txn, "behind", accepts) then return end
       if has_refused or not is_serving(txn, tonumber(id)) then dead_id = tonumber(id) end
     end
@@ -244,14 +244,14 @@ do
     choose_side_lookup(txn, ids, false)
   end)
 
-  core.register_action("nodegate_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
+  core.register_action("nodegate_retry_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
 
-  core.register_action("nodegate_settle", { "http-res" }, function(txn)
+  core.register_action("nodegate_finish_retry", { "http-res" }, function(txn)
     local f = txn.f
-    local replaced, status = string.match(txn:get_var("txn.replaced") or "", "^(.+) (%d+)$")
+    local replaced, status = string.match(txn:get_var(Var.REPLACED) or "", "^(.+) (%d+)$")
     if replaced == f:srv_name() and f:status() == RETRIED_STATUS then -- no retry was left, or the request was not buffered
       txn.http:res_set_status(tonumber(status))
-      if f:fe_name() == "calls" then txn.http:res_set_header("x-nodegate-tried", txn:get_var("txn.tried")) end
+      if f:fe_name() == "calls" then txn.http:res_set_header(Header.TRIED, txn:get_var(Var.TRIED)) end
       return
     end
     local outcome, method, needs_more = classify(txn)
@@ -264,9 +264,9 @@ do
   -- txn.pick is `SEED INDEX`, or `SEED INDEX primary` to leave out backups while there are other nodes. Sets txn.pinned; if
   -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead.
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
-    local seed, index, tier = string.match(txn:get_var("txn.pick"), "^(%d+) (%d+) ?(%a*)$")
-    local main, tried = "pool_" .. txn:get_var("txn.pool"), tried_by(txn)
-    local lane = main .. ":" .. (guard.cut(txn:get_var("txn.line"), "lane") or "")
+    local seed, index, tier = string.match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%a*)$")
+    local main, tried = "pool_" .. txn:get_var(Var.POOL), tried_by(txn)
+    local lane = main .. ":" .. (guard.cut(txn:get_var(Var.DECISION), "lane") or "")
     -- Each thread has its own cache, so after a change an index would mean different nodes to different threads.
     local servers = servers_of(core.backends[lane] and lane or main, MAX_UNCACHED_PICK)
     local untried = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)
@@ -274,11 +274,11 @@ do
       table.remove(untried)
     end
     local server = untried[tonumber(index) + 1]
-    if server then txn:set_var("txn.pinned", server.name) else txn:set_var("txn.pick", tostring(#untried)) end
+    if server then txn:set_var(Var.PINNED, server.name) else txn:set_var(Var.PICK, tostring(#untried)) end
   end)
 
-  core.register_action("nodegate_report", { "http-res" }, function(txn)
-    guard.count("pool_" .. txn:get_var("txn.pool"), "-", "quorum", txn.f:res_fhdr("x-nodegate-quorum"))
+  core.register_action("nodegate_report_quorum", { "http-res" }, function(txn)
+    guard.count("pool_" .. txn:get_var(Var.POOL), "-", "quorum", txn.f:res_fhdr(Header.QUORUM))
   end)
 
   core.register_cli({ "nodegate", "outcomes" }, "nodegate outcomes: take the counts of calls by server, outcome and method", function(applet)

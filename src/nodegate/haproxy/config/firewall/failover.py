@@ -15,11 +15,11 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.contract.errors import Style
-from nodegate.haproxy.contract.headers import PICK, QUORUM, RESPONDER, TRIED
+from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, TRIED
 from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
-"""The sample that is present if the response is known not to be the node's fault. `syntax.GUARD` explains the form."""
+"""The sample that is present if the response is known not to be the node's fault. `syntax._guard_sample` explains the form."""
 
 LOOKUPS = Expanded("${NODEGATE_LOOKUPS-lua.nodegate_lookups}")
 """The sample for what a request looks up. It is also present for a write, whose response names what it has created."""
@@ -39,7 +39,7 @@ NO_SUCH_NODE = 404
 
 def elsewhere(*condition: str) -> Words:
     """A rule that retries an idempotent request on the lane's other nodes while `condition` holds for the response."""
-    return words("tcp-response", "content", "lua.nodegate_elsewhere", "if", *condition)
+    return words("tcp-response", "content", "lua.nodegate_retry_elsewhere", "if", *condition)
 
 
 def lane_lines(
@@ -70,7 +70,7 @@ def lane_lines(
         *rules,
         *_with_delay(slow),
         *([] if is_grpc else [set_var(Var.LOOKUPS, LOOKUPS)]),
-        words("http-response", "lua.nodegate_settle", "if", *if_found(Var.TRIED)),
+        words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED)),
         use_pinned,
     )
 
@@ -116,13 +116,15 @@ def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("http-request", "set-log-level", "silent", "if", *no_such_node),
         words("http-request", "return", "status", NO_SUCH_NODE, "hdr", PICK, f"%[var({Var.PICK})]", "if", *no_such_node),
         words("http-response", "del-header", QUORUM),  # a node's
-        words("http-response", "set-header", RESPONDER, f"%[{gateway.node}]", "if", *picks),
+        words("http-response", "set-header", ANSWERED, f"%[{gateway.node}]", "if", *picks),
     )  # fmt: skip
 
 
 def relay_lines() -> tuple[Words, ...]:
     """For the relay's responses: record a quorum read's disagreement, and remove internal headers."""
     return (
-        words("http-response", "lua.nodegate_report", "if", *cond(f"res.fhdr({QUORUM})", "-m", "found")),
-        *(words("http-response", "del-header", name) for name in (QUORUM, TRIED, RESPONDER)),
+        words(
+            "http-response", "lua.nodegate_report_quorum", "if", *cond(f"res.fhdr({QUORUM})", "-m", "found")
+        ),
+        *(words("http-response", "del-header", name) for name in (QUORUM, TRIED, ANSWERED)),
     )

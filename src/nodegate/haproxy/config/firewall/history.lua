@@ -15,11 +15,11 @@ local TOO_LARGE = "the response from a node with longer history is too large, re
 
 local function retry_headers(txn, pool)
   local headers = {}
-  for name, value in string.gmatch(txn:get_var("txn.headers"), "([^\r\n:]+): ?([^\r\n]*)") do
+  for name, value in string.gmatch(txn:get_var(Var.HEADERS), "([^\r\n:]+): ?([^\r\n]*)") do
     if not DROPPED_HEADERS[name] then headers[name] = { value } end
   end
-  headers["x-nodegate-route"] = { pool }
-  headers["x-nodegate-client"] = { txn:get_var("txn.client") or txn:get_var("sess.client") }
+  headers[Header.ROUTE] = { pool }
+  headers[Header.CLIENT] = { txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT) }
   return headers
 end
 
@@ -54,23 +54,23 @@ end
 
 -- Monotonic reads: the node may have had the item because it is ahead, not because it has more history.
 local function record_as_seen(txn, response, text)
-  local ticket, responder = txn:get_var("txn.floor"), response.headers["x-nodegate-answered"]
-  response.headers["x-nodegate-answered"] = nil
+  local ticket, responder = txn:get_var(Var.FLOOR), response.headers[Header.ANSWERED]
+  response.headers[Header.ANSWERED] = nil
   local id, server = string.match(responder and responder[0] or "", "^(%d+) (.+)$")
   if ticket and id and response.status == 200 then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
 end
 
 core.register_action("nodegate_history", { "http-res" }, function(txn, socket, pool, max_bytes)
-  local own, body = txn.f:res_body() or "", txn:get_var("txn.asked")
+  local own, body = txn.f:res_body() or "", txn:get_var(Var.RETRY_BODY)
   local request = {
-    url = "http://history" .. txn:get_var("txn.older"), dst = "unix@" .. socket, timeout = READ_TIMEOUT_MS,
+    url = "http://history" .. txn:get_var(Var.RETRY_PATH), dst = "unix@" .. socket, timeout = READ_TIMEOUT_MS,
     headers = retry_headers(txn, pool), body = body,
   }
   local is_trytes = string.find(own, '^{"trytes"')
   if is_trytes and not string.find(own, "}%s*$") then return end -- only its start is buffered
   local found, text
   for _, server in ipairs(is_trytes and other_servers(txn, pool) or { "" }) do
-    request.headers["x-nodegate-server"] = server ~= "" and { server } or nil
+    request.headers[Header.SERVER] = server ~= "" and { server } or nil
     local response = core.httpclient()[body and "post" or "get"](core.httpclient(), request)
     local missing = true
     if response and is_trytes and response.body then
@@ -90,13 +90,13 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
     reply:set_body(problem)
   else
     record_as_seen(txn, found, text)
-    if txn.f:fe_name() ~= "calls" then found.headers["x-nodegate-source"] = nil end -- only for the relay
+    if txn.f:fe_name() ~= "calls" then found.headers[Header.SOURCE] = nil end -- only for the relay
     for name, values in pairs(found.headers) do
       for _, value in pairs(DROPPED_HEADERS[name] and {} or values) do reply:add_header(name, value) end
     end
     reply:set_body(text)
   end
-  txn:set_var("txn.verdict", "served")
+  txn:set_var(Var.VERDICT, "served")
   end_uncached(txn)
   txn:done(reply)
 end, 3)

@@ -61,7 +61,7 @@ def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]
 
 
 def not_found_lines() -> tuple[Words, ...]:
-    """Set `txn.nothing` on "not found" for a read marked by `txn.older`. With `txn.asked`, also check the body."""
+    """Set `txn.not_found` on "not found" for a read marked by `txn.retry_path`. With `txn.retry_body`, also check the body."""
     rule, posted = (f"set-var({Var.NOT_FOUND})", "status"), (*if_found(Var.RETRY_BODY), *cond("status", 200))
     return (
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *posted),

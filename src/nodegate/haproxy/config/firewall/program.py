@@ -25,6 +25,7 @@ BEFORE_LUA = (
 """Must precede all Lua programs in `global`. HAProxy 3.1 and newer want this setting, which 2.8 does not know."""
 
 PARTS = (
+    ("nodegate.haproxy.guard", "contract.lua"),
     ("nodegate.haproxy.guard", "guard.lua"),
     ("nodegate.haproxy.guard", "keys/binding.lua"),
     ("nodegate.haproxy.guard", "cache/binding.lua"),

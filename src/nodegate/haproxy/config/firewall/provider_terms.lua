@@ -2,9 +2,9 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: checks requests against a provider's limits (providers/quotas.py).
 --
---   lua.nodegate_terms     an action that sets txn.counted to the number of calls, txn.refusal to the limit in txn.terms that
---                          they violate, and txn.called to the method counts, such as `eth_call*2,eth_chainId`
---   lua.nodegate_not_taken the response to a request that was not sent to the node
+--   lua.nodegate_terms             an action that sets txn.counted to the number of calls, txn.refusal to the limit in txn.terms that
+--                                  they violate, and txn.called to the method counts, such as `eth_call*2,eth_chainId`
+--   lua.nodegate_provider_refusal  the response to a request that was not sent to the node
 
 local TERMS = "^([^|]*)|([^|]*)|[^|]*|([^|]*)|([^|]*)|(.*)$"
 local ERRORS = {
@@ -81,25 +81,25 @@ local function list_of(calls)
 end
 
 core.register_action("nodegate_terms", { "http-req" }, function(txn)
-  local terms = terms_of(txn:get_var("txn.terms"))
+  local terms = terms_of(txn:get_var(Var.TERMS))
   if not guard.form(terms.pool) or guard.form(terms.pool) == "rest" then return end
   local calls, is_batch = calls_in(terms.pool, txn.f:req_body() or "")
   if #calls == 0 then return end
-  txn:set_var("txn.counted", #calls)
-  if not is_batch then txn:set_var("txn.id", calls[1].id) end
+  txn:set_var(Var.COUNTED, #calls)
+  if not is_batch then txn:set_var(Var.ID, calls[1].id) end
   local list = list_of(calls)
-  if #list > 0 and #list <= MAX_CALLED_BYTES then txn:set_var("txn.called", list) end
+  if #list > 0 and #list <= MAX_CALLED_BYTES then txn:set_var(Var.CALLED, list) end
   local rule, detail = violated_term(terms, calls)
   if rule then
-    txn:set_var("txn.refusal", rule)
-    txn:set_var("txn.reason", tostring(detail))
+    txn:set_var(Var.REFUSAL, rule)
+    txn:set_var(Var.REASON, tostring(detail))
   end
 end)
 
-core.register_fetches("nodegate_not_taken", function(txn)
-  local rule = ERRORS[txn:get_var("txn.refusal")]
-  local text = rule[2] .. (txn:get_var("txn.reason") or "")
-  local terms = txn:get_var("txn.terms")
+core.register_fetches("nodegate_provider_refusal", function(txn)
+  local rule = ERRORS[txn:get_var(Var.REFUSAL)]
+  local text = rule[2] .. (txn:get_var(Var.REASON) or "")
+  local terms = txn:get_var(Var.TERMS)
   local pool = terms and terms_of(terms).pool
   local form = pool and guard.form(pool)
   -- With the fields that the beacon API requires.

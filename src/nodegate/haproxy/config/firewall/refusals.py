@@ -48,7 +48,7 @@ def refusals(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
-    client_key, refused = gateway.client_key, if_outcome(Outcome.REFUSED)
+    client_network, refused = gateway.client_network, if_outcome(Outcome.REFUSED)
     speaks_grpc = any(gateway.guarded.names.get(pool) == policy.name for pool in gateway.grpc)
     tracked = cond(from_guard("account"), "-m", "found")
     # Requests during a ban do not extend it.
@@ -72,7 +72,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.REASON, f"var({Var.REASON}),field(3,|)", *by_rule),
         set_var(Var.RULE, "str(policy)", *unless_found(Var.RULE)),
         set_var(Var.REASON, "str(the gateway could not validate the request)", *unless_found(Var.REASON)),
-        set_var(Var.RETRY, f"var({client_key}),table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL}),div(1000)", *if_equals(Var.RULE, "banned")),
+        set_var(Var.RETRY, f"var({client_network}),table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL}),div(1000)", *if_equals(Var.RULE, "banned")),
         set_var(Var.VERDICT, "str(refused)"),
         # A Lua service's response counts as a node's, and would be logged as "served".
         words("http-after-response", f"set-var({Var.VERDICT})", "str(refused)", "if", *if_equals(Var.ID, "[")),
@@ -83,7 +83,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *tracked, *suspect),
         set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *tracked, *suspect),
         set_var(Var.PENALTY, limit(f"str({policy.name}/ban/seconds)"), *cond(bound, "le", 0), *may_be_banned(gateway)),
-        words("http-request", f"track-sc{TRACK_BAN}", f"var({client_key})", "table", BANS, "if", *if_found(Var.PENALTY)),
+        words("http-request", f"track-sc{TRACK_BAN}", f"var({client_network})", "table", BANS, "if", *if_found(Var.PENALTY)),
         # An operator may have set a longer ban while this request was in flight.
         set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *if_found(Var.PENALTY)),
         set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),

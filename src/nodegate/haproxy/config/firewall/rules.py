@@ -37,7 +37,7 @@ from nodegate.haproxy.config.language.conditions import (
     stop_if_refused,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_OFFSET, Words, words
+from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_DELAY, Words, words
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Rules
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -53,7 +53,7 @@ def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]
     yield set_var(Var.DECISION, GUARD, *undecided, *gateway.under_any)
     if gateway.proxied:
         yield set_var(Var.CLIENT, from_guard("client"))
-        yield set_var(Var.CLIENT_KEY, f"var({Var.CLIENT}),ipmask(32,64),concat()")
+        yield set_var(Var.CLIENT_NETWORK, f"var({Var.CLIENT}),ipmask(32,64),concat()")
     if gateway.services is not None:  # then all requests are about to get forwarding headers
         yield _mark_proxied()
 
@@ -73,7 +73,7 @@ def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def is_banned(gateway: GatewaySpec) -> Words:
     """The condition that the client is banned and not trusted. Valid after `validation_lines`."""
-    who = f"var({gateway.client_key})"
+    who = f"var({gateway.client_network})"
     return (
         *cond(f"{who},in_table({BANS})"),
         *cond(f"{who},table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL})", "gt", 0),
@@ -235,7 +235,7 @@ def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
         for tracked in (TRACK_SHORT, TRACK_LONG):
             yield words("http-request", f"sc-add-gpc(0,{tracked})", from_guard("cost"))
         # Fair queuing: the lightest user goes first, because HAProxy orders its queues by arrival time plus offset.
-        yield words("http-request", "set-priority-offset", QUEUE_OFFSET)
+        yield words("http-request", "set-priority-offset", QUEUE_DELAY)
     yield words("http-request", "set-timeout", "server", from_guard("timeout"))
     # The response names the rule (`error_responses`). Unlike a node's, HAProxy's own responses skip `http-response` rules.
     named = words("http-after-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)")
@@ -244,4 +244,4 @@ def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:
 
 def retry_conditions(lane: str) -> tuple[Words, ...]:
     """The condition that a request may be retried; empty if all may."""
-    return () if lane == HISTORY_LANE else (if_guard("repeatable"),)
+    return () if lane == HISTORY_LANE else (if_guard("idempotent"),)

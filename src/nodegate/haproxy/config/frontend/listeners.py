@@ -17,7 +17,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
-from nodegate.haproxy.contract.headers import DECISION, RESPONDER, SERVER, STREAM
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, SERVER, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
 
@@ -114,21 +114,23 @@ def history_reads(gateway: GatewaySpec) -> Frontend:
             *history.not_found_lines(),
             *finalized.source_lines(gateway),
             words("http-response", "set-status", 404, "if", *if_found(Var.NOT_FOUND)),
-            words("http-after-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]"),
+            words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),
             words("use_backend", f"pool_%[var({Var.POOL})]:{HISTORY_LANE}"),
         ),
     )
 
 
 def _client_address(gateway: GatewaySpec) -> Iterator[Words]:
-    """Set the client's address and key (`sess.who`) once per connection. IPv4-mapped IPv6 addresses become IPv4."""
+    """Set the client's address and key (`sess.client_network`) once per connection. IPv4-mapped IPv6 addresses become IPv4."""
     rule, plain = (
         client_address.connection_rule(gateway.settings.gateway),
         f",{client_address.UNMAPPED}" if gateway.has_ipv6 else "",
     )
     yield words(*rule, f"set-var({Var.SESS_CLIENT})", f"src,concat(){plain}")
     if gateway.policies:
-        yield words(*rule, f"set-var({Var.SESS_KEY})", f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()")
+        yield words(
+            *rule, f"set-var({Var.SESS_CLIENT_NETWORK})", f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"
+        )
 
 
 def _bind(gateway: GatewaySettings, address: str) -> Words:

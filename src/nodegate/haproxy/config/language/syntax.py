@@ -35,14 +35,19 @@ class Expanded(str):
     __hash__ = str.__hash__
 
 
-GUARD, LIMIT, QUEUE_OFFSET, CACHE_LOOKUP, CACHE_STORE, CACHE_SPLIT, SERVER_WITH_BLOCK = (
-    Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
-    for name in ("guard", "limit", "turn", "answer", "keep", "divide", "block_server")
-)
-"""The samples that call the guard: its decision, the limit that a request exceeds, its queue priority, cache lookup, cache
-store, which calls of a batch are cached, and which server has the newest block that a request needs. The guard puts them
-into HAProxy's environment before the rules are parsed. From 3.1 on, the master parses the rules without the guard; the
-default after the dash avoids a warning for each."""
+def _guard_sample(name: str) -> Expanded:
+    """A sample that calls the guard, which puts it into HAProxy's environment before the rules are parsed. From 3.1 on, the
+    master parses the rules without the guard; the default after the dash avoids a warning."""
+    return Expanded(f"${{NODEGATE_{name.upper()}-lua.nodegate_{name}}}")
+
+
+GUARD = _guard_sample("guard")  # the decision
+LIMIT = _guard_sample("limit")  # the limit that a request exceeds
+QUEUE_DELAY = _guard_sample("queue_delay")
+CACHE_LOOKUP = _guard_sample("cache_lookup")
+CACHE_STORE = _guard_sample("cache_store")
+CACHE_SPLIT = _guard_sample("cache_split")  # which calls of a batch are cached
+BLOCK_SERVER = _guard_sample("block_server")  # a server with the newest block that a request needs
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.,:;/@%+=\[\]{}()<>*^|!?&~-]+")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")

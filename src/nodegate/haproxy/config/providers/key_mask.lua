@@ -59,7 +59,7 @@ function KeyMask:new() return setmetatable({ removed = "", at = 0 }, KeyMask) en
 
 function KeyMask:http_headers(txn, message)
   if not message:is_resp() then return end
-  self.forms = decoded(txn:get_var("txn.key_forms"))
+  self.forms = decoded(txn:get_var(Var.KEY_FORMS))
   local line = message:get_stline()
   local status, reason = math.tointeger(tonumber(line.code)), masked(line.reason, self.forms)
   if reason ~= line.reason then message:set_status(status, reason) end

@@ -18,6 +18,8 @@ from nodegate.haproxy.contract.variables import Var
 MASKED = ":masked"
 """The suffix of the backends that have the filter."""
 
+PARTS = (("nodegate.haproxy.guard", "contract.lua"), ("nodegate.haproxy.config.providers", "key_mask.lua"))
+
 FILTER = words("filter", "lua.nodegate_key_mask")
 
 
@@ -35,7 +37,7 @@ def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
 
 @cache
 def source() -> str:
-    return (resources.files("nodegate.haproxy.config.providers") / "key_mask.lua").read_text(encoding="utf-8")
+    return "".join((resources.files(package) / name).read_text(encoding="utf-8") for package, name in PARTS)
 
 
 @cache

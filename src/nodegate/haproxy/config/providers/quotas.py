@@ -195,7 +195,7 @@ def _term(field: Term) -> str:
 
 def _responses(when: str, refused: Words, *, has_lua: bool) -> tuple[Words, ...]:
     text = (
-        f"%[lua.nodegate_not_taken,{ESCAPE_DEL}]"
+        f"%[lua.nodegate_provider_refusal,{ESCAPE_DEL}]"
         if has_lua
         else body(Style.PLAIN, REFUSED, "the node's provider is throttling requests")
     )

@@ -114,7 +114,10 @@ def evidence_frontend(gateway: GatewaySpec) -> Frontend:
             words("unique-id-format", REQUEST_ID),
             *stopping_lines(),
             words("http-request", "set-src", "ipv4(127.0.0.1)"),
-            *(set_var(name, "src") for name in (Var.SESS_CLIENT, Var.SESS_KEY, Var.CLIENT, Var.CLIENT_KEY)),
+            *(
+                set_var(name, "src")
+                for name in (Var.SESS_CLIENT, Var.SESS_CLIENT_NETWORK, Var.CLIENT, Var.CLIENT_NETWORK)
+            ),
             set_var(Var.POOL, f"req.hdr({POOL})"),
             set_var(Var.PINNED, f"req.hdr({SERVER})"),
             set_var(Var.DECISION, f"str({decision})"),

@@ -31,9 +31,10 @@ from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.contract.decision import Outcome, RefusalField
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import (
+    ACCOUNT,
     CALL,
     CLIENT,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
     STREAM,
@@ -114,7 +115,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     )
     headers = {
         GRPC: f"%[var({Var.GRPC})]",
-        CLIENT_KEY: f"%[var({gateway.client_key if gateway.policies else gateway.client})]",
+        CLIENT_NETWORK: f"%[var({gateway.client_network if gateway.policies else gateway.client})]",
         # The address that the guard saw, even if a policy trusts it as a proxy: the call comes back with that proxy's
         # headers, and is validated by them.
         CLIENT: f"%[src,concat(),{UNMAPPED}]",
@@ -128,7 +129,7 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield set_var(Var.GRPC, f"req.hdr({HISTORY_RETRY})")
     rule, counted = ("http-after-response", "set-header"), cond(from_guard("account"), "-m", "found")
     if gateway.policies:
-        yield words(*rule, CLIENT_KEY, f"%[{from_guard('account')}]", "if", *counted)
+        yield words(*rule, ACCOUNT, f"%[{from_guard('account')}]", "if", *counted)
     for policy in gateway.policies:
         maximum = limit(f"str({limit_key(policy.name)})")
         yield words(*rule, SUBSCRIPTION_LIMIT, f"%[{maximum}]", "if", *counted, *gateway.under(policy))

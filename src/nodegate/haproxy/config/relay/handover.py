@@ -73,7 +73,7 @@ def client_lines() -> tuple[Words, ...]:
         # Some load balancing algorithms use the source address.
         words("http-request", "set-src", f"req.hdr({CLIENT})"),
         set_var(Var.SESS_CLIENT, f"req.hdr({CLIENT})"),
-        set_var(Var.SESS_KEY, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
+        set_var(Var.SESS_CLIENT_NETWORK, f"var({Var.SESS_CLIENT}),ipmask(32,64),concat()"),
         set_var(Var.PEER, f"req.hdr({PEER})"),
         peer_line(),  # a relay of an earlier release omits the header
         set_var(Var.ROUTE, f"req.hdr({ROUTE})"),

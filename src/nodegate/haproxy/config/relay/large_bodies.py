@@ -19,7 +19,7 @@ from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.contract.decision import Outcome
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     FLOOR,
     HEIGHTS,
     LOGGED,
@@ -46,7 +46,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     headers = {
-        CLIENT_KEY: f"%[var({gateway.client_key})]",
+        CLIENT_NETWORK: f"%[var({gateway.client_network})]",
         HEIGHTS: f"%[var({Var.POOL}),lua.nodegate_heights]",
         FLOOR: f"%[var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_floor_for_relay]",
         RATED: f"%[var({Var.RATED})]",

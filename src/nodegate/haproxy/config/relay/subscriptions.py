@@ -28,12 +28,12 @@ from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.contract.decision import Outcome, internal_call_line
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
+    ANSWERED,
     CLIENT,
-    CLIENT_KEY,
+    CLIENT_NETWORK,
     NODE,
     POLICY_VERSION,
     POOL,
-    RESPONDER,
     SERVER,
     SHOWN_NODE,
     SUBSCRIPTION_LIMIT,
@@ -74,7 +74,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     trusted = ("!", *cond(from_guard("account"), "-m", "found"))
     version = f"%[lua.nodegate_policy({policy.name})]"
     headers = {
-        CLIENT_KEY: f"%[var({gateway.client_key})]",
+        CLIENT_NETWORK: f"%[var({gateway.client_network})]",
         POOL: f"%[var({Var.POOL})]",
         WORKER: "%pid",
         SUBSCRIPTION_LIMIT: f"%[{limit(f'str({limit_key(policy.name)})')}]",
@@ -112,17 +112,20 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             words("maxconn", MAX_CONNECTIONS),
             words("unique-id-format", REQUEST_ID),
             words("http-request", "set-src", client),
-            *(set_var(name, client) for name in (Var.SESS_CLIENT, Var.SESS_KEY, Var.CLIENT, Var.CLIENT_KEY)),
+            *(
+                set_var(name, client)
+                for name in (Var.SESS_CLIENT, Var.SESS_CLIENT_NETWORK, Var.CLIENT, Var.CLIENT_NETWORK)
+            ),
             set_var(Var.POOL, f"req.hdr({POOL})"),
             set_var(Var.ANNOUNCED, f"req.hdr({ANNOUNCED})"),
-            words("http-request", "lua.nodegate_told", "if", *if_found(Var.ANNOUNCED)),
+            words("http-request", "lua.nodegate_announce", "if", *if_found(Var.ANNOUNCED)),
             words("http-request", "return", "status", 204, "if", *if_found(Var.ANNOUNCED)),
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.AHEAD, f"req.hdr({SERVER})"),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             _shown_node_line(gateway),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
-            words("http-after-response", "set-header", RESPONDER, "%[srv_id] %[srv_name]"),
+            words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),
             words("use_backend", f"{pool}:{UPGRADE_LANE}", "if", *upgrade, *crowded),
             words("use_backend", pool),
         ),

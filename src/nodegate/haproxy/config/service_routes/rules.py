@@ -47,7 +47,7 @@ def buffer_size(services: Services | None, settings: Settings) -> int:
 
 def path_lines() -> tuple[Words, ...]:
     """Normalise the path before any lookup. Otherwise `/open/../closed` would match one route and mean another to the node.
-    Paths that stay ambiguous are refused. If only slashes are doubled, `txn.came` keeps the original path, and
+    Paths that stay ambiguous are refused. If only slashes are doubled, `txn.raw_path` keeps the original path, and
     `_restore_slashes` decides whether to forward it."""
     dotted = "(^|[/\\\\])\\.\\.?([/\\\\]|$)"
     doubled, dots = cond("path", "-m", "sub", "//"), cond("path", "-m", "sub", "/.")
@@ -229,7 +229,7 @@ def _resolve(services: Services) -> list[Words]:
 
 
 def _new_path() -> list[Words]:
-    """Set `txn.rest` to the path with its prefix replaced, by powers of two: HAProxy strips only constant lengths."""
+    """Set `txn.new_path` to the path with its prefix replaced, by powers of two: HAProxy strips only constant lengths."""
     treated, cut = if_found(Var.TREATMENT), if_found(Var.STRIP)
     bits = [(bit, cond(f"var({Var.STRIP}),and({bit})", "eq", bit)) for bit in (64, 32, 16, 8, 4, 2, 1)]
     return [

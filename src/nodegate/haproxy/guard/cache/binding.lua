@@ -2,36 +2,37 @@
 ---------------------------------------------------------------------------------------------------------
 -- The response cache's Lua binding, appended to guard.lua. config/firewall/cache.py has the HAProxy rules that use it.
 --
---   ${NODEGATE_ANSWER}       a sample: the cache's action for the current request, see lookup.zig
---   ${NODEGATE_DIVIDE}       the cached calls of the current batch, if it should be split
---   ${NODEGATE_KEEP}         an empty sample that caches the current response
---   lua.nodegate_ended       a converter for STATUS|MISS_LINE: the request ended without a cacheable response
---   lua.nodegate_logged      a converter from an action and a decision to the decision logged for a cache hit
---   lua.nodegate_wait        an action: waits until the leader of coalesced calls has a response or is gone
---   lua.nodegate_deliver     a service that sends a large or compressed cache hit
---   lua.nodegate_fill        a filter that caches a response which exceeds HAProxy's buffer, as it streams by
+--   ${NODEGATE_CACHE_LOOKUP}    a sample: the cache's action for the current request, see lookup.zig
+--   ${NODEGATE_CACHE_SPLIT}     the cached calls of the current batch, if it should be split
+--   ${NODEGATE_CACHE_STORE}     an empty sample that caches the current response
+--   lua.nodegate_cache_end      a converter for STATUS|MISS_LINE: the request ended without a cacheable response
+--   lua.nodegate_logged         a converter from an action and a decision to the decision logged for a cache hit
+--   lua.nodegate_cache_wait     an action: waits until the leader of coalesced calls has a response or is gone
+--   lua.nodegate_cache_deliver  a service that sends a large or compressed cache hit
+--   lua.nodegate_fill           a filter that caches a response which exceeds HAProxy's buffer, as it streams by
 
-local prefix = "var(txn.pool),concat(|,txn.line),nodegate_"
-local lookup, split, store = prefix .. "answer", prefix .. "divide", "srv_id,concat(|,txn.answer),nodegate_keep"
+local prefix = "var(" .. Var.POOL .. "),concat(|," .. Var.DECISION .. "),nodegate_"
+local lookup, split = prefix .. "cache_lookup", prefix .. "cache_split"
+local store = "srv_id,concat(|," .. Var.CACHE .. "),nodegate_cache_store"
 if not native then
-  lookup, split, store = "lua.nodegate_answer", "lua.nodegate_divide", "lua.nodegate_keep"
-  for name, operation in pairs({ answer = guard.lookup, divide = guard.split }) do
+  lookup, split, store = "lua.nodegate_cache_lookup", "lua.nodegate_cache_split", "lua.nodegate_cache_store"
+  for name, operation in pairs({ cache_lookup = guard.lookup, cache_split = guard.split }) do
     core.register_fetches("nodegate_" .. name, function(txn)
       local f = txn.f
-      return operation(txn:get_var("txn.pool") .. "|" .. txn:get_var("txn.line"), f:sc1_get_gpt0() or 0, f:pathq() or "", f:req_hdrs(), f:req_body() or "")
+      return operation(txn:get_var(Var.POOL) .. "|" .. txn:get_var(Var.DECISION), f:sc1_get_gpt0() or 0, f:pathq() or "", f:req_hdrs(), f:req_body() or "")
     end)
   end
-  core.register_fetches("nodegate_keep", function(txn)
+  core.register_fetches("nodegate_cache_store", function(txn)
     local f = txn.f
-    guard.store(f:srv_id() .. "|" .. txn:get_var("txn.answer"), f:srv_name(), f:res_hdrs(), f:res_body() or "")
+    guard.store(f:srv_id() .. "|" .. txn:get_var(Var.CACHE), f:srv_name(), f:res_hdrs(), f:res_body() or "")
   end)
   core.register_converters("nodegate_logged", guard.logged)
 end
-guard.setenv("NODEGATE_ANSWER", lookup)
-guard.setenv("NODEGATE_DIVIDE", split)
-guard.setenv("NODEGATE_KEEP", store)
+guard.setenv("NODEGATE_CACHE_LOOKUP", lookup)
+guard.setenv("NODEGATE_CACHE_SPLIT", split)
+guard.setenv("NODEGATE_CACHE_STORE", store)
 
-core.register_converters("nodegate_ended", function(text)
+core.register_converters("nodegate_cache_end", function(text)
   local status, line = string.match(text, "^(%d+)|(.*)$")
   -- These statuses mean that the client disconnected, so a waiter becomes the leader.
   guard.ended(line, status == "400" or status == "499")
@@ -41,10 +42,10 @@ end)
 -- For an action that replaces a response. HAProxy cannot run a Lua converter within it, so this notifies coalesced requests
 -- that nothing was cached.
 local function end_uncached(txn)
-  local line = txn:get_var("txn.answer")
+  local line = txn:get_var(Var.CACHE)
   if not (line and string.find(line, "^first")) then return end
   guard.ended(line, false)
-  txn:set_var("txn.answer", "")
+  txn:set_var(Var.CACHE, "")
 end
 
 local FIRST_TABLE = "st_first" -- as in counters.py
@@ -52,9 +53,9 @@ local MAX_PAUSE_MS = 10
 local MAX_TRANSFER_MS = 1000 -- how long waiters let a leader's client take to read a large response
 
 -- A waiter replaces a leader that is gone, that is queued further back than the waiter would be, or whose client reads slowly.
-core.register_action("nodegate_wait", { "http-req" }, function(txn)
-  local line, pause, missing, transfer_ms = txn:get_var("txn.answer"), 1, 0, 0
-  local own_delay = guard.queue_delay(txn:get_var("txn.line"), txn.f:sc1_gpc0_rate() or 0)
+core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
+  local line, pause, missing, transfer_ms = txn:get_var(Var.CACHE), 1, 0, 0
+  local own_delay = guard.queue_delay(txn:get_var(Var.DECISION), txn.f:sc1_gpc0_rate() or 0)
   local tables = txn.c
   while string.sub(line, 1, 6) == "later|" do
     core.msleep(pause)
@@ -75,11 +76,11 @@ core.register_action("nodegate_wait", { "http-req" }, function(txn)
     pause = math.min(2 * pause, MAX_PAUSE_MS)
     line = guard.wait(line, replace)
   end
-  txn:set_var("txn.answer", line)
+  txn:set_var(Var.CACHE, line)
 end)
 
-core.register_service("nodegate_deliver", "http", function(applet)
-  local action, id, size, encoding = string.match(applet:get_var("txn.answer"), "^(%a+)%-*|@(%d+)|(%d+)|(%a+)$")
+core.register_service("nodegate_cache_deliver", "http", function(applet)
+  local action, id, size, encoding = string.match(applet:get_var(Var.CACHE), "^(%a+)%-*|@(%d+)|(%d+)|(%a+)$")
   applet:set_status(200)
   applet:add_header("content-type", "application/json")
   applet:add_header("x-cache", action)
@@ -102,12 +103,12 @@ function Fill:new() return setmetatable({ size = 0 }, Fill) end
 
 function Fill:http_headers(txn, message)
   if not message:is_resp() then return end
-  self.id, self.server = string.match(txn:get_var("txn.responder") or "", "^(%d+) (.+)$")
+  self.id, self.server = string.match(txn:get_var(Var.RESPONDER) or "", "^(%d+) (.+)$")
   if self.id and txn.f:status() == 200 then
     self.headers, self.chunks = txn.f:res_hdrs(), {}
     filter.register_data_filter(self, message.channel)
   else
-    guard.ended(txn:get_var("txn.answer"), false)
+    guard.ended(txn:get_var(Var.CACHE), false)
   end
 end
 
@@ -118,13 +119,13 @@ function Fill:http_payload(txn, message)
   self.chunks[#self.chunks + 1] = chunk
   if self.size > MAX_FILL_BYTES then
     self.chunks = nil
-    guard.ended(txn:get_var("txn.answer"), false)
+    guard.ended(txn:get_var(Var.CACHE), false)
   end
 end
 
 function Fill:http_end(txn, message)
   if not (self.chunks and message:is_resp()) then return end
-  guard.store(self.id .. "|" .. txn:get_var("txn.answer"), self.server, self.headers, table.concat(self.chunks), true)
+  guard.store(self.id .. "|" .. txn:get_var(Var.CACHE), self.server, self.headers, table.concat(self.chunks), true)
   self.chunks = nil
 end
 
@@ -143,16 +144,16 @@ command("trust", 2, "POOL CHAIN,SERVER_ID,...: set a pool's chain id, and the no
   guard.set_trust(pool, string.match(numbers, "^(%d+),?(.*)$"))
 end)
 command("stats", 0, ": list the cache's counters as POOL HITS MISSES COALESCED ENTRIES BYTES", guard.stats)
-command("answers", 0, ": list cache entries as POOL METHOD BYTES", guard.list)
+command("entries", 0, ": list cache entries as POOL METHOD BYTES", guard.list)
 command("forget", 1, "METHOD|TEXT: purge cache entries; both are hex-encoded, empty matches all", function(words)
   local method, text = string.match(words, "^(%x*)|(%x*)$")
   local function unhex(digits) return (string.gsub(digits, "..", function(pair) return string.char(tonumber(pair, 16)) end)) end
   return method and guard.purge(unhex(method), unhex(text))
 end)
 
--- Subscribers are about to receive a block. txn.told has its number, hash prefixes, and optionally the id and name of a server that has it.
-core.register_action("nodegate_told", { "http-req" }, function(txn)
-  local height, hashes, id, server = string.match(txn:get_var("txn.told"), "^(%d+) (%x*) ?(%d*) ?(.*)$")
-  local is_reorg, addresses = txn.f:req_fhdr("x-nodegate-reorg") == "1", txn.f:req_fhdr("x-nodegate-shown-to")
-  guard.announce(txn:get_var("txn.pool"), height or 0, id or "", server or "", hashes or "", is_reorg, addresses or "")
+-- Subscribers are about to receive a block. txn.announced has its number, hash prefixes, and optionally the id and name of a server that has it.
+core.register_action("nodegate_announce", { "http-req" }, function(txn)
+  local height, hashes, id, server = string.match(txn:get_var(Var.ANNOUNCED), "^(%d+) (%x*) ?(%d*) ?(.*)$")
+  local is_reorg, addresses = txn.f:req_fhdr(Header.REORG) == "1", txn.f:req_fhdr(Header.SHOWN_TO)
+  guard.announce(txn:get_var(Var.POOL), height or 0, id or "", server or "", hashes or "", is_reorg, addresses or "")
 end)

@@ -53,9 +53,9 @@ pub fn register() !void {
         .response_body = try haproxy.findFetch("res.body"),
         .response_headers = try haproxy.findFetch("res.hdrs"),
     };
-    try haproxy.addConverter("nodegate_answer", lookup, 0);
-    try haproxy.addConverter("nodegate_divide", split, 0);
-    try haproxy.addConverter("nodegate_keep", storeResponse, 0);
+    try haproxy.addConverter("nodegate_cache_lookup", lookup, 0);
+    try haproxy.addConverter("nodegate_cache_split", split, 0);
+    try haproxy.addConverter("nodegate_cache_store", storeResponse, 0);
     try haproxy.addConverter("lua.nodegate_logged", logged, 0);
 }
 

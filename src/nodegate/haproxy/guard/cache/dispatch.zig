@@ -88,59 +88,59 @@ fn executeInto(out: [*]u8, capacity: usize, now: i64, kind: @FieldType(Operation
 }
 
 /// `requester` has the fields of `Requester`, separated by `|`.
-export fn answers_ask(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, now: i64, out: [*]u8, capacity: usize) usize {
+export fn cache_lookup(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, now: i64, out: [*]u8, capacity: usize) usize {
     const parsed = parseFields(cache.Requester, requester.slice()) orelse return 0;
     return executeInto(out, capacity, now, .{ .lookup = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice() } });
 }
 
-export fn answers_divide(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, mixed: bool, now: i64, out: [*]u8, capacity: usize) usize {
+export fn cache_split(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, mixed: bool, now: i64, out: [*]u8, capacity: usize) usize {
     const parsed = parseFields(cache.Requester, requester.slice()) orelse return 0;
     return executeInto(out, capacity, now, .{ .split = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice(), .mixed = mixed } });
 }
 
-export fn answers_write(pool: guard.String, client: guard.String, now: i64) void {
+export fn cache_add_writer(pool: guard.String, client: guard.String, now: i64) void {
     writes.addWriter(pool.slice(), client.slice(), now);
 }
 
-export fn answers_again(loaded: *const guard.LoadedPolicy, miss_line: guard.String, leader_gone: bool, now: i64, out: [*]u8, capacity: usize) usize {
+export fn cache_poll(loaded: *const guard.LoadedPolicy, miss_line: guard.String, leader_gone: bool, now: i64, out: [*]u8, capacity: usize) usize {
     return executeInto(out, capacity, now, .{ .poll = .{ .policy = &loaded.policy, .miss_line = miss_line.slice(), .leader_gone = leader_gone } });
 }
 
-export fn answers_keep(loaded: *const guard.LoadedPolicy, node: guard.String, server: guard.String, filled: bool, miss_line: guard.String, headers: guard.String, body: guard.String, now: i64) void {
+export fn cache_store(loaded: *const guard.LoadedPolicy, node: guard.String, server: guard.String, filled: bool, miss_line: guard.String, headers: guard.String, body: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
     _ = executeInto(&none, 0, now, .{ .store_response = .{ .policy = &loaded.policy, .node = .{ .id = node.slice(), .server = server.slice() }, .route = if (filled) .fill else .lane, .miss_line = miss_line.slice(), .headers = headers.slice(), .body = body.slice() } });
 }
 
-export fn answers_end(miss_line: guard.String, disconnected: bool) void {
+export fn cache_end(miss_line: guard.String, disconnected: bool) void {
     var none: [0]u8 = undefined;
     _ = executeInto(&none, 0, 0, .{ .end = .{ .miss_line = miss_line.slice(), .disconnected = disconnected } });
 }
 
-export fn answers_see(pool: guard.String, state: *const storage.PoolState, now: i64) void {
+export fn cache_update_pool(pool: guard.String, state: *const storage.PoolState, now: i64) void {
     var none: [0]u8 = undefined;
     _ = executeInto(&none, 0, now, .{ .update_pool = .{ .pool = pool.slice(), .state = state.* } });
 }
 
 /// Record that subscribers receive block `height` from this node.
-export fn answers_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
+export fn cache_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
     _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .block = .{ .height = height, .node = .{ .id = node.slice(), .server = server.slice() } } } });
 }
 
-export fn answers_trust(pool: guard.String, chain: u64, distrusted: guard.String, now: i64) void {
+export fn cache_set_trust(pool: guard.String, chain: u64, distrusted: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
     _ = executeInto(&none, 0, now, .{ .set_trust = .{ .pool = pool.slice(), .chain = chain, .distrusted = distrusted.slice() } });
 }
 
-export fn answers_read(id: u64, now: i64, out: [*]u8, capacity: usize) usize {
+export fn cache_read(id: u64, now: i64, out: [*]u8, capacity: usize) usize {
     return executeInto(out, capacity, now, .{ .read = id });
 }
 
-export fn answers_forget(method: guard.String, text: guard.String, out: [*]u8, capacity: usize) usize {
+export fn cache_purge(method: guard.String, text: guard.String, out: [*]u8, capacity: usize) usize {
     return executeInto(out, capacity, 0, .{ .purge = .{ .method = method.slice(), .text = text.slice() } });
 }
 
 /// The number of panics not yet reported.
-export fn guard_faults() u64 {
+export fn guard_panics() u64 {
     return guard.panics.load(.monotonic);
 }

@@ -20,7 +20,7 @@ end
 
 -- The headers stay, because their presence matters: a request with Origin or Via is never local, in the relay either.
 core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)
-  local names = guard.convert_key(txn.f:req_hdrs() .. "|" .. txn:get_var("txn.pool"), "leaking_headers")
+  local names = guard.convert_key(txn.f:req_hdrs() .. "|" .. txn:get_var(Var.POOL), "leaking_headers")
   for name in string.gmatch(names or "", "%S+") do txn.http:req_set_header(name, "redacted") end
 end)
 

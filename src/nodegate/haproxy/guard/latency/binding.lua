@@ -16,8 +16,8 @@ end
 -- The next event ends the action, but HAProxy keeps the wake-up time for as long as a later rule waits. It does not return
 -- `act.YIELD`: that would stay on the stream's stack, and count as the result of any later function that returns none.
 core.register_action("nodegate_hedge_timer", { "tcp-res" }, function(txn)
-  local delay = tonumber(txn:get_var("txn.hedge_delay"))
-  txn:unset_var("txn.hedge_delay")
+  local delay = tonumber(txn:get_var(Var.HEDGE_DELAY))
+  txn:unset_var(Var.HEDGE_DELAY)
   if txn.f:status() then return end -- no further event would come
   act.wake_time(delay + 1) -- timers and `date` round differently
   coroutine.yield()
@@ -25,10 +25,10 @@ end)
 
 core.register_fetches("nodegate_may_hedge", function(txn)
   local f, backend = txn.f, txn.f:be_name()
-  txn:unset_var("txn.hedge_at") -- a timer expires once
-  if f:status() or txn:get_var("txn.unbuffered") then return end
+  txn:unset_var(Var.HEDGE_AT) -- a timer expires once
+  if f:status() or txn:get_var(Var.UNBUFFERED) then return end
   -- HAProxy would choose the second node without regard to a new block, a quorum read, or nodes that have failed.
-  if txn:get_var("txn.ahead") or txn:get_var("txn.pinned") or txn:get_var("txn.tried") then return end
+  if txn:get_var(Var.AHEAD) or txn:get_var(Var.PINNED) or txn:get_var(Var.TRIED) then return end
   -- A lane with a queue, or more than half full, is busy.
   if f:nbsrv(backend) > 1 and f:queue(backend) == 0 and f:be_conn_free(backend) >= f:be_conn(backend) then return "1" end
 end)

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Decision, Refusal
-from nodegate.haproxy.contract.headers import CLIENT_KEY, PICK, RATED
+from nodegate.haproxy.contract.headers import CLIENT_NETWORK, PICK, RATED
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
@@ -55,7 +55,7 @@ class Lane:
         self._headers = request.headers
         self._decision = decision.admitted(rates_counted=bool(request.headers.get(RATED)))
         self.reservation = reservation
-        self._seed = zlib.crc32(request.headers[CLIENT_KEY].encode())
+        self._seed = zlib.crc32(request.headers[CLIENT_NETWORK].encode())
         self._tier = "" if backups else " primary"
 
     async def detached(self, size: int) -> Lane:
@@ -83,7 +83,7 @@ class Lane:
         free: bool = False,
     ) -> HttpResponse:
         """Send a request with the client's and these lower-case `headers` to node `index`, and read the whole response.
-        If that node has just failed, another one may respond: see `RESPONDER`. If the lane has shrunk and has no such
+        If that node has just failed, another one may respond: see `ANSWERED`. If the lane has shrunk and has no such
         node, the status is 503. Raises OverBudget."""
         decision = self._decision.without_cost() if free else self._decision
         if not free:

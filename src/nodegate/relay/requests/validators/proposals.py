@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Any
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.contract.headers import RESPONDER
+from nodegate.haproxy.contract.headers import ANSWERED
 from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.validators.lane import Lane, error_response
 from nodegate.relay.validators.formats import (
@@ -93,7 +93,7 @@ class Proposal:
             for attempt in attempts:
                 attempt.cancel()
         # A node's own error says more than the gateway's.
-        return next((each for each in errors if RESPONDER in each.headers), errors[0])
+        return next((each for each in errors if ANSWERED in each.headers), errors[0])
 
     async def _attempt(self, index: int) -> HttpResponse:
         preparations = await self._prepare(index)
@@ -107,9 +107,9 @@ class Proposal:
             index, PROPOSER_PREFERENCES, [each for each in preferences if each.last_slot == self._slot]
         )
         response = await self._lane.send(index, "GET", self._target)
-        builder = response.headers.get(RESPONDER)
+        builder = response.headers.get(ANSWERED)
         if response.status == HTTPStatus.OK and any(
-            each.headers.get(RESPONDER) != builder for each in preparations
+            each.headers.get(ANSWERED) != builder for each in preparations
         ):
             return error_response(HTTPStatus.SERVICE_UNAVAILABLE, "the node failed before it built the block")
         return response

@@ -23,6 +23,8 @@ def test_the_setting_decides_over_the_kind_and_another_balance_over_both() -> No
 
 def test_proof_of_work_goes_to_the_node_that_is_free() -> None:
     shape = LaneConfig(concurrency=1, queue_timeout=20.0)
-    assert ("balance", "hash", "var(txn.home)") in affinity_lines("sess.who", "main", "read", shape)
+    assert ("balance", "hash", "var(txn.hash_key)") in affinity_lines(
+        "sess.client_network", "main", "read", shape
+    )
     stateless = LaneConfig(concurrency=1, queue_timeout=20.0, stateless=True)
-    assert affinity_lines("sess.who", "main", "read", stateless) == (("balance", "leastconn"),)
+    assert affinity_lines("sess.client_network", "main", "read", stateless) == (("balance", "leastconn"),)

@@ -29,10 +29,10 @@ def test_a_gateway_without_policies_has_none_of_their_rules() -> None:
     for word in (
         "guard-",
         ",lua.",
-        "txn.line",
+        "txn.decision",
         "txn.rule",
         "txn.cors",
-        "txn.answer",
+        "txn.cache",
         "st_clients",
         "refusals",
         "httpclient",
@@ -104,8 +104,8 @@ def test_the_client_behind_a_proxy_is_looked_at_only_where_one_is_trusted() -> N
 
 
 def test_a_clients_key_reaches_the_gateways_own_service_and_no_node() -> None:
-    removed = "del-header X-Api-Key if { var(txn.line) -m beg oa }"
-    kept = f"{removed} ! {{ var(txn.line),lua.nodegate_lane -m str subscriptions }}"
+    removed = "del-header X-Api-Key if { var(txn.decision) -m beg oa }"
+    kept = f"{removed} ! {{ var(txn.decision),lua.nodegate_lane -m str subscriptions }}"
     assert kept in all_rules(TWO.guarded)
     assert removed in all_rules(ONE.guarded)
     assert kept not in all_rules(ONE.guarded)
@@ -119,9 +119,9 @@ def test_rates_are_added_up_over_gateways_that_share_limits() -> None:
 
 def test_answers_are_looked_for_where_some_are_kept() -> None:
     nothing = guarded(replace(EVM, cached=frozenset()))
-    assert "nodegate_wait" not in all_rules(nothing)
+    assert "nodegate_cache_wait" not in all_rules(nothing)
     assert cache.backends(gateway(nothing)) == ()
-    assert "nodegate_wait" in all_rules(guarded(EVM))
+    assert "nodegate_cache_wait" in all_rules(guarded(EVM))
     for logged in (True, False):
         answered, _ = cache.backends(gateway(guarded(EVM), gateway={"access_log": logged}))
         assert ("lua.nodegate_logged" in text(answered.lines)) is logged

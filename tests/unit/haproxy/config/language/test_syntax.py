@@ -76,8 +76,10 @@ def test_any_text_is_refused_or_exactly_one_word(texts: list[str]) -> None:
 
 
 def test_only_the_guards_own_samples_are_expanded() -> None:
-    assert line_text(words("set", CACHE_STORE)) == '    set "${NODEGATE_KEEP-lua.nodegate_keep}"'
-    assert line_text(words("set", "${NODEGATE_KEEP}")) == "    set '${NODEGATE_KEEP}'"
+    assert (
+        line_text(words("set", CACHE_STORE)) == '    set "${NODEGATE_CACHE_STORE-lua.nodegate_cache_store}"'
+    )
+    assert line_text(words("set", "${NODEGATE_CACHE_STORE}")) == "    set '${NODEGATE_CACHE_STORE}'"
 
 
 @pytest.mark.parametrize("text", ["a\nserver evil 192.0.2.1:1", "a\rb", "a\x00b", "\ud800"])

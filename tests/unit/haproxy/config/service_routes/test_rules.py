@@ -67,6 +67,6 @@ def test_what_a_proxy_says_of_a_client_counts_only_if_it_is_trusted() -> None:
     lines = said(text_of(PLAIN, fabio={"trusted_proxies": ["10.0.0.0/8"]}))
     assert lines
     assert all(
-        "if { src -m ip 10.0.0.0/8 }" in line or "if { var(txn.believed) -m found }" in line for line in lines
+        "if { src -m ip 10.0.0.0/8 }" in line or "if { var(txn.trusted) -m found }" in line for line in lines
     )
     assert not said(text_of(PLAIN))

@@ -85,7 +85,9 @@ def programs() -> Iterator[str]:
     for folder in ("config.firewall", "config.service_routes", "guard"):
         for file in resources.files(f"nodegate.haproxy.{folder}").iterdir():
             if file.name.endswith(".lua"):
-                yield from re.findall(r'"(?:txn|sess)\.[a-z_0-9]+"', file.read_text(encoding="utf-8"))
+                yield from (
+                    Var[name] for name in re.findall(r"\bVar\.(\w+)", file.read_text(encoding="utf-8"))
+                )
 
 
 def test_the_table_has_each_variable_that_is_used_and_no_other() -> None:
