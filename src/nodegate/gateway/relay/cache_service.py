@@ -31,6 +31,7 @@ from nodegate.relay.cache.state import (
     cache_directory,
 )
 from nodegate.relay.cache.store import open_backend
+from nodegate.relay.cache.writer import mark_deletion
 
 log = logging.getLogger("nodegate.cache")
 
@@ -158,7 +159,7 @@ class CacheService:
         if not self._pools:
             return 0
         selection = Selection(method=method, text=text, nodes=None if node is None else frozenset({node}))
-        return await asyncio.to_thread(self._backend.delete, selection)
+        return await asyncio.to_thread(self._delete_now, selection)
 
     def _finalized(self) -> dict[str, int | None]:
         return {
@@ -245,11 +246,15 @@ class CacheService:
             await self._delete(selection, reason)
             del self._deletions[selection]
         if labels := self._purging:
-            await asyncio.sleep(MAINTENANCE_INTERVAL)  # for the relay's pending writes
+            await asyncio.sleep(MAINTENANCE_INTERVAL)  # for the evidence that the relay is just checking
             names = ", ".join(sorted(map(node_id_of, labels)))
             await self._delete(Selection(nodes=labels), f"removed, replaced or wrong: {names}")
             self._purging -= labels
 
     async def _delete(self, selection: Selection, reason: str) -> None:
-        if count := await asyncio.to_thread(self._backend.delete, selection):
+        if count := await asyncio.to_thread(self._delete_now, selection):
             log.info("%d cache entries deleted (%s)", count, reason)
+
+    def _delete_now(self, selection: Selection) -> int:
+        mark_deletion(self._directory)
+        return self._backend.delete(selection)

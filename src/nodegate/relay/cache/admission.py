@@ -145,7 +145,7 @@ class Admission:
         if is_empty_list and not await self._is_empty_block(cache, nodes[-1], candidate.span.last):
             return
         if all(cache.accepts(node, method, candidate.span) for node in nodes):
-            await cache.put(nodes, candidate.span.last, _entries(cache, candidate))
+            cache.put(nodes, candidate.span.last, _entries(cache, candidate))
 
     def _witnesses(self, cache: PoolCache, candidate: Candidate) -> list[str]:
         """The nodes to ask, in order."""

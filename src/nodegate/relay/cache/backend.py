@@ -88,6 +88,9 @@ class Backend(Protocol):
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
         """The entry for each key. Values are loaded until they add up to `max_bytes`; the first one always is."""
 
+    def get_nowait(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None] | None:
+        """`get` for the event loop. None where that might have to wait for a server, a lock or a slow disk."""
+
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
         """Up to `limit` keys from `low` to below `high`, in order."""
 

@@ -12,11 +12,12 @@ from msgspec import Raw
 
 from nodegate.relay.cache import evidence, reports
 from nodegate.relay.cache.calls import is_empty
+from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
-from nodegate.relay.cache.store import Compressed, PoolCache
+from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer
 
 log = logging.getLogger("nodegate.cache")

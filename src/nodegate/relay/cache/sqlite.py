@@ -1,14 +1,19 @@
 """The embedded backend: one SQLite file in WAL mode. A damaged or deleted file is replaced by an empty one."""
 
+# ruff: noqa: S608 -- only placeholders are formatted into statements
+
 from __future__ import annotations
 
+import resource
 import shutil
 import sqlite3
+import sys
 import threading
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from nodegate.common.errors import Unavailable
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
@@ -28,6 +33,25 @@ LOCK_TIMEOUT = 2.0
 
 ROWS_PER_TRANSACTION = 1000
 """Bulk deletions hold the write lock only briefly, and keep the write-ahead log small."""
+
+MAX_EVICTIONS = 5000
+"""Entries that are evicted at a time: enough small ones to make room for a group of large ones."""
+
+ROWS_PER_STATEMENT = 90
+"""Python releases its global lock for each statement, and getting it back is what costs most. Old versions of SQLite
+allow 999 parameters."""
+
+SLOW_READ = 0.005
+"""Seconds. A read that takes longer, and has needed the disk, shows that the disk is too slow for the event loop."""
+
+STALLED_READ = 0.25
+"""Seconds. So does any read that takes this long: not all file systems report their input."""
+
+SLOW_DISK_MEMORY = 30.0
+"""Seconds after a slow read for which all reads take a thread."""
+
+_PROGRESS_INSTRUCTIONS = 100
+"""A read on the event loop checks its deadline after this many of SQLite's instructions: every few keys."""
 
 # Values have their own table, so that marking an entry as used, or searching entries, does not touch them.
 # The column `identity` also holds the anchor, after a space, so that release 0.4.0 can still write to the file.
@@ -55,8 +79,20 @@ PRAGMA user_version = 1;
 COMMIT;
 """
 
+# Of the least recently used entries, as many as add up to a number of bytes.
+_EVICT = """
+DELETE FROM entries WHERE id IN (
+    SELECT id FROM (
+        SELECT id, sum(size) OVER (ORDER BY used_at, id) - size AS preceding_bytes
+        FROM (SELECT id, size, used_at FROM entries ORDER BY used_at LIMIT ?)
+    ) WHERE preceding_bytes < ?
+)
+"""
+
 _ENTRY_BYTES = 300
 """What an entry's row and index entries take, besides its value and request."""
+
+_T = TypeVar("_T")
 
 
 def size_limit(max_bytes: int, file_bytes: int, free: int, total: int) -> int:
@@ -72,20 +108,36 @@ class SqliteBackend:
         self._path = directory / FILE_NAME
         self._max_bytes = max_bytes
         self._connections: dict[int, tuple[sqlite3.Connection, int]] = {}  # by thread, with the file's inode
+        self._nowait: tuple[sqlite3.Connection, int] | None = None  # for the event loop
+        self._nowait_lock = threading.Lock()
+        self._nowait_deadline = 0.0
+        self._slow_until = 0.0
 
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
-        found: list[Stored | None] = []
-        with self._transaction("DEFERRED") as db:
-            for key in keys:
-                row = db.execute("SELECT id, node, identity FROM entries WHERE key = ?", (key,)).fetchone()
-                value = None
-                if row and max_bytes > 0:
-                    (value,) = db.execute("SELECT value FROM blobs WHERE id = ?", row[:1]).fetchone() or (
-                        b"",
-                    )
-                    max_bytes -= len(value)
-                found.append(row and Stored(row[1], str(row[2]).partition(" ")[2], value))
-        return found
+        with self._connection() as db:
+            found = self._timed_read(db, keys, max_bytes)
+            self._connect_nowait()
+            return found
+
+    def get_nowait(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None] | None:
+        """A read from the page cache costs a fraction of a change of thread. Whether a page is there is not known in
+        advance, so one read finds out that the disk is slow, and is cut short."""
+        now = time.monotonic()
+        if self._nowait is None or now < self._slow_until:
+            return None
+        db, inode = self._nowait
+        self._nowait_deadline = now + SLOW_READ
+        try:
+            if inode == self._inode():
+                return self._timed_read(db, keys, max_bytes)
+        except (sqlite3.Error, OSError, TypeError, UnicodeError) as error:
+            if getattr(error, "sqlite_errorcode", 0) & 0xFF in {
+                sqlite3.SQLITE_BUSY,
+                sqlite3.SQLITE_INTERRUPT,
+            }:
+                return None
+        self._close_nowait()  # `get` finds out what is wrong
+        return None
 
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
         with self._connection() as db:
@@ -95,17 +147,14 @@ class SqliteBackend:
     def put(self, entries: Sequence[tuple[str, Origin, bytes]]) -> None:
         with self._transaction() as db:
             limit = self._limit()
-            for key, origin, value in entries:
-                size = len(value) + len(origin.request) + _ENTRY_BYTES
-                db.execute("DELETE FROM entries WHERE key = ?", (key,))
-                if size <= limit and _evict(db, limit - size):
-                    row = (key, origin.stored_at, size, *_columns(origin))
-                    added = db.execute("INSERT INTO entries VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?)", row)
-                    db.execute("INSERT INTO blobs VALUES (?, ?)", (added.lastrowid, value))
+            latest = list({entry[0]: entry for entry in entries}.values())
+            for part in _parts(latest):
+                _replace(db, part, limit)
 
     def record(self, counts: Mapping[str, Counts], used: Sequence[str], now: float) -> None:
         with self._transaction() as db:
-            db.executemany("UPDATE entries SET used_at = ? WHERE key = ?", ((now, key) for key in used))
+            for keys in _parts(used):
+                db.execute(f"UPDATE entries SET used_at = ? WHERE key IN {_row(len(keys))}", (now, *keys))
             db.executemany(
                 "INSERT INTO counts VALUES (?, ?, ?) ON CONFLICT (pool) "
                 "DO UPDATE SET hits = hits + excluded.hits, misses = misses + excluded.misses",
@@ -154,17 +203,46 @@ class SqliteBackend:
                     return
 
     def close(self) -> None:
+        self._close_nowait()
         while self._connections:
             self._connections.popitem()[1][0].close()
+
+    def _timed_read(self, db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
+        start = time.monotonic()
+        blocks = _blocks_read()
+        try:
+            return _read(db, keys, max_bytes)
+        finally:
+            end = time.monotonic()
+            # Time alone would mistake a busy CPU for a slow disk.
+            if end - start > STALLED_READ or (end - start > SLOW_READ and _blocks_read() > blocks):
+                self._slow_until = end + SLOW_DISK_MEMORY
+
+    def _connect_nowait(self) -> None:
+        """Open the event loop's connection from another thread, once the file is known to be usable."""
+        with self._nowait_lock:
+            if self._nowait is None:
+                inode = self._connections[threading.get_ident()][1]
+                uri = f"{self._path.absolute().as_uri()}?mode=rw"
+                db = sqlite3.connect(uri, 0, isolation_level=None, check_same_thread=False, uri=True)
+                db.set_progress_handler(
+                    lambda: time.monotonic() > self._nowait_deadline, _PROGRESS_INSTRUCTIONS
+                )
+                self._nowait = db, inode
+
+    def _close_nowait(self) -> None:
+        if self._nowait is not None:
+            self._nowait[0].close()
+            self._nowait = None
 
     def _limit(self) -> int:
         disk = shutil.disk_usage(self._path)
         return size_limit(self._max_bytes, self._path.stat().st_size, disk.free, disk.total)
 
     @contextmanager
-    def _transaction(self, mode: str = "IMMEDIATE") -> Iterator[sqlite3.Connection]:
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
         with self._connection() as db, db:
-            db.execute(f"BEGIN {mode}")
+            db.execute("BEGIN IMMEDIATE")
             yield db
 
     @contextmanager
@@ -206,15 +284,77 @@ class SqliteBackend:
         return False
 
     def _inode(self) -> int | None:
-        with suppress(FileNotFoundError):
+        try:
             return self._path.stat().st_ino
-        return None
+        except FileNotFoundError:
+            return None
 
     def _discard(self) -> None:
         """Delete the files. Other connections notice that by the inode."""
         for suffix in ("-wal", "-shm", ""):
             with suppress(OSError):
                 self._path.with_name(FILE_NAME + suffix).unlink()
+
+
+def _blocks_read() -> int:
+    """What this thread has read from disks, as opposed to the page cache."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_inblock
+
+
+def _parts(rows: Sequence[_T]) -> Iterator[Sequence[_T]]:
+    for start in range(0, len(rows), ROWS_PER_STATEMENT):
+        yield rows[start : start + ROWS_PER_STATEMENT]
+
+
+def _row(columns: int) -> str:
+    """The placeholders for one row, or for a list."""
+    return f"({','.join('?' * columns)})"
+
+
+def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
+    """Values within an equal share of `max_bytes` come with their entries; larger ones are read one by one."""
+    found: dict[str, Stored] = {}
+    for part in _parts(keys):
+        found.update(_select(db, part, max_bytes // len(keys)))
+    max_bytes -= sum([len(entry.value) for entry in found.values() if entry.value is not None])
+    entries = []
+    for key in keys:
+        entry = found.get(key)
+        if entry is not None and entry.value is None and max_bytes > 0:
+            entry = _select(db, [key], sys.maxsize).get(key)
+            max_bytes -= len(entry.value or b"") if entry else 0
+        entries.append(entry)
+    return entries
+
+
+def _select(db: sqlite3.Connection, keys: Sequence[str], max_size: int) -> dict[str, Stored]:
+    """Entries over `max_size` lack their value."""
+    query = (
+        "SELECT key, node, identity, "
+        "CASE WHEN size <= ? THEN coalesce((SELECT value FROM blobs WHERE blobs.id = entries.id), x'') END "
+        f"FROM entries WHERE key IN {_row(len(keys))}"
+    )
+    rows = db.execute(query, (max_size, *keys))
+    return {key: Stored(node, str(chain).partition(" ")[2], value) for key, node, chain, value in rows}
+
+
+def _replace(db: sqlite3.Connection, entries: Sequence[tuple[str, Origin, bytes]], limit: int) -> None:
+    """Add or replace those of `entries` that fit into a file of `limit` bytes."""
+    db.execute(f"DELETE FROM entries WHERE key IN {_row(len(entries))}", [key for key, _, _ in entries])
+    (row_id,) = db.execute("SELECT coalesce(max(id), 0) FROM entries").fetchone()
+    rows: list[object] = []
+    blobs: list[object] = []
+    count = 0
+    for key, origin, value in entries:
+        size = len(value) + len(origin.request) + _ENTRY_BYTES
+        if size <= limit:
+            limit -= size
+            count += 1
+            rows += (row_id + count, key, origin.stored_at, size, *_columns(origin))
+            blobs += (row_id + count, value)
+    if count and _evict(db, limit):
+        db.execute(f"INSERT INTO entries VALUES {','.join([_row(len(rows) // count)] * count)}", rows)
+        db.execute(f"INSERT INTO blobs VALUES {','.join([_row(2)] * count)}", blobs)
 
 
 def _columns(origin: Origin) -> tuple[str | float, ...]:
@@ -243,11 +383,11 @@ def _pragma(db: sqlite3.Connection, name: str) -> int:
 def _evict(db: sqlite3.Connection, limit: int) -> bool:
     """Evict entries until the pages in use take at most `limit` bytes. False if one transaction is not enough."""
     page_bytes = _pragma(db, "page_size")
-    for _ in range(ROWS_PER_TRANSACTION):
-        if (_pragma(db, "page_count") - _pragma(db, "freelist_count")) * page_bytes <= limit:
-            return True
-        if not db.execute(
-            "DELETE FROM entries WHERE id = (SELECT id FROM entries ORDER BY used_at LIMIT 1)"
-        ).rowcount:
-            break
-    return False
+    evicted = 0
+    while (excess := (_pragma(db, "page_count") - _pragma(db, "freelist_count")) * page_bytes - limit) > 0:
+        if evicted >= MAX_EVICTIONS or not (
+            count := db.execute(_EVICT, (ROWS_PER_STATEMENT, excess)).rowcount
+        ):
+            return False
+        evicted += count
+    return True

@@ -148,6 +148,9 @@ class ValkeyBackend:
             for origin, row in zip(origins, rows, strict=True)
         ]
 
+    def get_nowait(self, keys: Sequence[str], max_bytes: int) -> None:
+        """Every read waits for the server."""
+
     @_operation
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
         return [

@@ -15,9 +15,10 @@ from nodegate.haproxy.contract.limits import HITS_PER_UNIT, MAX_BUFFERED_BODY_BY
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.calls import Call
+from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.rechecks import Rechecks
-from nodegate.relay.cache.store import Compressed, PoolCache
+from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.bodies import HttpResponse

@@ -7,7 +7,8 @@ from contextlib import asynccontextmanager
 from http import HTTPStatus
 
 from nodegate.relay.cache.calls import Call
-from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, PoolCache
+from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
+from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.batches import Validate

@@ -15,8 +15,9 @@ import msgspec
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import Call, canonical, parse_calls, result_of
+from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
 from nodegate.relay.cache.evidence import Query
-from nodegate.relay.cache.store import MAX_VALUE_BYTES, Compressed, PoolCache
+from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import Buffer
 from nodegate.relay.memory.budget import OverBudget, Reservation

@@ -19,11 +19,12 @@ from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission, Candidate, is_likely_stored
 from nodegate.relay.cache.anchors import Anchors
 from nodegate.relay.cache.calls import Call, final_block, is_final_document, key_of, parse_calls
+from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.evidence import Query, pack_document, unpack_document
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.state import cache_directory
-from nodegate.relay.cache.store import MAX_VALUE_BYTES, Entry, PoolCache, Store
+from nodegate.relay.cache.store import Entry, PoolCache, Store
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Buffer, parsed_size

@@ -19,9 +19,10 @@ import redis
 from nodegate.common.errors import Unavailable
 from nodegate.relay.cache import sqlite, valkey
 from nodegate.relay.cache.backend import Backend, Counts, Origin, Selection, Stored
+from nodegate.relay.cache.compression import Compressed, compress
 from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend, size_limit
 from nodegate.relay.cache.state import Location
-from nodegate.relay.cache.store import Compressed, compress, open_backend
+from nodegate.relay.cache.store import open_backend
 from support import free_port, until_sync
 from support.valkey import cache_server
 
@@ -190,7 +191,7 @@ from pathlib import Path
 from nodegate.common.errors import Unavailable
 from nodegate.relay.cache.backend import Origin
 from nodegate.relay.cache.sqlite import SqliteBackend
-from nodegate.relay.cache.store import compress
+from nodegate.relay.cache.compression import compress
 
 backend = SqliteBackend(Path(sys.argv[1]), int(sys.argv[2]))
 origin = Origin(pool="main", identity="a", method="m", request="[]", node="one", stored_at=1.0)
