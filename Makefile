@@ -65,6 +65,7 @@ format: .venv/.ready-check ## put the code into its form, the references into th
 	@$(VENV)/ruff format .
 	@$(VENV)/ruff check --fix .
 	@$(VENV)/python scripts/reference.py
+	@$(VENV)/python scripts/contract.py
 	@$(VENV)/nodegate render grafana --output deploy/chart > /dev/null 2>&1 && rm -r deploy/chart/provisioning
 
 docs: .venv/.ready-docs ## the manual as a site with search, in build/site

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
+from http import HTTPStatus
 from pathlib import Path
 
 import aiohttp
 
+from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import ANNOUNCED, CLIENT, POOL, REORG, SHOWN_TO
 from nodegate.relay.reads import URL
 
@@ -35,15 +37,18 @@ async def announce_block(
 
     `hashes` are as in `Block.hashes`, and begin with the block's own. `server` is the id and name of one that has it.
     `is_reorg`: the block replaces others that were announced."""
-    headers = {CLIENT: "127.0.0.1", POOL: pool, ANNOUNCED: f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"}
+    block = f"{height} {hashes[:MAX_HASH_DIGITS]} {server}"
+    headers = {CLIENT: "127.0.0.1", POOL: pool}
     if len(clients) <= MAX_CLIENTS:
         headers[SHOWN_TO] = " ".join(clients) or "-"
     if is_reorg:
         headers[REORG] = "1"
     with suppress(aiohttp.ClientError, OSError, TimeoutError):
         # A new connection: after a reload, a kept-alive one would reach the old worker.
-        async with (
-            aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session,
-            session.get(URL, headers=headers, timeout=TIMEOUT),
-        ):
-            pass
+        async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(path))) as session:
+            for name in reversed(
+                compat.names_of(ANNOUNCED)
+            ):  # both at once would not fit into a request head
+                async with session.get(URL, headers={**headers, name: block}, timeout=TIMEOUT) as response:
+                    if response.status == HTTPStatus.NO_CONTENT:
+                        return

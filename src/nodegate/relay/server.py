@@ -18,6 +18,7 @@ from aiohttp import web
 from nodegate import __version__
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
+from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_NETWORK,
@@ -33,8 +34,8 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay import BACKLOG, REVISION
+from nodegate.relay.compat import CompatibleClient
 from nodegate.relay.grpc.server import GrpcProxy
-from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
 from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.jsonrpc import (
@@ -101,7 +102,7 @@ class Server:
         self._names = count(1)
         self._budget = MemoryBudget()
         self._calls = SubscriptionCalls(self._follower, self._budget)
-        self._gateway = Client(paths.calls_socket)
+        self._gateway = CompatibleClient(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
         self._revocations = Revocations(paths.api_keys)
@@ -136,6 +137,7 @@ class Server:
     def _take_over(self, request: Request) -> asyncio.Protocol | None:
         """aiohttp serves WebSockets and gRPC, for which HAProxy uses connections of their own."""
         headers = request.headers
+        self._gateway.accept(headers)
         if HEIGHTS in headers or _is_recheck(request):
             return None
         return self._streams() if GRPC in headers or "upgrade" in headers else None
@@ -215,7 +217,7 @@ class Server:
         name = f"{os.getpid()}-{next(self._names)}"
         connection = Connection(
             socket=socket, transport=request.transport, budget=self._budget,
-            who=request.headers[CLIENT_NETWORK], pool=request.headers[POOL],
+            who=compat.value_of(request.headers, CLIENT_NETWORK), pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
             policy_version=request.headers.get(POLICY_VERSION, ""),
             target=request.rel_url.raw_path_qs, headers={**call_headers(request.headers), CONNECTION: name},

@@ -15,6 +15,7 @@ import h11
 from aiohttp import web
 
 from nodegate.common.errors import Malformed
+from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
@@ -49,7 +50,16 @@ NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the
 """The status of a call whose node is gone: UNAVAILABLE, which clients retry."""
 
 _DROPPED_RESPONSE_HEADERS = frozenset(
-    f"connection content-length content-type keep-alive transfer-encoding {ACCOUNT} {SUBSCRIPTION_LIMIT}".encode().split()
+    name.encode()
+    for name in (
+        "connection",
+        "content-length",
+        "content-type",
+        "keep-alive",
+        "transfer-encoding",
+        *compat.names_of(ACCOUNT),
+        *compat.names_of(SUBSCRIPTION_LIMIT),
+    )
 )
 
 
@@ -142,11 +152,9 @@ class Upstream:
         return len(self._buffer) >= size
 
     def _read_head(self, head: h11.Response) -> None:
-        received = dict(head.headers)
-        self.account, self.max_streams = (
-            received.get(ACCOUNT.encode(), b""),
-            int(received.get(SUBSCRIPTION_LIMIT.encode(), b"0")),
-        )
+        received = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        self.account = compat.value_of(received, ACCOUNT).encode("latin-1")
+        self.max_streams = int(compat.value_of(received, SUBSCRIPTION_LIMIT) or 0)
         headers = [(name, value) for name, value in head.headers if name not in _DROPPED_RESPONSE_HEADERS]
         self.headers = [pair for pair in headers if not pair[0].startswith(b"grpc-")]
         status = [pair for pair in headers if pair[0].startswith(b"grpc-")]
@@ -236,8 +244,7 @@ class GrpcProxy:
             return await response.stream(request, upstream)
 
     def _reserve(self, request: web.BaseRequest) -> Reservation:
-        # After an upgrade, the previous HAProxy worker still sends calls without this header.
-        return self._budget.reserve(request.headers.get(CLIENT_NETWORK, ""))
+        return self._budget.reserve(compat.value_of(request.headers, CLIENT_NETWORK))
 
     async def _call(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
         """Send the call, and again to a node with more history if the first one lacks something. Raises as `_message`."""
@@ -254,7 +261,8 @@ class GrpcProxy:
             if not _READS.match(request.path) or not (missing_count := self._count_missing(first)):
                 return first
             second = self._upstream(request, stack)
-            await second.start(request.path_qs, [*headers, (HISTORY_RETRY.encode(), b"1")], body)
+            headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
+            await second.start(request.path_qs, headers, body)
             return (
                 second if second.status in _SUCCESS and self._count_missing(second) < missing_count else first
             )

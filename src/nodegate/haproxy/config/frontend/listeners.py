@@ -17,6 +17,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
+from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, SERVER, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
@@ -72,7 +73,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
             words("bind", gateway.paths.calls_socket, "mode", "600"),
             words("maxconn", options.maxconn),
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
-            set_var(Var.DECISION, f"req.fhdr({DECISION}),b64dec"),
+            *(set_var(Var.DECISION, f"req.fhdr({name}),b64dec") for name in compat.names_of(DECISION)),
             *failover.header_lines(),
             *cache.fill_header_lines(gateway),
             *handover.client_lines(),

@@ -28,6 +28,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.subscriptions import limit_key
+from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Outcome, RefusalField
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import (
@@ -126,7 +127,8 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Read whether a returning call is for the history lane. Report to the relay which account the call counts for, and its
     stream limit. Trusted clients have no account."""
-    yield set_var(Var.GRPC, f"req.hdr({HISTORY_RETRY})")
+    for name in compat.names_of(HISTORY_RETRY):
+        yield set_var(Var.GRPC, f"req.hdr({name})")
     rule, counted = ("http-after-response", "set-header"), cond(from_guard("account"), "-m", "found")
     if gateway.policies:
         yield words(*rule, ACCOUNT, f"%[{from_guard('account')}]", "if", *counted)

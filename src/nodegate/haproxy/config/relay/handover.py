@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import CHARGED, CLIENT, CONNECTION, ID, PEER, POOLED, ROUTE
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.contract.variables import Var
@@ -38,7 +39,7 @@ def relay_backend(
             peer_line(),
             *(
                 words("http-request", "set-header", header, text)
-                for header, text in {**identity_headers(gateway), **headers}.items()
+                for header, text in compat.for_any_relay({**identity_headers(gateway), **headers}).items()
             ),
             *lines,
             *COMPRESSION,

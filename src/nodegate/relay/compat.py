@@ -1,0 +1,43 @@
+"""Serves HAProxy workers of release 0.4.0 and earlier, which outlive an upgrade. See `nodegate.haproxy.contract.compat`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Coroutine
+from pathlib import Path
+from typing import Any
+
+from multidict import CIMultiDict
+
+from nodegate.haproxy.contract.compat import FORMER_NAMES
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK, SUBSCRIPTION_LIMIT
+from nodegate.relay.http.client import Client, Reply
+from nodegate.relay.http.messages import Fields
+
+OLD_WORKER_LIFETIME = 600.0
+"""Seconds after a reload until HAProxy ends the old worker."""
+
+
+class CompatibleClient(Client):
+    """Uses the former header names while old workers may be running. Any connection may lead to one, whichever worker
+    the client's request came from, and all workers accept those names."""
+
+    def __init__(self, socket: Path) -> None:
+        super().__init__(socket)
+        self._old_workers_until = 0.0
+
+    def accept(self, headers: CIMultiDict[str]) -> None:
+        """If a request with these `headers` is from an old worker, add the current names, and expect that worker."""
+        if CLIENT_NETWORK in headers or FORMER_NAMES[CLIENT_NETWORK] not in headers:
+            return
+        self._old_workers_until = time.monotonic() + OLD_WORKER_LIFETIME
+        for name in (CACHED_CALLS, CLIENT_NETWORK, SUBSCRIPTION_LIMIT):
+            if (value := headers.get(FORMER_NAMES[name])) is not None:
+                headers[name] = value
+
+    def request(
+        self, method: str, target: str, headers: Fields, body: bytes, *, reuse: bool
+    ) -> Coroutine[Any, Any, Reply]:
+        if time.monotonic() < self._old_workers_until:
+            headers = [(FORMER_NAMES.get(name, name), value) for name, value in headers]
+        return super().request(method, target, headers, body, reuse=reuse)
