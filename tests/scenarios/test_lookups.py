@@ -208,6 +208,18 @@ async def test_a_lookup_that_two_branches_answer_differently_fails_until_one_of_
         assert (await pool.call(receipt(1)))["result"] == (found if winner == "other" else None)
 
 
+async def test_what_only_a_node_that_is_behind_finds_in_a_recent_block_is_an_orphan() -> None:
+    orphan = {"blockHash": "0x" + "b" * 64, "blockNumber": hex(HEAD), "cumulativeGasUsed": "0x1"}
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        pool.reset(*[on_branch("b", orphan)] * 3)
+        assert (await pool.call(receipt(1), by=other_client))["result"] == orphan
+        pool.reset(on_branch("c", None, HEAD + 1), on_branch("b", orphan), on_branch("b", orphan))
+        await pool.call(LATEST)
+        assert (await pool.call(receipt(1)))["result"] is None
+
+
 async def test_a_lookup_reaches_the_node_that_has_shown_a_new_block_in_a_batch() -> None:
     async with rpc_pool() as pool:
         await set_heights(pool, HEAD, HEAD, HEAD)

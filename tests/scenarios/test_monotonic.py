@@ -291,8 +291,9 @@ async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_
         pool.other.preconfirms = True
         await pool.move_client()
         await pool.read("eth_sendRawTransaction", "0x02f8")
-        response = await pool.send(*RECEIPT)
-        assert response.headers["x-nodegate-node"] == pool.other_node.name
+        receipt = await pool.read(*RECEIPT)
+        assert any(TRANSACTION.encode() in each.body for each in pool.other_node.requests)
+        assert receipt["blockHash"] == pool.own.hash(6)
         assert await pool.read(*NONCE) == "6a"
 
 

@@ -19,8 +19,8 @@ MAX_HASH_DIGITS = 9_600
 MAX_CLIENTS = 100
 """Addresses in one announcement. With more, the block counts as seen by all clients."""
 
-TIMEOUT = aiohttp.ClientTimeout(total=1)
-"""Clients wait meanwhile. An HAProxy that does not respond serves no older block either."""
+TIMEOUT = aiohttp.ClientTimeout(total=5)
+"""Clients wait meanwhile. An HAProxy that is only overloaded must get the block before they do."""
 
 
 async def announce_block(

@@ -91,7 +91,7 @@ pub const History = struct {
 
     /// Forget the blocks from `height` on, which a reorg has replaced.
     pub fn dropFrom(self: *History, height: u64, at: Stamp) void {
-        self.dropped_height = self.top();
+        self.dropped_height = self.top().height;
         var kept: usize = 0;
         for (self.records()) |record| if (record.block.height < height) {
             self.slots[kept] = record;
@@ -130,11 +130,13 @@ pub const History = struct {
         return .{ .block = found.block, .at = found.head_at };
     }
 
-    /// The greatest height on record, regardless of the ceiling.
-    pub fn top(self: *const History) u64 {
-        var height: u64 = 0;
-        for (self.records()) |record| height = @max(height, record.block.height);
-        return height;
+    /// The highest block on record, regardless of the ceiling.
+    pub fn top(self: *const History) Block {
+        var found: Block = .{};
+        for (self.records()) |record| {
+            if (record.block.height >= found.height) found = record.block;
+        }
+        return found;
     }
 
     /// The highest block that the node is known to have had at `at`.

@@ -9,6 +9,7 @@
 const std = @import("std");
 const history = @import("block_history.zig");
 const Pool = @import("node_heights.zig").Pool;
+const reorg_blocks = @import("node_heights.zig").reorg_blocks;
 const Block = history.Block;
 const Stamp = history.Stamp;
 
@@ -85,7 +86,7 @@ pub const Floor = struct {
             return true;
         }
         if (now >= node.no_head_until) return false;
-        self.advance(pool, .{ .block = node.history.highest(read.ended), .node = read.node, .at = read.ended });
+        self.advance(pool, .{ .block = node.history.top(), .node = read.node, .at = read.ended });
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {
             const block = other.history.highest(at);
@@ -106,9 +107,19 @@ pub const Floor = struct {
         const known = node.history.highest(read.started);
         if (known.height != self.block.height) return known.height > self.block.height;
         if (self.block.hash == 0) return true;
-        if (known.hash != 0) return pool.branches.isNewer(known, self.block);
+        const rival = node.history.blockAt(self.block.height);
+        if (rival.hash != 0) return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
         // The node may have another block of that height. The floor's own node may have replaced it.
-        return read.node != self.node and !pool.branches.isWinner(self.block);
+        return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
+    }
+
+    /// True if the client may get what `read` has found in `block`, whether or not its node has the floor. If the block is
+    /// just below the floor, and a node with the floor has not found the same, a reorg has probably replaced it.
+    pub fn allowsFound(self: Floor, pool: *Pool, read: Read, block: Block, now: i64) bool {
+        if (block.height +| reorg_blocks < self.block.height) return true;
+        const node = pool.byId(read.node) orelse return false;
+        if (pool.isForked(now) and !pool.isOnNewestBranch(node, read.ended)) return false;
+        return block.height > self.block.height;
     }
 
     /// True if the node of `read` had left the floor behind, perhaps on another branch. Either it was on the pool's newest

@@ -91,7 +91,7 @@ const Ticket = struct {
     }
 };
 
-const OptionBits = u14;
+const OptionBits = u15;
 const Options = packed struct(OptionBits) {
     /// The request goes to a node that has the floor.
     is_routed: bool = false,
@@ -99,6 +99,8 @@ const Options = packed struct(OptionBits) {
     is_checked: bool = false,
     /// Only if its result is null: what it looks up is the same on all nodes that have it.
     checks_null_only: bool = false,
+    /// Only if its result is null or in a block: other nodes may not know a pending transaction.
+    accepts_pending: bool = false,
     /// Load balancing keeps the client at one node. If not, tracking open reads would cost a call per request.
     is_sticky: bool = false,
     is_pinned: bool = false,
@@ -153,7 +155,11 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     }
     if (newest == blocks.pending or (is_single and newest == decisions.any_block)) {
         // Read-your-writes: only its own node is sure to know a client's pending transaction.
-        if (writes.isWriter(pool, decisions.extract(decision, .client), now)) return options;
+        if (writes.isWriter(pool, decisions.extract(decision, .client), now)) {
+            options.accepts_pending = options.is_lookup and !is_pinned;
+            options.is_checked = options.accepts_pending;
+            return options;
+        }
     }
     options.is_routed = true;
     options.is_checked = !is_pinned;
@@ -224,8 +230,11 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         .fields = if (has_fields) fields else "",
         .pool = request.pool,
     };
-    if (options.checks_null_only) _ = ticket.copyFrom(node_heights.client(pool, ticket.client, now));
-    if (options.is_routed) chooseRoute(&ticket, pool, node_heights.client(pool, ticket.client, now), request.pinned, now);
+    if (options.is_routed) {
+        chooseRoute(&ticket, pool, node_heights.client(pool, ticket.client, now), request.pinned, now);
+    } else if (options.is_checked) {
+        _ = ticket.copyFrom(node_heights.client(pool, ticket.client, now));
+    }
     try lines.writeFields(out, &ticket);
 }
 
@@ -308,17 +317,19 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (options.is_write) client.writing_until = now +| write_hold_ms;
     const read: floors.Read = .{ .node = id, .started = ticket.started, .ended = pool.stamp(now) };
     const head = if (shown != null and options.names_head) shown.?.block else null;
-    const may_be_orphan = shown != null and pool.isForked(now) and !pool.isOnNewestBranch(node, read.ended);
-    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and !is_null and !may_be_orphan;
     const is_same_everywhere = options.checks_null_only and !is_null;
-    if (options.is_checked and !is_found_elsewhere and !is_same_everywhere) {
+    const is_pending = options.accepts_pending and !is_null and shown == null;
+    const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and !is_null;
+    const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
+    if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan) {
         var floor = ticket.floor();
         const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
         if (is_open_elsewhere and !floor.close(pool, .{ .node = ticket.open_node, .ended = ticket.open_ended }, now)) return false;
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
+        const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
         // Only a lookup has a reason to leave the client's branch before its own node does.
         const is_on_newer_branch = response.is_retried_lookup and floor.isPassedBy(pool, routed);
-        if (!is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
+        if (!is_found_beyond and !is_on_newer_branch and !ticket.allows(floor, pool, routed, head, now)) return false;
     }
     if (is_null) return true;
     if (ticket.named > client.floor.block.height and node.height(now) >= ticket.named) {

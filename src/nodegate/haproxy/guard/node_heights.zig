@@ -242,7 +242,7 @@ pub const Pool = struct {
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
         for (self.nodes()) |*node| {
-            if (node.listed and (highest == null or node.history.top() > highest.?.history.top())) highest = node;
+            if (node.listed and (highest == null or node.history.top().height > highest.?.history.top().height)) highest = node;
         }
         return highest;
     }
