@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import BlockParameter, Check, Intent, Mismatch, Provider
-from nodegate.relay.cache import rechecks, sqlite, state
+from nodegate.relay.cache import admission, rechecks, sqlite, state
 from nodegate.relay.cache.nodes import Nodes
 from support import until
 from support.cache_rig import (
@@ -99,6 +99,59 @@ async def test_no_fault_of_one_node_is_stored() -> None:
             await rig.restart()  # no evidence is pending when the node recovers
             node.faults = {}
         assert await entries(rig) == 0
+
+
+def balances(count: int) -> list[dict[str, Any]]:
+    return [rpc("eth_getBalance", TOKEN, hex(number + 1), id=number) for number in range(count)]
+
+
+async def test_the_results_of_a_batch_are_confirmed_in_one_request_and_each_by_itself() -> None:
+    calls = balances(20)
+    disputed = ChainNode().respond(calls[7])["result"]
+    async with CacheRig() as rig:
+        one, _ = await pool_of(rig, "one", "two")
+        one.faults["eth_getBalance"] = lambda result: "0x1" if result == disputed else result
+        await rig.post(calls)
+        assert await is_cached(rig, calls[:7] + calls[8:])
+        assert [len(node.requests) for node in rig.nodes] == [1, 1]
+        assert not await is_cached(rig, calls[7])
+
+
+async def test_a_node_that_refuses_batches_confirms_results_one_by_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(admission, "GROUP_DELAY", 30.0)
+
+    def without_batches(request: Request) -> bytes:
+        if request.body.startswith(b"["):
+            return http(b'{"jsonrpc":"2.0","id":null,"error":{"code":-32600,"message":"no batches"}}')
+        return ChainNode()(request)
+
+    calls = balances(5)
+    async with CacheRig() as rig:
+        for name in ("one", "two"):
+            await rig.serve(name, without_batches)
+        await rig.agree()
+        for call in calls:
+            assert (await rig.post(call)).json == ChainNode().respond(call)
+        assert await is_cached(rig, calls)
+
+
+async def test_an_empty_result_is_stored_only_if_two_nodes_have_its_state_or_its_block_is_empty() -> None:
+    code, call = (rpc("eth_getCode", TOKEN, "0x7"), rpc("eth_call", {"to": TOKEN}, {"blockHash": hash_of(7)}))
+    async with CacheRig() as rig:
+        one, two = await pool_of(rig, "one", "two")
+        one.faults = dict.fromkeys(("eth_getCode", "eth_call"), lambda _: "0x")
+        assert not await is_stored(rig, code)
+        await rig.restart()  # no evidence is pending when the nodes agree
+        two.faults = one.faults
+        await rig.agree(block_parameter={"one": BlockParameter.HONOURED})
+        assert not await is_stored(rig, code)
+        await rig.agree()
+        assert [await is_stored(rig, each) for each in (code, call)] == [True, True]
+        assert await is_stored(rig, rpc("eth_getBlockReceipts", hash_of(10)))
+        one.faults["eth_getBlockReceipts"] = lambda _: []
+        assert not await is_stored(rig, rpc("eth_getBlockReceipts", hash_of(11)))
 
 
 async def test_logs_that_all_nodes_truncate_are_not_stored_but_as_many_complete_ones_are() -> None:

@@ -89,7 +89,7 @@ class ChainNode:
             return [log for log in found if params[0].get("address", TOKEN).lower() == TOKEN]
         if method in {"eth_chainId", "eth_blockNumber"}:
             return hex(HEAD)
-        if method in {"eth_call", "eth_getBalance", "debug_traceTransaction"}:
+        if method in {"eth_call", "eth_getBalance", "eth_getCode", "debug_traceTransaction"}:
             return "0x" + sha256(json.dumps(params).encode()).hexdigest()
         number = _number(params[0])
         if number > HEAD:

@@ -12,7 +12,7 @@ SUITES = ("quick", "extended")
 
 QUICK_SCENARIOS = (
     "api_keys", "beacon", "cache", "cache_evidence", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
-    "persistent_cache", "policy_restricted", "proxies", "ready", "status", "upgrade",
+    "persistent_cache", "policy_restricted", "proxies", "ready", "relay_passes", "status", "upgrade",
 )  # fmt: skip
 """The scenarios of the quick suite, all with real HAProxy. Other scenarios are extended."""
 

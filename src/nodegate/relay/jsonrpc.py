@@ -1,4 +1,7 @@
-"""JSON-RPC responses, errors and notifications, and the WebSocket frames that carry them. Pure."""
+"""The relay's JSON-RPC parser; its responses, errors and notifications; and the WebSocket frames that carry them. Pure.
+
+Ids and results are not decoded, and fractions keep their spelling. The guard has refused the requests that parsers read
+differently: those with duplicate fields, with JSON-RPC's members in another case, or with very large integers."""
 
 from __future__ import annotations
 
@@ -8,10 +11,156 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any
 
+import msgspec
+from msgspec import Raw
+
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 
 Buffer = bytes | bytearray | memoryview
+
+NULL = Raw(b"null")
+
+
+class Call(msgspec.Struct, frozen=True):
+    """A JSON-RPC call. `text` and `id` are JSON, as the client wrote them; a notification's id is `null`."""
+
+    text: bytes
+    id: str
+    method: str
+    params: Any
+
+    def with_params(self, params: Any) -> Call:
+        """The same call with other arguments."""
+        message = {"jsonrpc": "2.0", "id": Raw(self.id), "method": self.method, "params": params}
+        return Call(msgspec.json.encode(message), self.id, self.method, params)
+
+
+class Response(msgspec.Struct, frozen=True):
+    """A node's response to one call. `result` is None after an error, and for `null`. Both refer to the parsed body."""
+
+    text: Buffer
+    result: Raw | None
+
+
+class _CallMembers(msgspec.Struct):
+    method: str
+    id: Raw = NULL
+    params: Any = None
+
+
+class _ResponseMembers(msgspec.Struct, gc=False):
+    id: Raw
+    result: Raw = NULL
+    error: Raw = NULL
+
+    @property
+    def successful_result(self) -> Raw | None:
+        return self.result if self.error == NULL and self.result != NULL else None
+
+
+class _Id(msgspec.Struct, gc=False):
+    id: Raw
+
+
+_CALL = msgspec.json.Decoder(_CallMembers, float_hook=Raw)
+_RESPONSE = msgspec.json.Decoder(_ResponseMembers)
+_IDS = msgspec.json.Decoder(list[_Id])
+_ITEMS = msgspec.json.Decoder(list[Raw])
+
+
+def parse_call(text: bytes) -> Call:
+    """Raises Malformed."""
+    try:
+        members = _CALL.decode(text)
+        return Call(text, str(members.id, "utf-8"), members.method, members.params)
+    except (ValueError, RecursionError) as cause:
+        raise Malformed(f"a call cannot be parsed: {cause}") from cause
+
+
+def parse_batch(body: bytes) -> list[Call]:
+    """Raises Malformed."""
+    try:
+        items = _ITEMS.decode(body)
+    except (ValueError, RecursionError) as cause:
+        raise Malformed(f"the batch cannot be parsed: {cause}") from cause
+    return [parse_call(bytes(item)) for item in items]
+
+
+def batch_ids(body: Buffer) -> list[Raw] | None:
+    """The ids of a batch's calls or responses. None unless it is an array of objects that all have one."""
+    try:
+        return [each.id for each in _IDS.decode(body)]
+    except (ValueError, RecursionError):
+        return None
+
+
+def result_of(response: Buffer, call_id: str) -> Raw | None:
+    """The result of a well-formed, successful response to the call `call_id`; None otherwise, and for `null`."""
+    try:
+        members = _RESPONSE.decode(response)
+        is_own = members.id == Raw(call_id) or id_key(str(members.id, "utf-8")) == id_key(call_id)
+    except (ValueError, RecursionError):
+        return None
+    return members.successful_result if is_own else None
+
+
+def items_of(response: Buffer, call_id: str) -> memoryview | None:
+    """The comma-separated items of the `result_of` a response; None unless that is an array."""
+    result = result_of(response, call_id)
+    if result is None or (array := memoryview(result))[0] != ord("["):
+        return None
+    start = 1
+    while array[start] in b" \t\r\n":
+        start += 1
+    return array[start:-1]
+
+
+def parse_responses(body: Buffer, ids: Sequence[str]) -> list[Response] | None:
+    """The responses in a body, in the order of the calls with these `ids`. None unless the ids are distinct, and the body
+    has exactly one well-formed response for each, with the same spelling."""
+    by_id = {}
+    try:
+        is_array = bytes(body[:1]) == b"["
+        texts = [memoryview(item) for item in _ITEMS.decode(body)] if is_array else [memoryview(body)]
+        for text in texts:
+            members = _RESPONSE.decode(text)
+            by_id[str(members.id, "utf-8")] = Response(text, members.successful_result)
+        return [by_id.pop(call_id) for call_id in ids] if len(texts) == len(ids) else None
+    except (ValueError, RecursionError, KeyError):
+        return None
+
+
+def id_key(call_id: str) -> object:
+    """Equal for all spellings of an id: nodes decode ids and encode them again."""
+    try:
+        return json.loads(call_id)
+    except (ValueError, RecursionError):
+        return (call_id,)
+
+
+def encode_call(method: str, params: Any) -> bytes:
+    """A call of the relay's own, with the id 1."""
+    return msgspec.json.encode({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+
+
+def encode_batch(calls: Iterable[tuple[str, Any]]) -> bytes:
+    """A batch of methods with their arguments. The ids count from 0."""
+    return msgspec.json.encode(
+        [
+            {"jsonrpc": "2.0", "id": index, "method": method, "params": params}
+            for index, (method, params) in enumerate(calls)
+        ]
+    )
+
+
+def join_batch(texts: Iterable[Buffer]) -> bytes:
+    return b"[%b]" % b",".join(texts)
+
+
+def result_response(call_id: str, *result_parts: Buffer) -> bytes:
+    """The response whose result consists of these parts."""
+    return b"".join((b'{"jsonrpc":"2.0","id":%b,"result":' % call_id.encode(), *result_parts, b"}"))
 
 
 class CallFailed(Exception):

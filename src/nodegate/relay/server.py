@@ -46,13 +46,14 @@ from nodegate.relay.jsonrpc import (
     encode,
     error,
     error_object,
+    items_of,
     parse_calls,
     parsed_size,
     to_bytes,
 )
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
-from nodegate.relay.requests.block_ranges import TOO_LARGE, result_items
+from nodegate.relay.requests.block_ranges import TOO_LARGE
 from nodegate.relay.requests.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.sender import Sender, call_headers
@@ -295,7 +296,7 @@ class Server:
             raise CallFailed(NO_RESPONSE) from cause
         except OverBudget:
             raise CallFailed(TOO_LARGE if is_logs else OVER_BUDGET) from None
-        if is_logs and (items := await result_items(response)) is not None:
+        if is_logs and (items := items_of(response.body, "1")) is not None:
             return RawJson([b"[", items, b"]"])
         if len(response.body) > MAX_PARSED_BYTES:
             raise CallFailed(OVER_BUDGET)

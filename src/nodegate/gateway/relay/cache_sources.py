@@ -11,6 +11,7 @@ from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.cache.state import PoolState, Source
 
 
@@ -76,6 +77,7 @@ def pool_state(
         state_methods=frozenset(name for name, method in policy.methods.items() if method.state),
         sources=sources,
         inactive=frozenset(map(label_of, inactive)),
+        max_batch=min(int(policy.body.split_batches) or MAX_PART_CALLS, MAX_PART_CALLS),
     )
 
 

@@ -68,6 +68,7 @@ def build(gateway: GatewaySpec) -> Config:
             *acme.backends(settings.gateway),
             *subscriptions.backends(gateway),
             *large_bodies.backends(gateway),
+            *([finalized.reports_backend()] if gateway.policies else []),
             *rewriting.backends(gateway),
             *(
                 pool_backend(gateway, name, lane)

@@ -19,6 +19,7 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, replace
 from enum import Enum, IntEnum, StrEnum, auto
+from functools import lru_cache
 from typing import NamedTuple, Self
 
 LINES = 6
@@ -254,39 +255,33 @@ class Decision:
     @classmethod
     def parse(cls, text: str) -> Self:
         line, call_id, log_fields, client, route, account = text.split("\n")
-        outcome, call = Outcome(line[:2]), json.loads("{" + log_fields + "}")
+        outcome, limits, allowed, refusal = _parse_first_line(line)
+        key, call = _parse_log_fields(log_fields)
         return cls(
             outcome=outcome,
             route=Route(route),
-            limits=AccountLimits(*(int(field.of(line)) for field in _LIMITS)),
-            allowed=_parse_allowed(line) if outcome in _ALLOWING else None,
-            refusal=_parse_refusal(line) if outcome is Outcome.REFUSED else None,
+            limits=limits,
+            allowed=allowed,
+            refusal=refusal,
             id=call_id,
-            call=CallSummary(
-                method=call["method"],
-                class_=call["class"],
-                lane=call["lane"],
-                calls=call.get("calls", ""),
-                cost=call["cost"],
-            ),
-            key=call["key"],
+            call=call,
+            key=key,
             client=client,
             account=account,
         )
 
     def serialize(self) -> str:
         """The decision as the guard writes it, which is what HAProxy's rules read."""
-        call = self.call
-        logged = {
-            "key": self.key,
-            "method": call.method,
-            "class": call.class_,
-            "lane": call.lane,
-            **({"calls": call.calls} if call.calls else {}),
-            "cost": call.cost,
-        }
-        log_fields = json.dumps(logged, ensure_ascii=False, separators=(",", ":"))[1:-1]
-        return "\n".join((_first_line(self), self.id, log_fields, self.client, self.route, self.account))
+        return self._text(self.call.cost, "")
+
+    def serialize_as_hit(self, cost: int) -> str:
+        """The text for charging `cost` units, and logging a cache hit."""
+        return self._text(cost, ',"cache":"hit"')
+
+    def _text(self, cost: int, further_log_fields: str) -> str:
+        line = _first_line(self.outcome, self.limits, self.allowed, self.refusal, cost)
+        log_fields = _log_fields(self.key, self.call, cost) + further_log_fields
+        return "\n".join((line, self.id, log_fields, self.client, self.route, self.account))
 
     @property
     def is_batch(self) -> bool:
@@ -295,11 +290,15 @@ class Decision:
     def refused(self, refusal: Refusal) -> Self:
         return replace(self, outcome=Outcome.REFUSED, route=Route.NODE, allowed=None, refusal=refusal)
 
-    def admitted(self, *, rates_counted: bool) -> Self:
-        """For the requests into which a call with `Outcome.FAN_OUT` fans out. They bypass the cache, and are not
-        counted against the method's rate limits if the call was."""
-        decision = replace(self, outcome=Outcome.EXTRA_RULES).uncached()
-        return decision._without_rates() if rates_counted else decision
+    def admitted(self, *, rates_counted: bool, cached: bool = False) -> Self:
+        """For the requests into which a call with `Outcome.FAN_OUT` fans out. They bypass the head cache unless `cached`,
+        and are not counted against the method's rate limits if the call was."""
+        allowed = self.allowed
+        if allowed and not cached and allowed.cached_for is not CachedFor.NOTHING:
+            allowed = replace(allowed, cached_for=CachedFor.NOTHING)
+        if allowed and rates_counted:
+            allowed = replace(allowed, rate_limited=False)
+        return replace(self, outcome=Outcome.EXTRA_RULES, allowed=allowed)
 
     def uncached(self) -> Self:
         """Bypass the head cache. A large body has to, because HAProxy holds only its beginning."""
@@ -318,6 +317,46 @@ class Decision:
 
     def _without_rates(self) -> Self:
         return replace(self, allowed=self.allowed and replace(self.allowed, rate_limited=False))
+
+
+# The first and third lines of most decisions repeat, and the relay reads and writes them for every request.
+_MEMOISED_LINES = 1024
+
+
+@lru_cache(_MEMOISED_LINES)
+def _parse_first_line(line: str) -> tuple[Outcome, AccountLimits, AllowedCall | None, Refusal | None]:
+    outcome = Outcome(line[:2])
+    limits = AccountLimits(*(int(field.of(line)) for field in _LIMITS))
+    allowed = _parse_allowed(line) if outcome in _ALLOWING else None
+    refusal = _parse_refusal(line) if outcome is Outcome.REFUSED else None
+    return outcome, limits, allowed, refusal
+
+
+@lru_cache(_MEMOISED_LINES)
+def _parse_log_fields(text: str) -> tuple[str, CallSummary]:
+    """The name of the API key, and the call."""
+    fields = json.loads("{" + text + "}")
+    call = CallSummary(
+        method=fields["method"],
+        class_=fields["class"],
+        lane=fields["lane"],
+        calls=fields.get("calls", ""),
+        cost=fields["cost"],
+    )
+    return fields["key"], call
+
+
+@lru_cache(_MEMOISED_LINES)
+def _log_fields(key: str, call: CallSummary, cost: int) -> str:
+    fields = {
+        "key": key,
+        "method": call.method,
+        "class": call.class_,
+        "lane": call.lane,
+        **({"calls": call.calls} if call.calls else {}),
+        "cost": cost,
+    }
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))[1:-1]
 
 
 def _parse_allowed(line: str) -> AllowedCall:
@@ -342,24 +381,27 @@ def _parse_refusal(line: str) -> Refusal:
     )
 
 
-def _first_line(decision: Decision) -> str:
-    values: dict[DecisionField, int | str] = dict(zip(_LIMITS, decision.limits, strict=True))
-    if allowed := decision.allowed:
+@lru_cache(_MEMOISED_LINES)
+def _first_line(
+    outcome: Outcome, limits: AccountLimits, allowed: AllowedCall | None, refusal: Refusal | None, cost: int
+) -> str:
+    values: dict[DecisionField, int | str] = dict(zip(_LIMITS, limits, strict=True))
+    if allowed:
         values |= {
             DecisionField.IDEMPOTENT: int(allowed.idempotent),
             DecisionField.CACHED_FOR: allowed.cached_for,
             DecisionField.RULES: Rules.RATE_LIMITS if allowed.rate_limited else Rules.BY_OUTCOME,
             DecisionField.OTHER_LANE: int(allowed.other_lane),
             DecisionField.NEWEST_BLOCK: allowed.newest_block,
-            DecisionField.COST: decision.call.cost,
+            DecisionField.COST: cost,
             DecisionField.TIMEOUT: allowed.timeout_ms,
             DecisionField.BATCH_SIZE: allowed.batch_size,
             **dict(zip(_RATES, allowed.rates, strict=True)),
             DecisionField.NODES: allowed.nodes,
             DecisionField.KEY: allowed.rate_key,
         }
-    line = decision.outcome + "".join(str(value).zfill(field.value.length) for field, value in values.items())
-    if refusal := decision.refusal:
+    line = outcome + "".join(str(value).zfill(field.value.length) for field, value in values.items())
+    if refusal:
         line += f"|{refusal.rule}|{refusal.status}|{refusal.method or '-'}|{refusal.code}|{refusal.reason}"
     return line
 
@@ -368,7 +410,7 @@ def internal_call_line(method: str, *, timeout: int, idempotent: bool = True) ->
     """The first line for one of the gateway's own calls, which is free. `timeout` is in ms."""
     allowed = AllowedCall(idempotent=idempotent, timeout_ms=timeout, rate_key=f"/{method}")
     unlimited = AccountLimits(*(10**field.value.length - 1 for field in _LIMITS))
-    return _first_line(Decision(outcome=Outcome.ALLOWED, limits=unlimited, allowed=allowed))
+    return _first_line(Outcome.ALLOWED, unlimited, allowed, None, 0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

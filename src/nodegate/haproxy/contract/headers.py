@@ -119,7 +119,8 @@ SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit"
 """How many subscriptions and filters the client may have."""
 
 HITS = "x-nodegate-hits"
-"""From the relay: the decision on the calls that it has served from the cache, in base64."""
+"""From the relay: the decision on the calls that it has served from the cache, in base64. It comes with their
+response, or in a request that reports them. HAProxy's response to that has this header if it admits them."""
 
 UNFINALIZED = "x-nodegate-unfinalized"
 """From the relay: `HASH=HEIGHT` for each requested hash that is not final yet."""

@@ -95,6 +95,8 @@ class Var(StrEnum):
 
     # `firewall.cache`.
     CACHE = "txn.cache"  # the cached response, or state that the cache needs later (`guard/cache/`)
+    DECIDED = "txn.decided"  # the request has returned with a decision, so this is its last trip
+    HITS = "txn.hits"  # the request only reports these hits of the persistent cache (`relay.finalized`)
     FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
     RESPONDER = "txn.responder"  # the id and name of the server that responded on that second trip
     STORED = "txn.stored"  # never set: evaluating its sample stores the response

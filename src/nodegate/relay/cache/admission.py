@@ -1,41 +1,36 @@
-"""Decides which responses enter the cache, and looks for the evidence in the background.
+"""Decides which responses enter the cache, and has their evidence collected in the background.
 
 A result is stored once a second node has returned the same. A pool that has no second node of its own stores only blocks
-whose body fits their header."""
+whose body fits their header. Small results wait briefly for each other, and are confirmed and stored as a group."""
 
 from __future__ import annotations
 
 import asyncio
-import random
-import time
-from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
-from functools import partial
+from collections import OrderedDict
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 
-from msgspec import Raw
+from msgspec import Raw, structs
 
 from nodegate.relay.cache import evidence, logs
-from nodegate.relay.cache.calls import Call, Finding, canonical, height_of, is_empty, key_of, result_of
+from nodegate.relay.cache.calls import CacheableCall, Finding, canonical, height_of, is_empty, key_of
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.store import Entry, PoolCache
-from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.cache.witnesses import Candidate, Witnesses
+from nodegate.relay.tasks import BackgroundTasks
 
 MAX_PENDING = 10_000
 """Results that wait for evidence. Further ones are not cached."""
 
 MAX_PENDING_BYTES = 64 * 2**20
 
-CALLS_PER_NODE = 8
-"""Calls for evidence that one node gets at a time."""
+GROUP_DELAY = 0.05
+"""Seconds for which a group waits for further results."""
 
-MAX_WITNESSES = 2
-"""Nodes that are asked for one result, if the first returns an error. Logs get only one call."""
-
-FAILURE_MEMORY = 60.0
-"""Seconds for which a node that has returned an error is asked last for that method."""
+MAX_GROUP_BYTES = 65_536
+"""A group that reaches this size is complete. So a large result is confirmed alone, and at once."""
 
 PENDING_WAIT = 0.5
 """Seconds for which a call waits for the evidence on an identical one, before it goes to a node itself."""
@@ -48,146 +43,158 @@ MAX_KNOWN_HEIGHTS = 10_000
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 """The endings of methods whose hash names a transaction and whose result lacks its block."""
 
+_GroupKey = tuple[int, str, str, tuple[str, ...]]
+"""The identity of the pool's state, and a group's node, method and witnesses."""
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Candidate:
-    """The `entry` for what `node` has returned for `query`, about the blocks in `span`. `log_query` is set for a range
-    of logs, and `log_count` for all logs."""
 
+@dataclass(eq=False, slots=True, kw_only=True)
+class _Group:
+    """Results of one `method` from one `node`, which the same `witnesses` can confirm."""
+
+    key: _GroupKey
+    cache: PoolCache
     node: str
-    query: Query
-    span: Span
-    entry: Entry
-    log_query: logs.LogQuery | None = None
-    log_count: int = 0
+    method: str
+    witnesses: tuple[str, ...]
+    candidates: list[Candidate] = field(default_factory=list)
+    size: int = 0
+    timer: asyncio.TimerHandle | None = None
+    task: asyncio.Task[None] | None = None
 
 
 class Admission:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
+        self._witnesses = Witnesses(nodes)
         self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()  # of final hashes
-        self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}  # by pool and key
+        self._collecting: dict[_GroupKey, _Group] = {}
+        self._pending: dict[tuple[str, str], _Group] = {}  # by pool and entry key
         self._pending_bytes = 0
-        self._slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
-            lambda: asyncio.Semaphore(CALLS_PER_NODE)
-        )
-        self._failed_at: dict[tuple[str, str], float] = {}  # by node and method
-        self._comparing = asyncio.Lock()  # a parsed result takes many times its size
+        self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
-        for task in self._pending.values():
-            task.cancel()
-        await asyncio.gather(*self._pending.values(), return_exceptions=True)
+        for group in list(self._collecting.values()):
+            self._start(group)  # which stops its timer
+        await self._tasks.close()
 
     async def wait_for(self, cache: PoolCache, keys: Iterable[str], node_seconds: float = 0.0) -> None:
         """Wait briefly for those of these entries that are about to be stored. `node_seconds` is how long the first node
         has taken, if that is known."""
-        if tasks := [task for key in keys if (task := self._pending.get((cache.name, key)))]:
-            await asyncio.wait(tasks, timeout=PENDING_WAIT + node_seconds)
+        if groups := {group for key in keys if (group := self._pending.get((cache.name, key)))}:
+            await asyncio.wait([self._start(group) for group in groups], timeout=PENDING_WAIT + node_seconds)
 
     async def offer(
-        self, cache: PoolCache, node: str, responses: Sequence[tuple[Call, Buffer]]
+        self, cache: PoolCache, node: str, results: Iterable[tuple[CacheableCall, Raw | None]]
     ) -> dict[str, int | None]:
-        """Submit those of `node`'s JSON-RPC responses that are final. Returns the requested hashes that are not, each
-        with its height, or None if the node does not know it."""
+        """Submit those of `node`'s results that are final; None stands for an error or `null`. Returns the requested hashes
+        that are not, each with its height, or None if the node does not know it."""
         unfinalized: dict[str, int | None] = {}
-        can_store = cache.settings.trust_single_node or any(_others(cache, node))
-        lookups = MAX_LOOKUPS if node in cache.state.sources and can_store else 0
-        for call, response in responses:
-            assert call.block is not None
-            result = result_of(response, call.id)
+        candidates = []
+        lookups = MAX_LOOKUPS
+        for call, result in results:
             if result is None and isinstance(call.block, str):
                 unfinalized[call.block] = None
-            if result is None or not _is_storable(call, result):
+            if result is None or not _is_storable(cache, call, result):
                 continue
             height = call.block if _is_range(call) else height_of(result, call.block)
-            if height is Finding.NO_HEIGHT and lookups:
+            if height is Finding.NO_HEIGHT and lookups and _can_store(cache, node):
                 lookups -= (cache.name, cache.state.identity, call.block) not in self._heights
                 height = await self._look_up(cache, node, call)
             if not isinstance(height, int):
                 continue
             if isinstance(call.block, str) and height > cache.finalized:
                 unfinalized[call.block] = height
-            elif (candidate := _candidate(node, call, height, bytes(result))) is not None:
-                self.submit(cache, candidate)
+            elif (candidate := _candidate(call, height, bytes(result))) is not None:
+                candidates.append(candidate)
+        self.submit(cache, node, candidates)
         return unfinalized
 
-    def submit(self, cache: PoolCache, candidate: Candidate) -> None:
-        """Store the candidate later, if there is evidence for it."""
+    def submit(self, cache: PoolCache, node: str, candidates: Iterable[Candidate]) -> None:
+        """Store `node`'s results later, if there is evidence for them."""
+        keys: dict[tuple[str, Span], _GroupKey | None] = {}  # most calls of a batch share theirs
+        for candidate in candidates:
+            subject = candidate.query.method, candidate.span
+            if subject not in keys:
+                keys[subject] = _group_key(cache, node, *subject)
+            if (key := keys[subject]) is not None:
+                self._add(cache, key, candidate)
+
+    def _add(self, cache: PoolCache, key: _GroupKey, candidate: Candidate) -> None:
         name = cache.name, candidate.entry.key
         size = len(candidate.entry.value) + len(candidate.entry.request)
-        if name in self._pending or not cache.accepts(candidate.node, candidate.query.method, candidate.span):
+        if name in self._pending:
             return
         if len(self._pending) >= MAX_PENDING or self._pending_bytes + size > MAX_PENDING_BYTES:
             return
-
-        def done(_: object) -> None:
-            del self._pending[name]
-            self._pending_bytes -= size
-
+        group = self._collecting.get(key)
+        if group is None:
+            _, node, method, witnesses = key
+            group = _Group(key=key, cache=cache, node=node, method=method, witnesses=witnesses)
+            self._collecting[key] = group
+        group.candidates.append(candidate)
+        group.size += size
+        self._pending[name] = group
         self._pending_bytes += size
-        self._pending[name] = asyncio.create_task(self._admit(cache, candidate))
-        self._pending[name].add_done_callback(done)
+        # REST has no batches, and one call for logs may keep a node busy for seconds.
+        goes_alone = candidate.query.target or group.method == logs.METHOD
+        if goes_alone or group.size >= MAX_GROUP_BYTES or len(group.candidates) >= cache.state.max_batch:
+            self._start(group)
+        elif group.timer is None:
+            group.timer = asyncio.get_running_loop().call_later(GROUP_DELAY, self._start, group)
 
-    async def _admit(self, cache: PoolCache, candidate: Candidate) -> None:
-        method = candidate.query.method
-        nodes = [candidate.node]
-        for witness in self._witnesses(cache, candidate):
-            agrees = await self._agrees(cache, witness, candidate)
-            if agrees is False:
-                return
-            if agrees:
-                nodes.append(witness)
-                break
-        if len(nodes) == 1 and not _needs_no_witness(cache, candidate):
-            return
-        is_empty_list = method != logs.METHOD and is_empty(Raw(candidate.entry.value))
-        if is_empty_list and not await self._is_empty_block(cache, nodes[-1], candidate.span.last):
-            return
-        if all(cache.accepts(node, method, candidate.span) for node in nodes):
-            cache.put(nodes, candidate.span.last, _entries(cache, candidate))
+    def _start(self, group: _Group) -> asyncio.Task[None]:
+        """The task that confirms and stores the group, which takes no further results."""
+        if group.task is None:
+            del self._collecting[group.key]
+            if group.timer is not None:
+                group.timer.cancel()
+            group.task = self._tasks.start(self._admit(group))
+        return group.task
 
-    def _witnesses(self, cache: PoolCache, candidate: Candidate) -> list[str]:
-        """The nodes to ask, in order."""
-        method = candidate.query.method
-        nodes = [
-            node for node in _others(cache, candidate.node) if cache.accepts(node, method, candidate.span)
+    async def _admit(self, group: _Group) -> None:
+        cache = group.cache
+        undecided = group.candidates
+        try:
+            for witness in self._witnesses.choose(group.witnesses, group.method):
+                verdicts = await self._witnesses.ask(cache, witness, undecided)
+                asked = list(zip(undecided, verdicts, strict=True))
+                await self._store(cache, [group.node, witness], [each for each, agrees in asked if agrees])
+                undecided = [each for each, agrees in asked if agrees is None]
+                if not undecided:
+                    return
+            await self._store(
+                cache, [group.node], [each for each in undecided if _needs_no_witness(cache, each)]
+            )
+        finally:
+            for candidate in group.candidates:
+                del self._pending[cache.name, candidate.entry.key]
+            self._pending_bytes -= group.size
+
+    async def _store(self, cache: PoolCache, nodes: Sequence[str], candidates: Sequence[Candidate]) -> None:
+        """Store results of one method that all these `nodes` have returned, if the nodes are still trusted."""
+        proven = [
+            each
+            for each in candidates
+            if not _claims_empty_block(each) or await self._is_empty_block(cache, nodes[-1], each.span.last)
         ]
-        random.shuffle(nodes)
-        forgotten = time.monotonic() - FAILURE_MEMORY
-        nodes.sort(key=lambda node: max(forgotten, self._failed_at.get((node, method), forgotten)))
-        return nodes[: 1 if method == logs.METHOD else MAX_WITNESSES]
-
-    async def _agrees(self, cache: PoolCache, node: str, candidate: Candidate) -> bool | None:
-        """Whether `node` confirms the candidate; None if it returns no result."""
-        value = candidate.entry.value
-        query = candidate.query
-        compare: Callable[[bytes], bool] = partial(evidence.is_same, query, value)
-        if evidence.may_be_truncated(candidate.log_count):
-            if candidate.log_query is None:  # one block by hash, which cannot be widened
-                return None
-            source = cache.state.sources[node]
-            retained = Span(max(source.first_block, source.first_logs or 0), source.last_block)
-            query = query.for_span(evidence.widened(candidate.span, candidate.log_count, retained))
-            compare = partial(evidence.confirms_complete, query, candidate.span, value)
-        async with self._slots[node]:
-            other = await self._nodes.fetch(cache.name, cache.state, node, query, len(value))
-            if other is None:
-                self._failed_at[node, query.method] = time.monotonic()
-                return None
-            async with self._comparing:
-                return await asyncio.to_thread(compare, other)
+        if not proven:
+            return
+        method = proven[0].query.method
+        spans = {each.span for each in proven}
+        trusted = {span for span in spans if all(cache.accepts(node, method, span) for node in nodes)}
+        if trusted:
+            entries = [entry for each in proven if each.span in trusted for entry in _entries(cache, each)]
+            cache.put(nodes, max(span.last for span in trusted), entries)
 
     async def _is_empty_block(self, cache: PoolCache, node: str, height: int) -> bool:
         """Nodes that have pruned a block's receipts or traces may all return an empty list."""
         method = "eth_getBlockByNumber"
         block = await _cached(cache, Query(method=method, params=[hex(height), True]))
-        if block is None:
-            async with self._slots[node]:
-                block = await self._fetch(cache, node, Query(method=method, params=[hex(height), False]))
+        header = Query(method=method, params=[hex(height), False])
+        block = block or await _cached(cache, header) or await self._witnesses.fetch(cache, node, header)
         return block is not None and evidence.transaction_count(block) == 0
 
-    async def _look_up(self, cache: PoolCache, node: str, call: Call) -> int | Finding:
+    async def _look_up(self, cache: PoolCache, node: str, call: CacheableCall) -> int | Finding:
         """The height of the block or transaction whose hash the call names."""
         assert isinstance(call.block, str)
         name = (cache.name, cache.state.identity, call.block)
@@ -198,17 +205,13 @@ class Admission:
             query = Query(method="eth_getTransactionReceipt", params=[call.block])
         if cache.state.sources[node].is_provider:
             node = next(iter(_others(cache, node)), node)
-        result = await self._fetch(cache, node, query)
+        result = await _cached(cache, query) or await self._nodes.fetch(cache.name, cache.state, node, query)
         height = Finding.UNUSABLE if result is None else height_of(Raw(result), call.block)
         if isinstance(height, int) and height <= cache.finalized:
             self._heights[name] = height
             if len(self._heights) > MAX_KNOWN_HEIGHTS:
                 self._heights.popitem(last=False)
         return height
-
-    async def _fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:
-        """A result from the cache, or else from `node`."""
-        return await _cached(cache, query) or await self._nodes.fetch(cache.name, cache.state, node, query)
 
 
 def is_likely_stored(cache: PoolCache, method: str) -> bool:
@@ -221,27 +224,48 @@ def _others(cache: PoolCache, node: str) -> list[str]:
     return [name for name, source in cache.state.sources.items() if name != node and not source.is_provider]
 
 
+def _can_store(cache: PoolCache, node: str) -> bool:
+    """Whether any result of `node` other than a block can be stored."""
+    return node in cache.state.sources and (cache.settings.trust_single_node or bool(_others(cache, node)))
+
+
+def _group_key(cache: PoolCache, node: str, method: str, span: Span) -> _GroupKey | None:
+    """None unless `node` is trusted with `method` for these blocks."""
+    state = cache.state
+    if not state.has_data(node, method, span):
+        return None
+    witnesses = tuple(other for other in _others(cache, node) if state.has_data(other, method, span))
+    return id(state), node, method, witnesses
+
+
 def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
+    value = candidate.entry.value
     if cache.settings.trust_single_node:
-        return True
+        # A node that lacks the state may return "0x" for any code or call.
+        return value.startswith(b"[") or not is_empty(value)
     if cache.state.is_redundant or candidate.query.method not in evidence.BLOCK_METHODS:
         return False
-    return evidence.transaction_count(candidate.entry.value) is not None
+    return evidence.transaction_count(value) is not None
 
 
-def _is_range(call: Call) -> bool:
+def _is_range(call: CacheableCall) -> bool:
     return call.method == logs.METHOD and isinstance(call.block, int)
 
 
-def _is_storable(call: Call, result: Raw) -> bool:
-    """Of the empty results, only a list for a block number can be proved."""
-    return not is_empty(result) or (isinstance(call.block, int) and bytes(result).startswith(b"["))
+def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
+    """An empty result is also what some nodes return when they lack the data. That can be ruled out for a list, by the
+    block's transactions or the probes of old logs, and for a read of state, by the probes of old state."""
+    return not is_empty(result) or call.method in cache.state.state_methods or bytes(result).startswith(b"[")
 
 
-def _candidate(node: str, call: Call, height: int, result: bytes) -> Candidate | None:
+def _claims_empty_block(candidate: Candidate) -> bool:
+    value = candidate.entry.value
+    return value.startswith(b"[") and candidate.query.method != logs.METHOD and is_empty(value)
+
+
+def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | None:
     """None for logs with an unusual filter, or that are not in the requested range and in order."""
     candidate = Candidate(
-        node=node,
         query=Query(method=call.method, params=call.params),
         span=Span(height, height),
         entry=Entry(call.key, call.method, call.request, result),
@@ -250,10 +274,10 @@ def _candidate(node: str, call: Call, height: int, result: bytes) -> Candidate |
         return candidate
     log_query = logs.parse_query(call)
     span = log_query.span if log_query else candidate.span
-    located = logs.with_heights(result)
-    if (_is_range(call) and log_query is None) or located is None or not logs.is_within(located, span):
+    heights = logs.heights_of(result)
+    if (_is_range(call) and log_query is None) or heights is None or not logs.is_within(heights, span):
         return None
-    return replace(candidate, span=span, log_query=log_query, log_count=len(located))
+    return structs.replace(candidate, span=span, log_query=log_query, log_count=len(heights))
 
 
 def _entries(cache: PoolCache, candidate: Candidate) -> list[Entry]:

@@ -19,6 +19,7 @@ from nodegate.relay.cache.evidence import Query, unpack_document
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.state import PoolState
+from nodegate.relay.tasks import cancel_all
 
 MAX_KNOWN = 10_000
 """Heights whose hash is remembered."""
@@ -44,9 +45,7 @@ class Anchors:
         self._turn = 0
 
     async def close(self) -> None:
-        for task in self._lookups.values():
-            task.cancel()
-        await asyncio.gather(*self._lookups.values(), return_exceptions=True)
+        await cancel_all(self._lookups.values())
 
     def for_entry(self, pool: str, state: PoolState, height: int) -> str:
         """The anchor of a new entry about the blocks up to `height`. One anchor is kept for as long as it is high enough,

@@ -5,38 +5,24 @@ Results are validated as JSON, but only the few fields that identify their block
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
+from functools import cache
 from hashlib import blake2b
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
-from nodegate.relay.jsonrpc import Buffer
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.relay.block_ids import TAGS, parse_block
+from nodegate.relay.jsonrpc import NULL, Buffer, Call
 
-HASH = re.compile(r"0x[0-9a-fA-F]{64}|[1-9A-HJ-NP-Za-km-z]{32,44}")
-"""Of a block or transaction: hexadecimal, or base58 on IOTA."""
-
-_NUMBER = re.compile(r"0x[0-9a-fA-F]{1,14}|[0-9]{1,16}")
 _HEX_STRING = re.compile(rb'(?<!\\)"0x[0-9a-f]*+[A-F][0-9a-fA-F]*+"(?!:)')
-_PLAIN_ID = re.compile(rb'0|-?[1-9][0-9]{0,14}|"[ !#-\[\]-~]*"')
+_PLAIN_ID = re.compile(r'0|-?[1-9][0-9]{0,14}|"[ !#-\[\]-~]*"')
 _EMPTY = re.compile(rb'\[\s*\]|\{\s*\}|"(?:0x)?"')
 
-NULL = Raw(b"null")
-
-
-class _Request(msgspec.Struct):
-    method: str
-    id: Raw
-    params: Any = None
-
-
-class _Response(msgspec.Struct):
-    id: Raw
-    result: Raw = NULL
-    error: Raw = NULL
+_SORTED = msgspec.json.Encoder(order="sorted")
 
 
 class Item(msgspec.Struct, rename="camel", gc=False):
@@ -57,7 +43,7 @@ class Item(msgspec.Struct, rename="camel", gc=False):
     @property
     def height(self) -> int | None:
         named = (self.block_number, self.number, self.sequence_number)
-        return next((number_of(each) for each in named if each is not None), None)
+        return next((optional_quantity(each) for each in named if each is not None), None)
 
     @property
     def hashes(self) -> set[str]:
@@ -66,21 +52,17 @@ class Item(msgspec.Struct, rename="camel", gc=False):
         }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Call:
-    """A JSON-RPC call; `text` and `id` are as the client wrote them, `request` is the canonical form of `params`. `block`
-    is the number or hash that it names, or None if it is not cacheable."""
+_RESULT: msgspec.json.Decoder[Item | list[Item | str] | int] = msgspec.json.Decoder(
+    Item | list[Item | str] | int
+)
 
-    text: bytes
-    id: bytes
-    method: str
-    params: Any
+
+class CacheableCall(Call, frozen=True):
+    """A call that names a final `block` by number, or any by hash. `request` is the canonical form of its arguments."""
+
+    block: int | str
     request: str
-    block: int | str | None
-
-    @property
-    def key(self) -> str:
-        return key_of(self.method, self.request)
+    key: str
 
 
 def key_of(*parts: str) -> str:
@@ -89,79 +71,60 @@ def key_of(*parts: str) -> str:
 
 def canonical(value: object) -> str:
     """JSON without white space, with sorted fields and lower-case hexadecimal strings."""
-    return _HEX_STRING.sub(
-        lambda match: match[0].lower(), msgspec.json.encode(value, order="sorted")
-    ).decode()
+    text = _SORTED.encode(value)
+    if not text.islower():
+        text = _HEX_STRING.sub(lambda match: match[0].lower(), text)
+    return text.decode()
 
 
-def number_of(value: object) -> int | None:
-    """A block number: an integer, or a hexadecimal or decimal string."""
-    if isinstance(value, str) and _NUMBER.fullmatch(value):
-        return int(value, 16 if value.startswith("0x") else 10)
-    return value if type(value) is int else None
+def final_block(argument: object, finalized: int) -> int | str | None:
+    """The number in `argument` if that block is final, or the hash, which may be. None for anything else, such as a tag."""
+    block = parse_block(argument)
+    if isinstance(block, int):
+        return block if block <= finalized else None
+    return None if block in TAGS else block
 
 
-def final_block(value: object, finalized: int) -> int | str | None:
-    """The number in `value` if that block is final, or the hash, which may be. None for anything else, such as a tag."""
-    if isinstance(value, dict):  # EIP-1898
-        named = value.keys() - {"requireCanonical"}
-        value = value[named.pop()] if named in ({"blockNumber"}, {"blockHash"}) else None
-    if not isinstance(value, str):
+def as_cacheable(call: Call, methods: Mapping[str, str], finalized: int) -> CacheableCall | None:
+    """None if the call's result cannot be in the cache. `methods` is `PoolState.methods`."""
+    path = methods.get(call.method)
+    if path is None:
         return None
-    if (number := number_of(value)) is not None:
-        return number if number <= finalized else None
-    return value if HASH.fullmatch(value) else None
-
-
-def parse_calls(body: bytes, methods: Mapping[str, str], finalized: int) -> list[Call] | None:
-    """The calls of a body; `methods` is `PoolState.methods`. None if responses could not be matched to them safely."""
-    try:
-        is_batch = body.lstrip().startswith(b"[")
-        raw_calls = (
-            [bytes(each) for each in msgspec.json.decode(body, type=list[Raw])] if is_batch else [body]
-        )
-        calls = [_parse_call(text, methods, finalized) for text in raw_calls]
-    except (ValueError, RecursionError):
+    argument = _argument(call.params, path)
+    if argument is None and "." in path:  # a filter may name one block instead of a range
+        argument = _argument(call.params, f"{path.rpartition('.')[0]}.blockHash")
+    block = final_block(argument, finalized)
+    if block is None:
         return None
-    # Otherwise a client could have the result of one call stored for another.
-    distinct = len({call.id for call in calls if _PLAIN_ID.fullmatch(call.id)}) == len(calls)
-    return calls if distinct or len(calls) == 1 else None
+    request = canonical(call.params)
+    key = key_of(call.method, request)
+    return CacheableCall(call.text, call.id, call.method, call.params, block, request, key)
 
 
-def _parse_call(text: bytes, methods: Mapping[str, str], finalized: int) -> Call:
-    call = msgspec.json.decode(text, type=_Request)
-    block = None
-    if (path := methods.get(call.method)) is not None:
-        value = _argument(call.params, path)
-        if value is None and "." in path:  # a filter may name one block instead of a range
-            value = _argument(call.params, f"{path.rpartition('.')[0]}.blockHash")
-        block = final_block(value, finalized)
-    request = "" if block is None else canonical(call.params)
-    return Call(
-        text=text, id=bytes(call.id), method=call.method, params=call.params, request=request, block=block
-    )
+def has_distinct_ids(calls: Sequence[Call]) -> bool:
+    """Whether no node can confuse the ids of a batch, however it decodes them. Otherwise a client could have the result of
+    one call stored for another."""
+    return len({call.id for call in calls if _PLAIN_ID.fullmatch(call.id)}) == len(calls)
 
 
 def _argument(value: Any, path: str) -> Any:
-    for part in path.split("."):
-        if isinstance(value, list) and part.isdecimal() and int(part) < len(value):
-            value = value[int(part)]
+    for name, index in _steps(path):
+        if isinstance(value, list) and index is not None and index < len(value):
+            value = value[index]
+        elif isinstance(value, dict):
+            value = value.get(name)
         else:
-            value = value.get(part) if isinstance(value, dict) else None
+            return None
     return value
 
 
-def result_of(response: Buffer, call_id: bytes) -> Raw | None:
-    """The result of a well-formed, successful response to the call `call_id`; None otherwise, and for `null`."""
-    try:
-        parsed = msgspec.json.decode(response, type=_Response)
-        is_own = msgspec.json.decode(parsed.id) == msgspec.json.decode(call_id)
-    except (ValueError, RecursionError):
-        return None
-    return parsed.result if is_own and parsed.error == NULL and parsed.result != NULL else None
+@cache
+def _steps(path: str) -> list[tuple[str, int | None]]:
+    """Each part of a policy's argument path, as a field name and as a list index."""
+    return [(part, int(part) if part.isdecimal() else None) for part in path.split(".")]
 
 
-def is_empty(result: Raw) -> bool:
+def is_empty(result: Buffer | Raw) -> bool:
     """True for what nodes also return when they lack the data."""
     return _EMPTY.fullmatch(memoryview(result)) is not None
 
@@ -172,9 +135,11 @@ class Finding(Enum):
 
 
 def height_of(result: Raw, block: int | str) -> int | Finding:
-    """The height of the block that a non-empty result is about, after checking that it is the requested `block`."""
+    """The height of the block that a result is about, after checking that it is the requested `block`."""
+    if memoryview(result)[0] == ord('"'):  # as for most reads of state
+        return block if isinstance(block, int) else Finding.NO_HEIGHT
     try:
-        parsed = msgspec.json.decode(result, type=Item | list[Item | str] | str | int)
+        parsed = _RESULT.decode(result)
     except (ValueError, RecursionError):
         return Finding.UNUSABLE
     items = [each for each in (parsed if isinstance(parsed, list) else [parsed]) if isinstance(each, Item)]

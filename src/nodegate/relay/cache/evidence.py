@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
 from msgspec import Raw
 
+from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.relay.cache import logs
-from nodegate.relay.cache.calls import Item, number_of
+from nodegate.relay.cache.calls import Item
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.jsonrpc import Buffer
 
@@ -53,8 +53,7 @@ _NOT_COMPARED = frozenset({"size", "totalDifficulty", "validatorSignature"})
 """The fields of such an object in which correct nodes differ."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Query:
+class Query(msgspec.Struct, frozen=True, kw_only=True):
     """A request that can be repeated at any node: a JSON-RPC call, or a REST request for `target`."""
 
     method: str
@@ -65,7 +64,7 @@ class Query:
     def for_span(self, span: Span) -> Query:
         """The same call for logs, in another range."""
         criteria = {**self.params[0], "fromBlock": hex(span.first), "toBlock": hex(span.last)}
-        return replace(self, params=[criteria])
+        return msgspec.structs.replace(self, params=[criteria])
 
 
 def pack_document(headers: Mapping[str, str], body: Buffer) -> bytes:
@@ -130,11 +129,12 @@ def widened(span: Span, count: int, retained: Span) -> Span:
 def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes) -> bool:
     """Whether another node's logs for a `wider` range prove the `result` for `span`. They must be the same in that span
     and have more outside it, which shows that the node's limit is higher."""
-    located = logs.with_heights(wider)
-    if located is None:
+    heights = logs.heights_of(wider)
+    if heights is None:
         return False
+    located = zip(heights, logs.logs_of(wider), strict=True)
     inside = [log for height, log in located if span.first <= height <= span.last]
-    return len(inside) < len(located) and is_same(query, result, msgspec.json.encode(inside))
+    return len(inside) < len(heights) and is_same(query, result, msgspec.json.encode(inside))
 
 
 # Blocks
@@ -161,12 +161,12 @@ def transaction_count(result: Buffer | Raw) -> int | None:
         # Some chains have no transaction trie, and put zeros in its place.
         has_no_trie = not block.transactions_root.removeprefix("0x").strip("0")
         is_empty = has_no_trie or block.transactions_root == _EMPTY_TRIE
-        return 0 if is_empty and not number_of(block.gas_used) else None
+        return 0 if is_empty and not optional_quantity(block.gas_used) else None
     for index, transaction in enumerate(block.transactions):
         if isinstance(transaction, str):
             continue
         if transaction.block_hash not in {None, block.hash}:
             return None
-        if number_of(transaction.transaction_index) not in {None, index}:
+        if optional_quantity(transaction.transaction_index) not in {None, index}:
             return None
     return len(block.transactions)

@@ -6,14 +6,15 @@ segments that overlap a range are found by one scan."""
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import Raw
 
-from nodegate.relay.cache.calls import Call, Item, canonical, key_of, number_of
+from nodegate.relay.block_ids import parse_block
+from nodegate.relay.cache.calls import CacheableCall, Item, canonical, key_of
 from nodegate.relay.jsonrpc import Buffer
 
 METHOD = "eth_getLogs"
@@ -22,6 +23,9 @@ SEGMENT_BLOCKS = 500
 """No segment spans a multiple of this, which bounds both the scan and the logs that are read in vain."""
 
 _FIELDS = {"fromBlock", "toBlock", "address", "topics"}
+
+_LOGS = msgspec.json.Decoder(list[Item])
+_RAW_LOGS = msgspec.json.Decoder(list[Raw])
 
 
 class Span(NamedTuple):
@@ -55,7 +59,7 @@ class Step(NamedTuple):
     segment: Span | None
 
 
-def parse_query(call: Call) -> LogQuery | None:
+def parse_query(call: CacheableCall) -> LogQuery | None:
     """None unless the call is for the logs of a range of final blocks, with a standard filter."""
     if call.method != METHOD or not isinstance(call.block, int):
         return None
@@ -63,10 +67,10 @@ def parse_query(call: Call) -> LogQuery | None:
     if not isinstance(criteria, dict):
         return None
     criteria = {name: value for name, value in criteria.items() if value is not None}
-    ends = [criteria.get(name) for name in ("fromBlock", "toBlock")]
-    first, last = (number_of(end) if str(end).startswith("0x") else None for end in ends)
+    first = parse_block(criteria.get("fromBlock"))
+    last = parse_block(criteria.get("toBlock"))
     topics = criteria.get("topics", [])
-    if first is None or last != call.block or first > call.block or criteria.keys() - _FIELDS:
+    if not isinstance(first, int) or last != call.block or first > call.block or criteria.keys() - _FIELDS:
         return None
     if not isinstance(topics, list):
         return None
@@ -96,30 +100,33 @@ def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
     return steps
 
 
-def with_heights(result: Buffer | Raw) -> list[tuple[int, Raw]] | None:
-    """The logs of a result, each with its block's number. None unless all have one and are not removed."""
+def heights_of(result: Buffer) -> list[int] | None:
+    """The block number of each log in a result. None unless all have one and are not removed."""
     try:
-        items = msgspec.json.decode(result, type=list[Item])
-        logs = msgspec.json.decode(result, type=list[Raw])
+        items = _LOGS.decode(result)
     except (ValueError, RecursionError):
         return None
     heights = [height for item in items if (height := item.height) is not None and not item.removed]
-    return list(zip(heights, logs, strict=True)) if len(heights) == len(logs) else None
+    return heights if len(heights) == len(items) else None
 
 
-def is_within(located: Iterable[tuple[int, Raw]], span: Span) -> bool:
-    """Whether these logs are all in `span`, and in order."""
-    bounded = [span.first, *(height for height, _ in located), span.last]
+def logs_of(result: Buffer) -> list[Raw]:
+    """The logs of a result that has `heights_of`."""
+    return _RAW_LOGS.decode(result)
+
+
+def is_within(heights: Sequence[int], span: Span) -> bool:
+    """Whether these blocks are all in `span`, and in order."""
+    bounded = [span.first, *heights, span.last]
     return bounded == sorted(bounded)
 
 
-def segments_of(result: Buffer | Raw, span: Span) -> list[tuple[Span, bytes]] | None:
+def segments_of(result: Buffer, span: Span) -> list[tuple[Span, bytes]] | None:
     """Split a node's logs for `span` into segments. None unless they are all in that span, and in order."""
-    located = with_heights(result)
-    if located is None or not is_within(located, span):
+    heights = heights_of(result)
+    if heights is None or not is_within(heights, span):
         return None
-    heights = [height for height, _ in located]
-    logs = [log for _, log in located]
+    logs = logs_of(result)
     return [(part, _encode(heights, logs, part)) for part in _aligned(span)]
 
 

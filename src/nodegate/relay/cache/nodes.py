@@ -11,11 +11,10 @@ from pathlib import Path
 from nodegate import __version__
 from nodegate.haproxy.contract.headers import POOL, SERVER, SOURCE
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
-from nodegate.relay.cache.calls import result_of
 from nodegate.relay.cache.evidence import Query, pack_document
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.http.client import Client
-from nodegate.relay.jsonrpc import to_bytes
+from nodegate.relay.jsonrpc import encode_call, result_of
 
 SPARE_BYTES = 2**20
 """A response may exceed three times the expected size by this much. A larger one counts as none."""
@@ -43,9 +42,9 @@ class Nodes:
                 headers["accept"] = query.accept
             document = await self._request(node, "GET", query.target, headers, b"", max_bytes)
             return None if document is None else pack_document(*document)
-        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": query.method, "params": query.params})
+        body = encode_call(query.method, query.params)
         response = await self.post(pool, state, node, body, max_bytes)
-        result = None if response is None else result_of(response, b"1")
+        result = None if response is None else result_of(response, "1")
         return None if result is None else bytes(result)
 
     async def post(self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int) -> bytes | None:

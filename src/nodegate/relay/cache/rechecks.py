@@ -8,8 +8,6 @@ import random
 from collections import Counter
 from pathlib import Path
 
-from msgspec import Raw
-
 from nodegate.relay.cache import evidence, reports
 from nodegate.relay.cache.calls import is_empty
 from nodegate.relay.cache.compression import Compressed
@@ -19,6 +17,7 @@ from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.tasks import BackgroundTasks
 
 log = logging.getLogger("nodegate.cache")
 
@@ -36,12 +35,10 @@ class Rechecks:
         self._directory = directory
         self._nodes = nodes
         self._hits: Counter[str] = Counter()  # by pool, since the last recheck
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.close()
 
     def is_due(self, cache: PoolCache) -> bool:
         """Count a hit, and say whether to `start` a recheck of it."""
@@ -53,9 +50,7 @@ class Rechecks:
     ) -> None:
         """Recheck the `value` that `entry` has for `query`. `span` has its blocks, unless the query names a hash."""
         self._hits[cache.name] = 0
-        task = asyncio.create_task(self._recheck(cache, query, span, entry, bytes(value)))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(self._recheck(cache, query, span, entry, bytes(value)))
 
     async def _recheck(
         self, cache: PoolCache, query: Query, span: Span | None, entry: Compressed, value: bytes
@@ -92,6 +87,6 @@ class Rechecks:
         """An error is no difference. Nor is an empty result, which may come from pruning, except for retained logs."""
         result = await self._nodes.fetch(cache.name, cache.state, node, query, len(value))
         has_logs = query.method == LOGS and span is not None
-        if result is None or (is_empty(Raw(result)) and not has_logs):
+        if result is None or (is_empty(result) and not has_logs):
             return False
-        return not await asyncio.to_thread(evidence.is_same, query, value, result)
+        return result != value and not await asyncio.to_thread(evidence.is_same, query, value, result)

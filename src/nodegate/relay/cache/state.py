@@ -48,7 +48,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. Entries belong to the chain `identity`; nothing is cached while `finalized` is None.
 
     `methods` maps each cacheable method to the argument that names its block, and `state_methods` are those that read
-    state. `sources` are by node id. `inactive` has the labels of the nodes that are drained, down or in doubt."""
+    state. `sources` are by node id. `inactive` has the labels of the nodes that are drained, down or in doubt. Nodes take
+    batches of `max_batch` calls."""
 
     kind: str
     identity: str
@@ -57,6 +58,7 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     state_methods: frozenset[str] = frozenset()
     sources: dict[str, Source]
     inactive: frozenset[str] = frozenset()
+    max_batch: int = 1
 
     @property
     def is_redundant(self) -> bool:

@@ -1,4 +1,4 @@
-"""Split batches: each part goes to HAProxy as its own request.
+"""Split batches: each part is served like a request of its own.
 
 A batch is split when a call is refused, counted or rate limited separately, when it is too large for a node (`large_batches`), or to
 spare a paid provider the cached calls. Responses keep the order of the calls, which some libraries rely on. A part
@@ -7,28 +7,35 @@ that writes runs alone, so that a later read in the batch sees the write."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
-from http import HTTPStatus
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import replace
 from itertools import groupby
 from operator import attrgetter
 
-from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Outcome
-from nodegate.haproxy.contract.errors import Style, retry_after
+from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Route
+from nodegate.haproxy.contract.headers import CACHED_CALLS
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
-from nodegate.relay.http.server import Request
-from nodegate.relay.jsonrpc import OVER_BUDGET
+from nodegate.relay.http.client import Client
+from nodegate.relay.jsonrpc import OVER_BUDGET, join_batch, parse_call
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.bodies import BodyWriter, failure
-from nodegate.relay.requests.responses import MISSING_RESPONSE, Responses
-from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.block_ranges import BlockRanges, RangeSender
+from nodegate.relay.requests.bodies import HttpResponse, failure
+from nodegate.relay.requests.finality import FinalityTags
+from nodegate.relay.requests.finalized import FinalizedRequests
+from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.parts import BatchWriter, NodePart, Part
+from nodegate.relay.requests.responses import MISSING_RESPONSE
+from nodegate.relay.requests.sender import Sender
+from nodegate.relay.requests.validation import Validator
+from nodegate.relay.tasks import cancel_all
 
 MAX_CONCURRENT_PARTS = 3
 """Per batch, and only for read-only parts."""
 
-Validate = Callable[[bytes], Awaitable[Decision]]
-"""Runs the guard on a body, on the client's behalf."""
+_IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
+"""The routes whose handlers serve a part without a further pass through HAProxy. A broadcast, a quorum read or a notification
+needs that pass: HAProxy has to admit it before several nodes get it, and to record a write for read-your-writes."""
 
 
 def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ...]:
@@ -40,133 +47,115 @@ def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ..
     )
 
 
-async def handle_batch(
-    sender: Sender,
-    calls: Sequence[BatchCall],
-    validate: Validate,
-    *,
-    writer: BatchWriter | None = None,
-    is_charged: bool = False,
-) -> None:
-    """Stream one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
-    if a node fails during a response that was too large to buffer; only then is the body cut off. `writer` continues a
-    response that has begun. `is_charged`: the client has already paid for these calls."""
-    groups: dict[int, list[BatchCall]] = {}
-    for call in calls:
-        groups.setdefault(call.group, []).append(call)
-    waiting, numbers = list(groups.values()), list(groups)
-    writer = writer or BatchWriter(sender.request)
-    parts: dict[int, asyncio.Task[_Part]] = {}  # by index in `waiting`, until they are forwarded
-    started = 0
-    async with AsyncExitStack() as open_parts:
+class Batches:
+    """`gateway` is the client for HAProxy."""
+
+    def __init__(
+        self,
+        gateway: Client,
+        validator: Validator,
+        finalized: FinalizedRequests,
+        ranges: BlockRanges,
+        finality: FinalityTags,
+    ) -> None:
+        self._gateway = gateway
+        self._validator = validator
+        self._finalized = finalized
+        self._ranges = ranges
+        self._finality = finality
+
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        """Raises like `serve`."""
+        calls = await self._validator.validate_calls(sender, request.body)
+        if request.decision.allowed and (hits := sender.request.headers.get(CACHED_CALLS)):
+            calls = group_by_cache(calls, hits)
+        await self.serve(sender, calls, BatchWriter(sender.request))
+
+    async def serve(
+        self, sender: Sender, calls: Sequence[BatchCall], writer: BatchWriter, *, is_charged: bool = False
+    ) -> None:
+        """Stream one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
+        if a node fails during a response that was too large to buffer; only then is the body cut off. `is_charged`: the
+        client has already paid for these calls."""
+        groups: dict[int, list[BatchCall]] = {}
+        for call in calls:
+            groups.setdefault(call.group, []).append(call)
+        waiting = list(groups.values())
+        positions = {group: index for index, group in enumerate(groups)}
+        parts: dict[int, asyncio.Task[Part]] = {}  # by index in `waiting`, until they are forwarded
+        resources: list[AsyncExitStack] = []  # of each part that has started
+        async with AsyncExitStack() as stack:
+            try:
+                for group, run in groupby(calls, key=attrgetter("group")):
+                    index = positions[group]
+                    while _may_start(waiting, following := len(resources), index):
+                        resources.append(await stack.enter_async_context(AsyncExitStack()))
+                        opening = self._open(sender, waiting[following], resources[following], is_charged)
+                        parts[following] = asyncio.create_task(opening)
+                    adjacent = list(run)
+                    await (await parts[index]).forward(len(_ids(adjacent)), writer)
+                    if adjacent[-1] is waiting[index][-1]:
+                        await parts.pop(index).result().finish()
+                        await resources[index].aclose()
+            finally:
+                await cancel_all(parts.values())
+        await writer.end()
+
+    async def _open(
+        self, batch: Sender, calls: Sequence[BatchCall], resources: AsyncExitStack, is_charged: bool
+    ) -> Part:
+        """Begin to serve a part. Its memory and its connection are released with `resources`."""
+        reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
+        sender = Sender(self._gateway, batch.request, reservation)
+        text = join_batch(call.text for call in calls) if len(calls) > 1 else calls[0].text
+        decision = await self._decide(sender, calls, text, is_charged)
         try:
-            for number, group in groupby(calls, key=attrgetter("group")):
-                index, adjacent = numbers.index(number), tuple(group)
-                while started < min(len(waiting), index + MAX_CONCURRENT_PARTS) and (
-                    started == index
-                    or all(call.is_read_only for each in waiting[index : started + 1] for call in each)
-                ):
-                    parts[started] = asyncio.create_task(
-                        _send_part(sender, waiting[started], validate, open_parts, is_charged)
-                    )
-                    started += 1
-                await (await parts[index]).forward(adjacent, writer)
-                if adjacent[-1] is waiting[index][-1]:
-                    await parts.pop(index).result().close()
-        finally:
-            for part in parts.values():
-                part.cancel()
-            await asyncio.gather(*parts.values(), return_exceptions=True)
-    return await writer.end()
+            if decision and decision.route is Route.FINALIZED and len(calls) > 1:
+                parsed = ParsedRequest(decision, text, [parse_call(call.text) for call in calls])
+                return await self._finalized.open_part(sender, parsed, resources)
+            response = await resources.enter_async_context(self._respond(sender, decision, text))
+        except OSError:
+            response = failure(MISSING_RESPONSE)
+        except OverBudget:
+            response = failure(OVER_BUDGET)
+        return NodePart(response, _ids(calls), reservation)
+
+    async def _decide(
+        self, sender: Sender, calls: Sequence[BatchCall], text: bytes, is_charged: bool
+    ) -> Decision | None:
+        """The decision on a part. None leaves it to HAProxy, whose guard also knows what clients have sent and seen."""
+        # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
+        is_large = len(text) > MAX_BUFFERED_BODY_BYTES
+        if not is_charged and not is_large and not any(call.route in _IN_PLACE for call in calls):
+            return None
+        decision = await self._validator.validate(sender.request, text)
+        if decision.route in _IN_PLACE:
+            return decision
+        if not decision.allowed or decision.route is not Route.NODE:
+            return None
+        return decision.uncached().without_cost() if is_charged else decision.uncached()
+
+    def _respond(
+        self, sender: Sender, decision: Decision | None, text: bytes
+    ) -> AbstractAsyncContextManager[HttpResponse]:
+        if decision is None or decision.route is Route.NODE:
+            return sender.send(text, decision)
+        call = parse_call(text)
+        if decision.route is Route.FINALIZED:
+            return self._finalized.respond(sender, decision, call, is_part=True)
+        decision = admitted(decision, sender.request)
+        if decision.route is Route.FINALITY:
+            return self._finality.respond(sender, decision, call)
+        return self._ranges.respond(RangeSender(sender), decision, call)
 
 
-async def _send_part(
-    sender: Sender,
-    calls: Sequence[BatchCall],
-    validate: Validate,
-    open_parts: AsyncExitStack,
-    is_charged: bool,
-) -> _Part:
-    text = b"[" + b",".join(call.text for call in calls) + b"]" if len(calls) > 1 else calls[0].text
-    # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
-    decision = (
-        (await validate(text)).uncached() if is_charged or len(text) > MAX_BUFFERED_BODY_BYTES else None
-    )
-    if decision and (not decision.allowed or decision.outcome is Outcome.FAN_OUT):
-        decision = None
-    if decision and is_charged:
-        decision = decision.without_cost()
-    exchange = await open_parts.enter_async_context(AsyncExitStack())
-    try:
-        response = await exchange.enter_async_context(sender.send(text, decision))
-    except OSError:
-        response = failure(MISSING_RESPONSE)
-    except OverBudget:
-        response = failure(OVER_BUDGET)
-    is_limited = response.status == HTTPStatus.TOO_MANY_REQUESTS and response.rest is None
-    return _Part(
-        responses=Responses(response, _ids(calls), sender.reservation),
-        retry_after=response.headers.get("retry-after", "") if is_limited else None,
-        exchange=exchange,
-    )
+def _may_start(parts: Sequence[Sequence[BatchCall]], index: int, current: int) -> bool:
+    """Whether the part at `index` may start while the responses of the part at `current` are due."""
+    if index >= min(len(parts), current + MAX_CONCURRENT_PARTS):
+        return False
+    return index == current or all(call.is_read_only for part in parts[current : index + 1] for call in part)
 
 
 def _ids(calls: Iterable[BatchCall]) -> list[str]:
     """The ids of the calls that get a response; null for an invalid call."""
     return [call.id or "null" for call in calls if call.id != NO_ID]
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _Part:
-    """The responses to a part of the batch. `retry_after` is None unless a rate limit has refused it."""
-
-    responses: Responses
-    retry_after: str | None
-    exchange: AsyncExitStack
-
-    async def forward(self, calls: Sequence[BatchCall], writer: BatchWriter) -> None:
-        """Forward the responses to these calls, which are next in order."""
-        for call_id in _ids(calls):
-            chunks = self.responses.for_call(call_id)
-            if self.retry_after is not None:
-                writer.add_rate_limited(b"".join([chunk async for chunk in chunks]), self.retry_after)
-                continue
-            await writer.add(await anext(chunks))
-            async for chunk in chunks:
-                await writer.body.write(chunk)
-
-    async def close(self) -> None:
-        await self.responses.finish()
-        await self.exchange.aclose()
-
-
-class BatchWriter:
-    """The array of responses to the client. Libraries retry after status 429, which is safe only if no call was
-    executed. So the status is held back until a call is allowed, or the batch ends."""
-
-    def __init__(self, request: Request) -> None:
-        self.body = BodyWriter(request, RESPONSE_HEADERS)
-        self._begun = False
-        self._rate_limited: list[bytes] = []
-        self._retry_after = 1
-
-    def add_rate_limited(self, text: bytes, wait: str) -> None:
-        """Add the response to a rate-limited call, with its Retry-After in seconds."""
-        self._rate_limited.append(text)
-        self._retry_after = max(self._retry_after, int(wait) if wait.isdecimal() else 1)
-
-    async def add(self, text: bytes) -> None:
-        before, self._rate_limited = self._rate_limited, []
-        for each in (*before, text):
-            await self.body.write((b"," if self._begun else b"[") + each)
-            self._begun = True
-
-    async def end(self) -> None:
-        if self._rate_limited and not self._begun:
-            self.body.status = HTTPStatus.TOO_MANY_REQUESTS
-            self.body.headers["retry-after"] = retry_after(Style.JSON_RPC, str(self._retry_after))
-        if self._rate_limited:
-            await self.add(self._rate_limited.pop())
-        if self._begun:
-            await self.body.write(b"]")
-        return await self.body.end()

@@ -5,12 +5,11 @@ the chain, or an error."""
 from __future__ import annotations
 
 import asyncio
-import json
 import re
 import time
 import zlib
-from collections.abc import Iterator, Mapping
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, NamedTuple, Self
@@ -19,12 +18,13 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import BlockRef, Heights
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.relay.jsonrpc import CallFailed, error_object, error_responses, json_field, to_bytes
+from nodegate.relay.block_ids import LATEST, PENDING, range_bound
+from nodegate.relay.jsonrpc import Call, CallFailed, error_object, error_responses, items_of, json_field
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import fetch_block, requiring
-from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse, failure
-from nodegate.relay.requests.responses import MISSING_RESPONSE, ids_in
-from nodegate.relay.requests.scanner import items_of
+from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, failure
+from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.responses import MISSING_RESPONSE, as_response_to
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
 
 MAX_PARTS = 200
@@ -58,56 +58,86 @@ class _Limit(NamedTuple):
     until: float
 
 
+class RangeSender:
+    """Sends the calls for a range and for its parts. `encoded`: the client gets the response to the whole range as it is, so
+    that may be compressed."""
+
+    def __init__(self, sender: Sender, *, encoded: bool = False) -> None:
+        self.sender = sender
+        self._encoded = encoded
+
+    def send(
+        self, call: Call, decision: Decision, *, whole: bool
+    ) -> AbstractAsyncContextManager[HttpResponse]:
+        """See `Sender.send`."""
+        return self.sender.send(call.text, decision, whole=whole, encoded=self._encoded and not whole)
+
+
 class BlockRanges:
     def __init__(self) -> None:
         self._limits: dict[tuple[str, str], _Limit] = {}  # by pool and method
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> None:
-        """Handle an allowed call. Raises OverBudget and OSError once the response has begun."""
-        call = json.loads(body)
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        """Raises OverBudget, and OSError once the response has begun."""
+        decision = admitted(request.decision, sender.request)
+        async with self.respond(RangeSender(sender, encoded=True), decision, request.calls[0]) as response:
+            await sender.relay(response)
+
+    @asynccontextmanager
+    async def respond(
+        self, ranges: RangeSender, decision: Decision, call: Call
+    ) -> AsyncIterator[HttpResponse]:
+        """The response to an admitted call. Raises OverBudget."""
+        sender = ranges.sender
         try:
             requested = parse_range(call, heights_of(sender.request).head)
         except Malformed:
             requested = None
-        key, refusal = (sender.pool, decision.call.method), None
+        key = sender.pool, decision.call.method
         blocks, until = self._limits.get(key, (0, 0.0))
+        refusal = None
         # A remembered limit only saves a request. It never refuses one: that is up to a node.
         if requested is None or until < time.monotonic() or not blocks < len(requested) <= blocks * MAX_PARTS:
             async with AsyncExitStack() as stack:
                 try:
-                    response = await stack.enter_async_context(sender.send(body, decision, encoded=True))
+                    response = await stack.enter_async_context(ranges.send(call, decision, whole=False))
                 except OSError:
                     response = failure(MISSING_RESPONSE)
                 refusal = _error_in(response)
                 if requested is None or (limit := parse_block_limit(refusal)) is None:
-                    return await sender.relay(response, decision.id)
-            blocks, decision = limit, decision.without_cost()
+                    yield await as_response_to(call.id, response, sender.reservation)
+                    return
+            blocks = limit
+            decision = decision.without_cost()
             if blocks and holds_for_any_filter(refusal):
                 self._limits[key] = _Limit(blocks, time.monotonic() + LIMIT_TTL)
         try:
-            items = await _fetch_parts(sender, call, decision, requested, blocks, refusal)
+            response = _combined(
+                call.id, await _fetch_parts(ranges, call, decision, requested, blocks, refusal)
+            )
         except CallFailed as failed:
             headers = {**RESPONSE_HEADERS, **failed.headers}
-            error = error_responses([decision.id], failed.error)
-            return await sender.request.respond(failed.status, headers, error)
-        return await _write_result(sender, decision.id, items)
+            error = error_responses([call.id], failed.error)
+            response = HttpResponse(status=failed.status, headers=headers, body=error)
+        yield response
 
 
 async def _fetch_parts(
-    sender: Sender, call: dict[str, Any], decision: Decision, requested: Range, blocks: int, refusal: object
+    ranges: RangeSender, call: Call, decision: Decision, requested: Range, blocks: int, refusal: object
 ) -> list[memoryview]:
     """Fetch a range in parts. If a reorg could affect it, its last block must be the same before and after that.
     Raises CallFailed and OverBudget."""
+    sender = ranges.sender
     if requested.last <= _settled_block(heights_of(sender.request)):
-        return await _RangeFetcher(sender, call, decision).fetch(requested, blocks, refusal)
+        return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
     reserved = sender.reservation.size
     for _ in range(MAX_FETCHES):
         last = await _last_block(sender, decision, requested)
         if last is None or last.height < requested.first:  # as for any node, the parts' responses decide
-            return await _RangeFetcher(sender, call, decision).fetch(requested, blocks, refusal)
-        height = last.height if requested.end == "latest" else requested.last
+            return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
+        height = last.height if requested.end == LATEST else requested.last
         pinned = replace(requested, last=height, end=hex(height))
-        fetcher = _RangeFetcher(sender, call, requiring(decision, height))
+        fetcher = _RangeFetcher(ranges, call, requiring(decision, height))
         items = await fetcher.fetch(pinned, blocks, refusal)
         if await fetch_block(sender, requiring(decision, height), pinned.end) == last:
             return items
@@ -119,7 +149,7 @@ async def _fetch_parts(
 
 async def _last_block(sender: Sender, decision: Decision, requested: Range) -> BlockRef | None:
     """The last block of a range. None for `pending`, or if a node has no block at that height."""
-    return None if requested.end == "pending" else await fetch_block(sender, decision, requested.end)
+    return None if requested.end == PENDING else await fetch_block(sender, decision, requested.end)
 
 
 def _settled_block(heights: Heights) -> int:
@@ -127,21 +157,20 @@ def _settled_block(heights: Heights) -> int:
     return max((heights.head or 0) - MAX_REORG_BLOCKS, heights.final or 0)
 
 
-async def _write_result(sender: Sender, call_id: str, parts: list[memoryview]) -> None:
-    """Send the items of all parts as one result. Each part is released once it is sent."""
-    writer = BodyWriter(sender.request, RESPONSE_HEADERS)
-    await writer.write(b'{"jsonrpc":"2.0","id":%s,"result":[' % call_id.encode())
+def _combined(call_id: str, parts: list[memoryview]) -> HttpResponse:
+    """The items of all parts as one result. Each part is freed once it is copied, so their reservation covers it."""
+    body = bytearray(b'{"jsonrpc":"2.0","id":%b,"result":[' % call_id.encode())
     while parts:
-        await writer.write(parts[0])
-        sender.reservation.release(len(parts.pop(0)))
-        await writer.write(b"," if parts else b"")
-    await writer.write(b"]}")
-    return await writer.end()
+        body += parts.pop(0)
+        if parts:
+            body += b","
+    body += b"]}"
+    return HttpResponse(status=HTTPStatus.OK, headers=RESPONSE_HEADERS, body=body)
 
 
 class _RangeFetcher:
-    def __init__(self, sender: Sender, call: dict[str, Any], decision: Decision) -> None:
-        self._sender = sender
+    def __init__(self, ranges: RangeSender, call: Call, decision: Decision) -> None:
+        self._ranges = ranges
         self._call = call
         self._decision = decision
         self._count = 0
@@ -163,28 +192,22 @@ class _RangeFetcher:
 
     async def _fetch_part(self, part: Range) -> list[memoryview]:
         async with self._slots:
-            decision, self._decision = self._decision, self._decision.without_cost()
+            decision = self._decision
+            self._decision = decision.without_cost()
             try:
-                response = await self._sender.fetch(
-                    to_bytes({**with_range(self._call, part), "id": 1}), decision
-                )
+                async with self._ranges.send(with_range(self._call, part), decision, whole=True) as response:
+                    items = items_of(response.body, self._call.id)
             except OSError as cause:
                 raise CallFailed(_PART_FAILED, HTTPStatus.BAD_GATEWAY) from cause
             except OverBudget:
                 raise CallFailed(TOO_LARGE) from None
-        if (items := await result_items(response)) is not None:
+        if items is not None:
             return [items]
         refusal = _error_in(response) or _PART_FAILED
         limit = parse_block_limit(refusal)
         if limit is None or len(part) == 1:
             raise CallFailed(refusal, response.status, response.headers.get("retry-after", ""))
         return await self.fetch(part, limit, refusal)
-
-
-async def result_items(response: HttpResponse) -> memoryview | None:
-    """`items_of` the whole response to a call with the id 1; None also where it is truncated, or the response to another call."""
-    items = items_of(response.body)
-    return items if items is not None and await ids_in(response.body) == ["1"] else None
 
 
 def _error_in(response: HttpResponse) -> object:
@@ -195,7 +218,7 @@ def _error_in(response: HttpResponse) -> object:
     if response.headers.get("content-encoding", "") == "gzip":
         with suppress(zlib.error):
             text = zlib.decompressobj(wbits=31).decompress(text, CHUNK_BYTES)
-    error = json_field(text, "error")
+    error = json_field(text, "error") if b'"error"' in text else None
     return error if isinstance(error, dict) else None
 
 
@@ -259,24 +282,19 @@ class Range:
             yield replace(self, first=first, last=last, end=self.end if last == self.last else hex(last))
 
 
-def parse_range(call: Mapping[str, Any], head: int | None) -> Range:
+def parse_range(call: Call, head: int | None) -> Range:
     """Parse the range of a call like eth_getLogs. Raises Malformed unless its ends are numbers or the newest block."""
-    criteria = call["params"][0]
-    end = criteria.get("toBlock") or "latest"
-    last = head if end in {"latest", "pending"} else _number(end)
-    if last is None:
-        raise Malformed("the head is not known")
-    return Range(first=_number(criteria.get("fromBlock")), last=last, end=end)
+    criteria = call.params[0] if isinstance(call.params, list) and call.params else None
+    if not isinstance(criteria, dict):
+        raise Malformed("the call has no filter")
+    end = criteria.get("toBlock") or LATEST
+    first = range_bound(criteria.get("fromBlock"))
+    last = head if end in (LATEST, PENDING) else range_bound(end)
+    if first is None or last is None or first > last:
+        raise Malformed("the blocks of the range are not known")
+    return Range(first=first, last=last, end=end)
 
 
-def with_range(call: Mapping[str, Any], part: Range) -> dict[str, Any]:
-    criteria, *others = call["params"]
-    return {**call, "params": [{**criteria, "fromBlock": hex(part.first), "toBlock": part.end}, *others]}
-
-
-def _number(text: object) -> int:
-    if text == "earliest":
-        return 0
-    if not isinstance(text, str) or not text.startswith("0x"):
-        raise Malformed(f"{text} is not a block number")
-    return int(text, 16)
+def with_range(call: Call, part: Range) -> Call:
+    criteria, *others = call.params
+    return call.with_params([{**criteria, "fromBlock": hex(part.first), "toBlock": part.end}, *others])

@@ -11,7 +11,7 @@ from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import FLOOR
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.http.server import Request
-from nodegate.relay.jsonrpc import json_field, parsed_size, to_bytes
+from nodegate.relay.jsonrpc import encode_call, json_field, parsed_size
 from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.sender import Sender
 
@@ -34,7 +34,7 @@ async def fetch_block(
 ) -> BlockRef | None:
     """The block with this number or tag, fetched free of charge in the lane of a call with `decision`. None without a
     result. Raises OverBudget."""
-    body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": "eth_getBlockByNumber", "params": [name, False]})
+    body = encode_call("eth_getBlockByNumber", [name, False])
     try:
         async with sender.send(body, decision.without_cost(), whole=True, node=node) as response:
             return await block_in_response(sender, response)

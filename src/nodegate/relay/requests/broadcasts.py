@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from http import HTTPStatus
 from pathlib import Path
 
 from nodegate.haproxy.contract.decision import NO_ID, Decision
-from nodegate.relay.jsonrpc import OVER_BUDGET, json_field
+from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.reads import NodeClient
 from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES, HttpResponse, failure
+from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.responses import MISSING_RESPONSE
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.tasks import BackgroundTasks
 
 MAX_ATTEMPTS_PER_NODE = 4
 """Requests per wanted node, at most: HAProxy may pick the same node again."""
@@ -25,16 +26,17 @@ class Broadcasts:
     def __init__(self, path: Path) -> None:
         self._socket_path = path
         self._reads: dict[str, NodeClient] = {}
-        self._copies: set[asyncio.Task[None]] = set()
+        self._copies = BackgroundTasks()
 
     async def close(self) -> None:
-        for task in self._copies:
-            task.cancel()
+        await self._copies.close()
         for reads in self._reads.values():
             await reads.session.close()
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> None:
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         """Send an allowed call to the decided number of nodes; the first success wins, else the client's own node."""
+        decision = admitted(request.decision, sender.request)
+        body = request.body
         if (reads := self._reads.get(sender.pool)) is None:
             reads = self._reads[sender.pool] = NodeClient(sender.pool, self._socket_path)
         assert decision.allowed is not None
@@ -42,9 +44,7 @@ class Broadcasts:
         # The copies outlive the client's request, so they have their own reservation.
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
-            copies = asyncio.create_task(_send_copies(reads, body, decision.id, nodes, accepted))
-            self._copies.add(copies)
-            copies.add_done_callback(self._copies.discard)
+            copies = self._copies.start(_send_copies(reads, body, decision.id, nodes, accepted))
             copies.add_done_callback(lambda _: reservation.release())
         else:
             accepted.set_result(b"")
@@ -73,9 +73,7 @@ async def _send_as_client(sender: Sender, decision: Decision, body: bytes) -> by
 
 def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
     """True if the node accepted the transaction. Other nodes may already have it by gossip, and return an error."""
-    if len(response) > CHUNK_BYTES or json_field(response, "result") is None:
-        return False
-    return call_id == NO_ID or json_field(response, "id") == json.loads(call_id)
+    return call_id != NO_ID and len(response) <= CHUNK_BYTES and result_of(response, call_id) is not None
 
 
 async def _send_copies(

@@ -2,151 +2,171 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
 from http import HTTPStatus
+from itertools import groupby
 
-from nodegate.relay.cache.calls import Call
-from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
-from nodegate.relay.cache.store import PoolCache
-from nodegate.relay.jsonrpc import Buffer
-from nodegate.relay.memory.budget import OverBudget, Reservation
-from nodegate.relay.requests.batches import Validate
-from nodegate.relay.requests.bodies import BodyWriter, HttpResponse
-from nodegate.relay.requests.cache_access import (
-    CacheAccess,
-    for_nodes,
-    hit_headers,
-    source_of,
-    unfinalized_header,
-    with_results,
-)
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.relay.cache.calls import CacheableCall
+from nodegate.relay.cache.compression import Compressed
+from nodegate.relay.jsonrpc import Buffer, Call, join_batch, result_of, result_response
+from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, read_ahead
+from nodegate.relay.requests.cache_access import CacheAccess, for_nodes, miss_headers, source_of
 from nodegate.relay.requests.cached_logs import read_segments
-from nodegate.relay.requests.responses import Responses
+from nodegate.relay.requests.hits import charge_hits
+from nodegate.relay.requests.parsed import ParsedRequest
+from nodegate.relay.requests.parts import MAX_PARSED_BYTES, BatchWriter, NodePart
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.validation import Validator
 
 
 class CachedBatch:
-    """Streams the responses to a batch in order. Its misses go to a node together."""
+    """The `Part` for a batch whose ids are distinct. Its misses go to a node together.
 
-    def __init__(self, sender: Sender, access: CacheAccess, validate: Validate) -> None:
-        self._sender = sender
-        self._access = access
-        self._cache = access.cache
-        self._admission = access.admission
-        self._validate = validate
-        self._entries: Mapping[str, Compressed | None] = {}
-        self._logs: dict[bytes, list[Buffer]] = {}  # by call id
-        self._fetched: list[tuple[Call, Buffer]] = []
-        self._fetched_bytes = 0
+    After `open`, `headers` are those for the client. `failure` is set if there are no hits, and the node's status is an error."""
 
-    async def serve(self, calls: Sequence[Call]) -> None:
-        sender, cacheable = self._sender, [call for call in calls if call.block is not None]
-        await self._admission.wait_for(self._cache, [call.key for call in cacheable])
-        for call in cacheable:
-            if (found := await read_segments(self._access, call, sender.reservation)) is not None:
-                self._logs[call.id] = found
-        self._entries = await _reserved(self._cache, [call.key for call in cacheable], sender.reservation)
-        hits = {call.id: call for call in cacheable if call.id in self._logs or call.key in self._entries}
-        misses = [call for call in calls if call.id not in hits]
-        self._cache.count(hits=len(hits), misses=len(cacheable) - len(hits))
-        headers = {**RESPONSE_HEADERS, "x-cache": "miss"}
-        if hits:
-            headers = hit_headers(
-                await self._validate(_batch_of(hits.values())), "partial" if misses else "hit"
-            )
-        writer = BodyWriter(sender.request, headers)
-        try:
-            if not misses:
-                await self._write(writer, calls, hits, None, "")
-                return await writer.end()
-            async with self._send(misses) as response:
-                if not hits and response.status != HTTPStatus.OK:
-                    return await sender.relay(response)
-                responses = Responses(response, [call.id.decode() for call in misses], sender.reservation)
-                await self._write(writer, calls, hits, responses, source_of(response))
-                await responses.finish()
-            unfinalized = await self._admission.offer(self._cache, source_of(response), self._fetched)
-            if not writer.has_started:
-                writer.headers.update(unfinalized_header(sender, unfinalized))
-            return await writer.end()
-        except (OSError, OverBudget):
-            if not writer.has_started:
-                raise
-            raise ConnectionResetError from None
-
-    @asynccontextmanager
-    async def _send(self, calls: Sequence[Call]) -> AsyncIterator[HttpResponse]:
-        body = _batch_of(calls)
-        decision = for_nodes(await self._validate(body), self._sender)
-        async with self._sender.send(body, decision if decision.allowed else None) as response:
-            yield response
-
-    async def _write(
-        self,
-        writer: BodyWriter,
-        calls: Sequence[Call],
-        hits: Mapping[bytes, Call],
-        fetched: Responses | None,
-        node: str,
+    def __init__(
+        self, sender: Sender, request: ParsedRequest, access: CacheAccess, validator: Validator
     ) -> None:
-        for index, call in enumerate(calls):
-            await writer.write(b"," if index else b"[")
-            if fetched is not None and call.id not in hits:
-                await self._write_miss(writer, call, fetched, node)
-                continue
-            with self._sender.reservation.budget.reserve(self._sender.reservation.client) as reservation:
-                parts = self._logs.pop(call.id, None) or await self._load(call, calls[index:], reservation)
-                if parts is not None:
-                    for part in with_results(call.id, *parts):
-                        await writer.write(part)
-                    continue
-            async with self._send([call]) as response:  # the entry is damaged, or has just been evicted
-                again = Responses(response, [call.id.decode()], self._sender.reservation)
-                await self._write_miss(writer, call, again, "")
-        await writer.write(b"]")
+        self.headers = dict(RESPONSE_HEADERS)
+        self.failure: HttpResponse | None = None
+        self._sender = sender
+        self._request = request
+        self._access = access
+        self._validator = validator
+        self._calls = [access.as_cacheable(call) or call for call in request.calls]
+        self._hits: dict[str, CacheableCall] = {}  # by call id, until they are written
+        self._entries: Mapping[str, Compressed | None] = {}
+        self._logs: dict[str, list[Buffer]] = {}  # results from segments, by call id
+        self._misses: NodePart | None = None
+        self._next = 0
 
-    async def _load(self, call: Call, rest: Sequence[Call], reservation: Reservation) -> list[Buffer] | None:
-        """The result of a call that hit. `rest` are the calls from it on, whose entries may not be loaded yet."""
-        if call.key in self._entries and self._entries[call.key] is None:
-            self._sender.reservation.release(_size(self._entries))
-            keys = [each.key for each in rest if each.block is not None and each.key in self._entries]
-            self._entries = await _reserved(self._cache, keys, self._sender.reservation)
-        result = await self._access.result_of(call, self._entries.get(call.key), reservation)
-        return None if result is None else [result]
+    async def open(self, resources: AsyncExitStack, *, is_part: bool) -> None:
+        """Look the calls up, and send the misses. See `charge_hits` for `is_part`. Raises OSError and OverBudget."""
+        cacheable = [call for call in self._calls if isinstance(call, CacheableCall)]
+        if hits := await self._look_up(cacheable):
+            _, decision = await self._subset(hits)
+            if (headers := await charge_hits(self._sender, decision, is_part=is_part)) is not None:
+                self.headers = headers
+                self._hits = {call.id: call for call in hits}
+        self._access.cache.count(hits=len(self._hits), misses=len(cacheable) - len(self._hits))
+        if misses := [call for call in self._calls if call.id not in self._hits]:
+            await self._send(misses, resources)
+        if self._hits:
+            self.headers["x-cache"] = "partial" if misses else "hit"
 
-    async def _write_miss(self, writer: BodyWriter, call: Call, responses: Responses, node: str) -> None:
-        """Forward a node's response, and keep a copy for the cache while it fits."""
-        reservation = self._sender.reservation
-        copy = bytearray() if node and call.block is not None else None
-        async for chunk in responses.for_call(call.id.decode()):
-            await writer.write(chunk)
-            if copy is not None and len(copy) < MAX_VALUE_BYTES and reservation.try_grow(len(chunk)):
-                copy += chunk
-            elif copy is not None:
-                reservation.release(len(copy))
-                copy = None
-        if copy is not None:
-            self._fetched.append((call, copy))
-            self._fetched_bytes += len(copy)
-        if self._fetched_bytes > MAX_VALUE_BYTES // 8:
-            await self._admission.offer(self._cache, node, self._fetched)
-            reservation.release(self._fetched_bytes)
-            self._fetched, self._fetched_bytes = [], 0
+    async def forward(self, count: int, writer: BatchWriter) -> None:
+        calls = self._calls[self._next : self._next + count]
+        self._next += count
+        for is_hit, run in groupby(calls, key=lambda call: call.id in self._hits):
+            if is_hit:
+                await self._write_hits([self._hits[call.id] for call in run], writer)
+            else:
+                assert self._misses is not None
+                await self._misses.forward(len(list(run)), writer)
 
+    async def finish(self) -> None:
+        if self._misses is not None:
+            await self._misses.finish()
 
-def _batch_of(calls: Iterable[Call]) -> bytes:
-    return b"[" + b",".join(call.text for call in calls) + b"]"
+    async def _look_up(self, calls: Sequence[CacheableCall]) -> list[CacheableCall]:
+        """The calls that hit."""
+        cache = self._access.cache
+        keys = [call.key for call in calls]
+        await self._access.admission.wait_for(cache, keys)
+        if cache.settings.combine_log_ranges:
+            for call in calls:
+                if (found := await read_segments(self._access, call, self._sender.reservation)) is not None:
+                    self._logs[call.id] = found
+        await self._load(keys)
+        return [call for call in calls if call.key in self._entries or call.id in self._logs]
+
+    async def _load(self, keys: Sequence[str]) -> None:
+        """Replace the entries in memory with as many of these as one read loads."""
+        self._sender.reservation.release(_size(self._entries))
+        self._entries = {}
+        entries = await self._access.cache.get(keys)
+        await self._sender.reservation.grow(_size(entries))
+        self._entries = entries
+
+    async def _subset(self, calls: Sequence[Call]) -> tuple[bytes, Decision]:
+        """The batch of these calls alone, and the guard's decision on it."""
+        if len(calls) == len(self._calls):
+            return self._request.body, self._request.decision
+        body = join_batch(call.text for call in calls)
+        return body, await self._validator.validate(self._sender.request, body)
+
+    async def _send(self, calls: Sequence[Call], resources: AsyncExitStack) -> None:
+        sender = self._sender
+        body, decision = await self._subset(calls)
+        # The policy may have changed since the batch was admitted.
+        sending = sender.send(body, for_nodes(decision, sender, body) if decision.allowed else None)
+        response = await resources.enter_async_context(sending)
+        response = await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
+        node = source_of(response)
+        admission = self._access.admission
+
+        async def offer_streamed(index: int, text: bytearray) -> None:
+            if isinstance(call := calls[index], CacheableCall):
+                await admission.offer(self._access.cache, node, [(call, result_of(text, call.id))])
+
+        ids = [call.id for call in calls]
+        if response.status != HTTPStatus.OK:
+            self.failure = None if self._hits else response
+            self._misses = NodePart(response, ids, sender.reservation)
+            return
+        self._misses = NodePart(response, ids, sender.reservation, offer_streamed)
+        results = [
+            (call, parsed.result)
+            for call, parsed in zip(calls, self._misses.parsed or (), strict=False)
+            if isinstance(call, CacheableCall)
+        ]
+        self.headers |= miss_headers(sender, await admission.offer(self._access.cache, node, results))
+
+    async def _write_hits(self, calls: Sequence[CacheableCall], writer: BatchWriter) -> None:
+        """Small results are written together, in chunks."""
+        chunk: list[bytes] = []
+        size = 0
+        for call in calls:
+            entry = self._entries.get(call.key)
+            result = None
+            if entry is not None and entry.size <= CHUNK_BYTES and call.id not in self._logs:
+                result = self._access.result_in(entry, call)
+            if result is not None:
+                chunk.append(result_response(call.id, result))
+                size += len(chunk[-1])
+            if chunk and (result is None or size > CHUNK_BYTES or call is calls[-1]):
+                await writer.add(b",".join(chunk))
+                chunk.clear()
+                size = 0
+            if result is None:
+                await self._write_large_hit(call, writer)
+            del self._hits[call.id]
+
+    async def _write_large_hit(self, call: CacheableCall, writer: BatchWriter) -> None:
+        """Write a hit that needs memory of its own, or whose entry is not loaded yet."""
+        sender = self._sender
+        with sender.reservation.budget.reserve(sender.reservation.client) as reservation:
+            parts = self._logs.pop(call.id, None)
+            if parts is None and self._entries.get(call.key) is None:
+                await self._load([each.key for each in self._hits.values()])
+            if parts is None and (entry := self._entries.get(call.key)) and reservation.try_grow(entry.size):
+                result = self._access.result_in(entry, call)
+                parts = None if result is None else [result]
+            if parts is not None:
+                await writer.add(b'{"jsonrpc":"2.0","id":%b,"result":' % call.id.encode())
+                for part in (*parts, b"}"):
+                    await writer.body.write(part)
+                return
+        # The entry is damaged, has just been evicted, or does not fit into memory. The client has paid for a hit.
+        decision = await self._validator.validate(sender.request, call.text)
+        decision = for_nodes(decision, sender, call.text).without_cost()
+        async with sender.send(call.text, decision if decision.allowed else None) as response:
+            fetched = NodePart(response, [call.id], sender.reservation)
+            await fetched.forward(1, writer)
+            await fetched.finish()
 
 
 def _size(entries: Mapping[str, Compressed | None]) -> int:
-    return sum(len(entry.frame) for entry in entries.values() if entry)
-
-
-async def _reserved(
-    cache: PoolCache, keys: Sequence[str], reservation: Reservation
-) -> Mapping[str, Compressed | None]:
-    """`PoolCache.get` within the memory budget."""
-    entries = await cache.get(keys)
-    await reservation.grow(_size(entries))
-    return entries
+    return sum([len(entry.frame) for entry in entries.values() if entry])

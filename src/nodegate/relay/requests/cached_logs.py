@@ -4,25 +4,23 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from http import HTTPStatus
-from typing import Any
-
-import msgspec
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.cache import logs
-from nodegate.relay.cache.calls import Call, canonical, parse_calls, result_of
+from nodegate.relay.cache.calls import CacheableCall
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.store import PoolCache
-from nodegate.relay.http.client import Client
-from nodegate.relay.jsonrpc import Buffer
+from nodegate.relay.jsonrpc import Buffer, Call, items_of, result_response
 from nodegate.relay.memory.budget import OverBudget, Reservation
+from nodegate.relay.requests.block_ranges import RangeSender
 from nodegate.relay.requests.bodies import HttpResponse, read_ahead
-from nodegate.relay.requests.cache_access import CacheAccess, source_of, with_headers, with_results
+from nodegate.relay.requests.cache_access import CacheAccess, as_miss
+from nodegate.relay.requests.coalescing import Flight
+from nodegate.relay.requests.hits import charge_hits
 from nodegate.relay.requests.sender import Sender
 
 MAX_SEGMENTS = 12_000
@@ -32,17 +30,11 @@ MAX_GAPS = 4
 """Calls to nodes for one range. With more gaps, everything from the first to the last is fetched at once."""
 
 
-async def read_logs(access: CacheAccess, call: Call, reservation: Reservation) -> list[Buffer] | None:
-    """The result of a call for a range, in parts; None unless all of it is cached."""
-    if access.cache.settings.combine_log_ranges:
-        return await read_segments(access, call, reservation)
-    result = await access.load(call, reservation)
-    return None if result is None else [result]
-
-
-async def read_segments(access: CacheAccess, call: Call, reservation: Reservation) -> list[Buffer] | None:
-    """The same from segments; None also for other calls, and if ranges are not combined."""
-    query = logs.parse_query(call) if access.cache.settings.combine_log_ranges else None
+async def read_segments(
+    access: CacheAccess, call: CacheableCall, reservation: Reservation
+) -> list[Buffer] | None:
+    """The result of a call for a range, in parts. None unless segments cover all of it, and for other calls."""
+    query = logs.parse_query(call)
     if query is None:
         return None
     steps = await _plan(access.cache, query)
@@ -88,82 +80,73 @@ def _as_array(items: Iterable[Buffer]) -> list[Buffer]:
     return [b"[", *parts[1:], b"]"]
 
 
-class LogSender(Sender):
-    """Sends only those parts of a range that are not cached, and stores the results. `BlockRanges` uses it for the range,
-    and for its parts if a node refuses that. `fetched` is called when the first result has been submitted."""
+class CachingRangeSender(RangeSender):
+    """Sends only what is not cached of a range and its parts, and offers the results to the cache. The `flight` is
+    released after the first of them."""
 
-    def __init__(
-        self,
-        gateway: Client,
-        sender: Sender,
-        access: CacheAccess,
-        *,
-        fetched: Callable[[], None],
-    ) -> None:
-        super().__init__(gateway, sender.request, sender.reservation)
+    def __init__(self, sender: Sender, access: CacheAccess, flight: Flight) -> None:
+        super().__init__(sender)
         self._access = access
-        self._cache = access.cache
-        self._fetched = fetched
+        self._flight = flight
 
     @asynccontextmanager
-    async def send(
-        self, body: bytes, decision: Decision | None = None, **options: Any
-    ) -> AsyncIterator[HttpResponse]:
-        """See `Sender.send`. Responses are never encoded."""
-        calls = parse_calls(body, self._cache.state.methods, self._cache.finalized) or []
-        if calls and (cached := await self._from_cache(calls[0], decision)) is not None:
-            self._fetched()
+    async def send(self, call: Call, decision: Decision, *, whole: bool) -> AsyncIterator[HttpResponse]:
+        cacheable = self._access.as_cacheable(call)
+        if cacheable and (cached := await self._from_cache(cacheable, decision)) is not None:
+            self._flight.release()
             yield cached
             return
-        async with super().send(body, decision, **{**options, "encoded": False}) as begun:
-            response = await read_ahead(begun, self.reservation, MAX_VALUE_BYTES)
-            if calls and response.rest is None:
-                await self._offer(calls[0], response)
-            self._fetched()
-            yield with_headers(response, {"x-cache": "miss"})
+        async with super().send(call, decision, whole=whole) as begun:
+            response = await read_ahead(begun, self.sender.reservation, MAX_VALUE_BYTES)
+            if cacheable:
+                await self._access.offer(cacheable, response)
+            self._flight.release()
+            yield as_miss(self.sender, response, {})
 
-    async def _from_cache(self, call: Call, decision: Decision | None) -> HttpResponse | None:
-        if self._cache.settings.combine_log_ranges:
+    async def _from_cache(self, call: CacheableCall, decision: Decision) -> HttpResponse | None:
+        cache = self._access.cache
+        if cache.settings.combine_log_ranges:
             return await self._combine(call, decision)
-        # The call that carries the client's cost goes to HAProxy, which charges and logs it.
-        if call.block is None or decision is None or decision.call.cost:
+        if decision.call.cost:  # this call goes to HAProxy, which charges and logs it
             return None
-        await self._access.admission.wait_for(self._cache, [call.key])
-        result = await self._access.load(call, self.reservation)
+        await self._access.admission.wait_for(cache, [call.key])
+        result = await self._access.load(call, self.sender.reservation)
         return None if result is None else _partial(call, [result])
 
-    async def _combine(self, call: Call, decision: Decision | None) -> HttpResponse | None:
+    async def _combine(self, call: CacheableCall, decision: Decision) -> HttpResponse | None:
         """The response from cached segments and fetched gaps, or a gap's error. None if the cache does not help."""
+        reservation = self.sender.reservation
         query = logs.parse_query(call)
-        steps = _merge_gaps(await _plan(self._cache, query)) if query else []
-        reserved = self.reservation.size
-        found = await _read(self._access, call, query, steps, self.reservation) if query else None
+        steps = _merge_gaps(await _plan(self._access.cache, query)) if query else []
+        reserved = reservation.size
+        found = await _read(self._access, call, query, steps, reservation) if query else None
         if not found:
             return None
+        gaps = [step.span for step in steps if step.segment is None]
+        # Only a call that reaches HAProxy is charged.
+        if decision.call.cost and not gaps and await charge_hits(self.sender, decision, is_part=True) is None:
+            reservation.try_resize(reserved)
+            return None
         try:
-            for gap in (step.span for step in steps if step.segment is None):
-                part = _with_span(call, gap)
-                async with super().send(part.text, decision, whole=True) as response:
-                    result = result_of(response.body, call.id)
-                if result is None or (items := memoryview(result))[0] != ord("["):
+            for gap in gaps:
+                part = call.with_params(Query(method=call.method, params=call.params).for_span(gap).params)
+                response = await self.sender.fetch(part.text, decision)
+                if (items := items_of(response.body, call.id)) is None:
                     return response
-                await self._offer(part, response)
-                found[gap] = bytes(items[1:-1]).strip()
-                decision = decision and decision.without_cost()
-            await self.reservation.grow(sum(map(len, found.values())))
+                if cacheable := self._access.as_cacheable(part):
+                    await self._access.offer(cacheable, response)
+                found[gap] = items
+                decision = decision.without_cost()
+            await reservation.grow(sum(map(len, found.values())))
         except OverBudget:
-            self.reservation.try_resize(reserved)
+            reservation.try_resize(reserved)
             return None
         return _partial(call, _as_array(found[step.span] for step in steps))
-
-    async def _offer(self, call: Call, response: HttpResponse) -> None:
-        if response.status == HTTPStatus.OK:
-            await self._access.admission.offer(self._cache, source_of(response), [(call, response.body)])
 
 
 def _partial(call: Call, result: Sequence[Buffer]) -> HttpResponse:
     headers = {"content-type": "application/json", "x-cache": "partial"}
-    return HttpResponse(status=HTTPStatus.OK, headers=headers, body=b"".join(with_results(call.id, *result)))
+    return HttpResponse(status=HTTPStatus.OK, headers=headers, body=result_response(call.id, *result))
 
 
 def _merge_gaps(steps: list[logs.Step]) -> list[logs.Step]:
@@ -172,11 +155,3 @@ def _merge_gaps(steps: list[logs.Step]) -> list[logs.Step]:
         return steps
     merged = logs.Step(logs.Span(steps[gaps[0]].span.first, steps[gaps[-1]].span.last), None)
     return [*steps[: gaps[0]], merged, *steps[gaps[-1] + 1 :]]
-
-
-def _with_span(call: Call, span: logs.Span) -> Call:
-    params = Query(method=call.method, params=call.params).for_span(span).params
-    text = msgspec.json.encode(
-        {"jsonrpc": "2.0", "id": msgspec.Raw(call.id), "method": call.method, "params": params}
-    )
-    return replace(call, text=text, params=params, request=canonical(params), block=span.last)

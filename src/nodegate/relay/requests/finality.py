@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-import json
 from collections import OrderedDict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
 
 from nodegate.common.model import BlockRef
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import CLIENT
-from nodegate.relay.jsonrpc import json_field, to_bytes
+from nodegate.relay.jsonrpc import Call, json_field
 from nodegate.relay.requests.blocks import block_in_response
 from nodegate.relay.requests.bodies import HttpResponse, failure
-from nodegate.relay.requests.responses import MISSING_RESPONSE
+from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.responses import MISSING_RESPONSE, as_response_to
 from nodegate.relay.requests.sender import Sender
 
 MAX_CLIENTS: Final = 20_000
@@ -26,23 +28,30 @@ class FinalityTags:
     def __init__(self) -> None:
         self._seen: OrderedDict[tuple[str, str, str], BlockRef] = OrderedDict()
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes) -> None:
-        """Handle an allowed call with `Route.FINALITY`. If its node is behind, the client gets the block that it had
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        async with self.respond(
+            sender, admitted(request.decision, sender.request), request.calls[0]
+        ) as response:
+            await sender.relay(response)
+
+    @asynccontextmanager
+    async def respond(self, sender: Sender, decision: Decision, call: Call) -> AsyncIterator[HttpResponse]:
+        """The response to an admitted call for a tag. If its node is behind, the client gets the block that it had
         before, unless the chain no longer has that block. Raises OverBudget."""
-        call = json.loads(body)
-        key = sender.pool, sender.request.headers[CLIENT], call["params"][0]
-        response, block = await _fetch(sender, body, decision)
+        tag, *others = call.params
+        key = sender.pool, sender.request.headers[CLIENT], tag
+        response, block = await _fetch(sender, call.text, decision)
         if block is not None and (seen := self._seen.get(key)) is not None and block.height < seen.height:
-            by_number = to_bytes({**call, "params": [hex(seen.height), *call["params"][1:]]})
-            again, found = await _fetch(sender, by_number, None)
+            again, found = await _fetch(sender, call.with_params([hex(seen.height), *others]).text, None)
             if found == seen or json_field(again.body, "error") is not None:
-                response, block = again, None
+                response = again
+                block = None
         if block is not None:
             self._seen[key] = block
             self._seen.move_to_end(key)
             if len(self._seen) > MAX_CLIENTS:
                 self._seen.popitem(last=False)
-        return await sender.relay(response, decision.id)
+        yield await as_response_to(call.id, response, sender.reservation)
 
 
 async def _fetch(

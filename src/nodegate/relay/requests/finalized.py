@@ -1,244 +1,255 @@
 """Serves calls about finalized blocks from the persistent cache, and sends the misses to nodes through HAProxy.
 
-The guard has validated each request, and HAProxy has applied the client's limits. Whatever goes wrong with the cache, the
-request goes to a node as it came."""
+The guard has validated each request. Whatever goes wrong with the cache, the request goes to a node as it came."""
 
 from __future__ import annotations
 
-import asyncio
-import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.haproxy.contract.headers import RATED, UNITS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.cache import logs
-from nodegate.relay.cache.admission import Admission, Candidate, is_likely_stored
+from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.anchors import Anchors
-from nodegate.relay.cache.calls import Call, final_block, is_final_document, key_of, parse_calls
+from nodegate.relay.cache.calls import (
+    CacheableCall,
+    final_block,
+    has_distinct_ids,
+    is_final_document,
+    key_of,
+)
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.evidence import Query, pack_document, unpack_document
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.state import cache_directory
-from nodegate.relay.cache.store import Entry, PoolCache, Store
-from nodegate.relay.http.client import Client
+from nodegate.relay.cache.store import Entry, Store
+from nodegate.relay.cache.witnesses import Candidate
 from nodegate.relay.http.server import Request
-from nodegate.relay.jsonrpc import Buffer, parsed_size
-from nodegate.relay.requests.batches import Validate
-from nodegate.relay.requests.block_ranges import BlockRanges
-from nodegate.relay.requests.bodies import BodyWriter, HttpResponse, read_ahead
-from nodegate.relay.requests.cache_access import (
-    CacheAccess,
-    for_nodes,
-    hit_headers,
-    source_of,
-    span_of,
-    unfinalized_header,
-    with_headers,
-    with_results,
-)
+from nodegate.relay.jsonrpc import Call, result_response
+from nodegate.relay.requests.block_ranges import BlockRanges, RangeSender
+from nodegate.relay.requests.bodies import HttpResponse, read_ahead
+from nodegate.relay.requests.cache_access import CacheAccess, as_miss, for_nodes, source_of, span_of
 from nodegate.relay.requests.cached_batches import CachedBatch
-from nodegate.relay.requests.cached_logs import LogSender, read_logs
+from nodegate.relay.requests.cached_logs import CachingRangeSender, read_segments
+from nodegate.relay.requests.coalescing import Coalescer, Flight
+from nodegate.relay.requests.hits import charge_hits
+from nodegate.relay.requests.parsed import ParsedRequest
+from nodegate.relay.requests.parts import BatchWriter, NodePart, Part
 from nodegate.relay.requests.sender import Sender, heights_of
-
-LIGHT_CLIENT_UNITS = 200
-"""A call waits for an identical one only if that one's client has used at most this many units more than twice its own."""
+from nodegate.relay.requests.validation import Validator
 
 _BYPASS_HEADERS = ("authorization", "range", "if-none-match", "if-modified-since")
 """The response may depend on these. An API key has been moved to another header by now."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Leader:
-    units: int
-    started: float
-    done: asyncio.Event
-
-
 class FinalizedRequests:
-    """`gateway` is the dispatcher's session to HAProxy."""
+    """The methods raise OverBudget and OSError."""
 
-    def __init__(self, paths: Paths, gateway: Client, ranges: BlockRanges) -> None:
+    def __init__(self, paths: Paths, validator: Validator, ranges: BlockRanges) -> None:
         directory = cache_directory(paths.directory.parent)
         self._nodes = Nodes(paths.evidence_socket)
         self._anchors = Anchors(self._nodes)
         self._store = Store(directory, self._anchors)
         self._admission = Admission(self._nodes)
         self._rechecks = Rechecks(directory, self._nodes)
-        self._gateway = gateway
+        self._coalescer = Coalescer(self._admission)
+        self._validator = validator
         self._ranges = ranges
-        self._leaders: dict[tuple[str, str], _Leader] = {}
 
     async def close(self) -> None:
         for part in (self._admission, self._rechecks, self._anchors, self._nodes, self._store):
             await part.close()
 
-    async def handle(self, sender: Sender, decision: Decision, body: bytes, validate: Validate) -> None:
-        """Handle a request that the guard has marked as finalized. Raises OverBudget and OSError."""
-        request = sender.request
-        cache = None if _must_bypass(request, decision) else self._store.pool(sender.pool)
-        decision = for_nodes(decision, sender)
-        if request.method == "GET":
-            return await self._document(sender, cache, decision)
-        await sender.reservation.grow(parsed_size(body))
-        calls = parse_calls(body, cache.state.methods, _cacheable_height(request, cache)) if cache else None
-        if cache and calls and decision.is_batch:
-            return await CachedBatch(sender, self._access(cache), validate).serve(calls)
-        if cache and calls and logs.parse_query(calls[0]):
-            return await self._logs(sender, cache, decision, calls[0])
-        if decision.call.method == logs.METHOD and not decision.is_batch and not _is_by_hash(calls):
-            return await self._ranges.handle(sender, decision, body)
-        if cache and calls and calls[0].block is not None:
-            return await self._call(sender, cache, decision, calls[0])
-        async with sender.send(body, decision, encoded=True) as response:
-            return await sender.relay(response)
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        if not request.calls:
+            await self._handle_document(sender, request.decision)
+        elif request.decision.is_batch:
+            await self._handle_batch(sender, request)
+        else:
+            async with self.respond(sender, request.decision, request.calls[0], is_part=False) as response:
+                await sender.relay(response)
 
-    def _access(self, cache: PoolCache) -> CacheAccess:
-        return CacheAccess(cache, self._admission, self._rechecks)
+    def _access(self, sender: Sender) -> CacheAccess | None:
+        """None if the request has to bypass the cache."""
+        cache = None if _must_bypass(sender.request) else self._store.pool(sender.pool)
+        if cache is None:
+            return None
+        # The guard may have seen a rewind before the cache.
+        finalized = min(cache.finalized, heights_of(sender.request).cacheable or 0)
+        return CacheAccess(cache, finalized, self._admission, self._rechecks)
 
-    async def _call(self, sender: Sender, cache: PoolCache, decision: Decision, call: Call) -> None:
-        async with self._coalesced(sender, cache, call.method, call.key) as release:
-            if (result := await self._access(cache).load(call, sender.reservation)) is not None:
-                release()
-                return await _respond(sender, cache, decision, with_results(call.id, result))
-            cache.count(misses=1)
-            async with sender.send(call.text, decision) as begun:
-                response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
-                unfinalized = {}
-                if response.rest is None and response.status == HTTPStatus.OK:
-                    unfinalized = await self._admission.offer(
-                        cache, source_of(response), [(call, response.body)]
-                    )
-                release()
-                return await sender.relay(_as_miss(sender, response, unfinalized))
-
-    async def _logs(self, sender: Sender, cache: PoolCache, decision: Decision, call: Call) -> None:
-        access = self._access(cache)
-        async with self._coalesced(sender, cache, call.method, call.key) as release:
-            if (found := await read_logs(access, call, sender.reservation)) is not None:
-                release()
-                return await _respond(sender, cache, decision, with_results(call.id, *found))
-            cache.count(misses=1)
-            caching = LogSender(self._gateway, sender, access, fetched=release)
-            return await self._ranges.handle(caching, decision, call.text)
-
-    async def _document(self, sender: Sender, cache: PoolCache | None, decision: Decision) -> None:
-        """A REST request."""
-        request, method = sender.request, decision.call.method
-        block = (
-            _path_block(request.path, cache.state.methods.get(method, ""), cache.finalized) if cache else None
-        )
-        if cache is None or block is None or "cookie" in request.headers:
-            async with sender.get(decision) as response:
-                return await sender.relay(response)
-        query = Query(method=method, target=request.raw_path, accept=request.headers.get("accept", ""))
-        key = key_of(method, query.target, query.accept)
-        async with self._coalesced(sender, cache, method, key) as release:
-            entry = (await cache.get([key])).get(key)
-            value = await self._access(cache).value_of(query, span_of(block), entry, sender.reservation)
-            if value is not None:
-                release()
-                headers, body = unpack_document(value)
-                return await _respond(sender, cache, decision, [body], headers)
-            cache.count(misses=1)
-            async with sender.get(decision) as begun:
-                response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
-                unfinalized: dict[str, int | None] = {}
-                if _is_final(response, block):
-                    candidate = Candidate(
-                        node=source_of(response),
-                        query=query,
-                        span=span_of(block) or logs.Span(cache.finalized, cache.finalized),
-                        entry=Entry(
-                            key, method, query.target, pack_document(response.headers, response.body)
-                        ),
-                    )
-                    self._admission.submit(cache, candidate)
-                elif isinstance(block, str):
-                    unfinalized[block] = None
-                release()
-                return await sender.relay(_as_miss(sender, response, unfinalized))
+    # Single calls
 
     @asynccontextmanager
-    async def _coalesced(
-        self, sender: Sender, cache: PoolCache, method: str, key: str
-    ) -> AsyncIterator[Callable[[], None]]:
-        """Wait for an identical call that is in flight, and for its evidence, unless fair queuing puts its client far
-        behind this one. Yields a function that lets those go on which wait for this call."""
-        name, text = (sender.pool, key), sender.request.headers.get(UNITS, "")
-        own = _Leader(int(text) if text.isdecimal() else 0, time.monotonic(), asyncio.Event())
-        leader = self._leaders.get(name) if is_likely_stored(cache, method) else None
-        node_seconds = 0.0
-        if leader is not None and leader.units <= 2 * own.units + LIGHT_CLIENT_UNITS:
-            await leader.done.wait()
-            node_seconds = time.monotonic() - leader.started
-        else:
-            self._leaders[name] = own
+    async def respond(
+        self, sender: Sender, decision: Decision, call: Call, *, is_part: bool
+    ) -> AsyncIterator[HttpResponse]:
+        """The response to a single call. `is_part`: the call belongs to a split batch."""
+        access = self._access(sender)
+        cacheable = access.as_cacheable(call) if access else None
+        if access is None or cacheable is None:
+            async with self._send_uncached(sender, decision, call, encoded=not is_part) as response:
+                yield response
+            return
+        with await self._coalescer.join(sender.request, access.cache, call.method, cacheable.key) as flight:
+            body = await _read_hit(sender, access, cacheable)
+            if body and (headers := await charge_hits(sender, decision, is_part=is_part)) is not None:
+                flight.release()
+                access.cache.count(hits=1)
+                headers["x-cache"] = "hit"
+                yield HttpResponse(status=HTTPStatus.OK, headers=headers, body=body)
+                return
+            access.cache.count(misses=1)
+            send = self._send_range if _is_range(cacheable) else _send_miss
+            async with send(
+                sender, access, for_nodes(decision, sender, call.text), cacheable, flight
+            ) as response:
+                yield response
 
-        def release() -> None:
-            own.done.set()
-            if self._leaders.get(name) is own:
-                del self._leaders[name]
+    def _send_uncached(
+        self, sender: Sender, decision: Decision, call: Call, *, encoded: bool
+    ) -> AbstractAsyncContextManager[HttpResponse]:
+        decision = for_nodes(decision, sender, call.text)
+        if call.method == logs.METHOD:
+            return self._ranges.respond(RangeSender(sender, encoded=encoded), decision, call)
+        return sender.send(call.text, decision, encoded=encoded)
 
-        try:
-            await self._admission.wait_for(cache, [key], node_seconds)
-            yield release
-        finally:
-            release()
+    def _send_range(
+        self, sender: Sender, access: CacheAccess, decision: Decision, call: CacheableCall, flight: Flight
+    ) -> AbstractAsyncContextManager[HttpResponse]:
+        return self._ranges.respond(CachingRangeSender(sender, access, flight), decision, call)
+
+    # Batches
+
+    async def open_part(self, sender: Sender, request: ParsedRequest, resources: AsyncExitStack) -> Part:
+        """Begin to serve some calls of a split batch."""
+        if (batch := self._cached_batch(sender, request)) is not None:
+            await batch.open(resources, is_part=True)
+            return batch
+        sending = sender.send(request.body, for_nodes(request.decision, sender, request.body))
+        response = await resources.enter_async_context(sending)
+        return NodePart(response, [call.id for call in request.calls], sender.reservation)
+
+    async def _handle_batch(self, sender: Sender, request: ParsedRequest) -> None:
+        batch = self._cached_batch(sender, request)
+        if batch is None:
+            decision = for_nodes(request.decision, sender, request.body)
+            async with sender.send(request.body, decision, encoded=True) as response:
+                return await sender.relay(response)
+        async with AsyncExitStack() as resources:
+            await batch.open(resources, is_part=False)
+            if batch.failure is not None:
+                return await sender.relay(batch.failure)
+            writer = BatchWriter(sender.request)
+            writer.body.headers = batch.headers
+            await batch.forward(len(request.calls), writer)
+            await batch.finish()
+        return await writer.end()
+
+    def _cached_batch(self, sender: Sender, request: ParsedRequest) -> CachedBatch | None:
+        access = self._access(sender)
+        if access is None or not has_distinct_ids(request.calls):
+            return None
+        return CachedBatch(sender, request, access, self._validator)
+
+    # REST
+
+    async def _handle_document(self, sender: Sender, decision: Decision) -> None:
+        request = sender.request
+        access = None if "cookie" in request.headers else self._access(sender)
+        block = _path_block(request.path, decision.call.method, access) if access else None
+        if access is None or block is None:
+            async with sender.get(for_nodes(decision, sender, b"")) as response:
+                return await sender.relay(response)
+        cache = access.cache
+        query = Query(
+            method=decision.call.method, target=request.raw_path, accept=request.headers.get("accept", "")
+        )
+        key = key_of(query.method, query.target, query.accept)
+        with await self._coalescer.join(request, cache, query.method, key) as flight:
+            entry = await access.reserved_entry(key, sender.reservation)
+            value = entry.decompress() if entry else None
+            if (
+                entry
+                and value
+                and (headers := await charge_hits(sender, decision, is_part=False)) is not None
+            ):
+                flight.release()
+                cache.count(hits=1)
+                if self._rechecks.is_due(cache):
+                    self._rechecks.start(cache, query, span_of(block), entry, value)
+                stored_headers, body = unpack_document(value)
+                return await request.respond(
+                    HTTPStatus.OK, {**headers, **stored_headers, "x-cache": "hit"}, body
+                )
+            cache.count(misses=1)
+            async with sender.get(for_nodes(decision, sender, b"")) as begun:
+                response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
+                unfinalized = self._offer_document(access, query, key, block, response)
+                flight.release()
+                return await sender.relay(as_miss(sender, response, unfinalized))
+
+    def _offer_document(
+        self, access: CacheAccess, query: Query, key: str, block: int | str, response: HttpResponse
+    ) -> dict[str, int | None]:
+        """Like `Admission.offer`."""
+        if not _is_final(response, block):
+            return {block: None} if isinstance(block, str) else {}
+        cache = access.cache
+        candidate = Candidate(
+            query=query,
+            span=span_of(block) or logs.Span(cache.finalized, cache.finalized),
+            entry=Entry(key, query.method, query.target, pack_document(response.headers, response.body)),
+        )
+        self._admission.submit(cache, source_of(response), [candidate])
+        return {}
 
 
-def _must_bypass(request: Request, decision: Decision) -> bool:
-    # HAProxy has not counted a large body against its method's rate limits yet, and would not count a hit.
-    uncounted = (
-        decision.allowed is not None and decision.allowed.rate_limited and not request.headers.get(RATED)
+def _must_bypass(request: Request) -> bool:
+    headers = request.headers
+    return "no-cache" in headers.get("cache-control", "").lower() or any(
+        map(headers.__contains__, _BYPASS_HEADERS)
     )
-    no_cache = "no-cache" in request.headers.get("cache-control", "").lower()
-    return uncounted or no_cache or any(name in request.headers for name in _BYPASS_HEADERS)
 
 
-def _cacheable_height(request: Request, cache: PoolCache) -> int:
-    """The guard may have seen a rewind before the cache."""
-    return min(cache.finalized, heights_of(request).cacheable or 0)
+def _is_range(call: CacheableCall) -> bool:
+    return call.method == logs.METHOD and isinstance(call.block, int)
 
 
-def _is_by_hash(calls: Sequence[Call] | None) -> bool:
-    return bool(calls and isinstance(calls[0].block, str))
+async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) -> bytes | None:
+    """The response to a call, if the cache has all of its result."""
+    if access.cache.settings.combine_log_ranges and _is_range(call):
+        parts = await read_segments(access, call, sender.reservation)
+        return None if parts is None else result_response(call.id, *parts)
+    result = await access.load(call, sender.reservation)
+    return None if result is None else result_response(call.id, result)
 
 
-def _path_block(path: str, position: str, finalized: int) -> int | str | None:
+@asynccontextmanager
+async def _send_miss(
+    sender: Sender, access: CacheAccess, decision: Decision, call: CacheableCall, flight: Flight
+) -> AsyncIterator[HttpResponse]:
+    async with sender.send(call.text, decision) as begun:
+        response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
+        unfinalized = await access.offer(call, response)
+        flight.release()
+        yield as_miss(sender, response, unfinalized)
+
+
+def _path_block(path: str, method: str, access: CacheAccess) -> int | str | None:
+    position = access.cache.state.methods.get(method, "")
     segments = path.removeprefix("/").split("/")
     is_present = position.isdecimal() and int(position) < len(segments)
-    return final_block(segments[int(position)], finalized) if is_present else None
+    return final_block(segments[int(position)], access.finalized) if is_present else None
 
 
 def _is_final(response: HttpResponse, block: int | str) -> bool:
     """Whether a REST response is complete, and may be stored."""
-    if (
-        response.rest is not None
-        or response.status != HTTPStatus.OK
-        or "content-encoding" in response.headers
-    ):
+    if response.rest is not None or response.status != HTTPStatus.OK:
+        return False
+    if "content-encoding" in response.headers:
         return False
     return is_final_document(response.body, response.headers.get("content-type", ""), block)
-
-
-def _as_miss(sender: Sender, response: HttpResponse, unfinalized: Mapping[str, int | None]) -> HttpResponse:
-    return with_headers(response, {"x-cache": "miss", **unfinalized_header(sender, unfinalized)})
-
-
-async def _respond(
-    sender: Sender,
-    cache: PoolCache,
-    decision: Decision,
-    parts: Iterable[Buffer],
-    headers: Mapping[str, str] | None = None,
-) -> None:
-    cache.count(hits=1)
-    writer = BodyWriter(sender.request, {**hit_headers(decision), **(headers or {})})
-    for part in parts:
-        await writer.write(part)
-    return await writer.end()

@@ -4,7 +4,6 @@ it lacks; those are fetched from other nodes, as `history.lua` does for short li
 from __future__ import annotations
 
 import asyncio
-import json
 import random
 import re
 from contextlib import suppress
@@ -12,9 +11,10 @@ from contextlib import suppress
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import PICK
-from nodegate.relay.jsonrpc import json_field, to_bytes
+from nodegate.relay.jsonrpc import json_field, json_object, parsed_size, to_bytes
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.bodies import BodyWriter
+from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 
 TRANSACTION_TRYTES = 2673
@@ -29,12 +29,14 @@ _TRANSACTION = re.compile(f"[9A-Z]{{{TRANSACTION_TRYTES}}}")
 _MISSING = "9" * TRANSACTION_TRYTES
 
 
-async def handle_get_trytes(sender: Sender, decision: Decision, body: bytes) -> None:
+async def handle_get_trytes(sender: Sender, request: ParsedRequest) -> None:
     """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
     OverBudget and OSError."""
-    call = json.loads(body)
+    decision = admitted(request.decision, sender.request)
+    await sender.reservation.grow(parsed_size(request.body))
+    call = json_object(request.body)
     hashes = call.get("hashes", [])
-    response = await sender.fetch(body, decision)
+    response = await sender.fetch(request.body, decision)
     has_memory = sender.reservation.try_grow(2 * len(response.body))  # for two copies
     transactions = _transactions(response.body) if hashes and has_memory else []
     if len(transactions) != len(hashes) or _MISSING not in transactions:
@@ -43,7 +45,7 @@ async def handle_get_trytes(sender: Sender, decision: Decision, body: bytes) -> 
     with suppress(TimeoutError):
         async with asyncio.timeout(REFETCH_TIMEOUT):
             await _fill(sender, decision.without_cost().in_lane(HISTORY_LANE), call, found)
-    merged = to_bytes(json.loads(response.body) | {"trytes": [found[name] for name in hashes]})
+    merged = to_bytes(json_object(response.body) | {"trytes": [found[name] for name in hashes]})
     writer = BodyWriter(sender.request, RESPONSE_HEADERS)
     await writer.write(merged)
     return await writer.end()

@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from http import HTTPStatus
 
-from nodegate.haproxy.contract.decision import BatchCall, Decision, Outcome
+from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
-from nodegate.relay.jsonrpc import OVER_BUDGET
+from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
 from nodegate.relay.memory.budget import OverBudget, Reservation
-from nodegate.relay.requests.batches import BatchWriter, Validate, handle_batch
+from nodegate.relay.requests.batches import Batches
 from nodegate.relay.requests.bodies import SMALL_RESPONSE_BYTES, HttpResponse, failure, read_ahead
+from nodegate.relay.requests.parsed import ParsedRequest
+from nodegate.relay.requests.parts import BatchWriter
 from nodegate.relay.requests.responses import MISSING_RESPONSE, Responses
 from nodegate.relay.requests.sender import Sender
+from nodegate.relay.requests.validation import Validator
 
 REFUSAL_TTL = 600.0
 """Seconds for which a client's batches are split after its node has refused one."""
@@ -34,38 +37,36 @@ MAX_COMPARED_BYTES = 2**20
 
 MAX_TIMEOUT_MS = 3_600_000
 
-_ID = re.compile(rb'"id":\s*([^,}]*)')
-
 _RESPONSE_TOO_LARGE = re.compile(rb'"code":\s*-32003,\s*"message":\s*"response too large"')
 """geth's error for all further calls once a batch's responses exceed 25 MB."""
-
-ParseCalls = Callable[[], Awaitable[Sequence[BatchCall]]]
-"""Runs the guard on each call of the batch."""
 
 
 class LargeBatches:
     """Handles batches that the guard allows as a whole. The relay does not know a request's node in advance, so it
     remembers refusals by client, who stays with one node."""
 
-    def __init__(self) -> None:
+    def __init__(self, validator: Validator, batches: Batches) -> None:
+        self._validator = validator
+        self._batches = batches
         self._refused_until: dict[tuple[str, str], float] = {}
 
-    async def handle(
-        self, sender: Sender, decision: Decision, body: bytes, parse: ParseCalls, validate: Validate
-    ) -> None:
-        """Raises like `handle_batch`."""
+    async def handle(self, sender: Sender, request: ParsedRequest) -> None:
+        """Raises like `Batches.serve`."""
+        decision = request.decision
+        body = request.body
         assert decision.allowed is not None
-        client, count = (sender.pool, sender.request.headers[CLIENT_NETWORK]), decision.allowed.batch_size
-        # A transaction must not be sent again after a doubtful refusal. Providers count and limit the calls of each part,
-        # and the persistent cache looks them up.
+        client = sender.pool, sender.request.headers[CLIENT_NETWORK]
+        count = decision.allowed.batch_size
+        # A transaction must not be sent again after a doubtful refusal. Providers count and limit the calls of each part.
         is_metered = sender.pool in sender.request.headers.get(METERED, "").split(",")
-        may_try = decision.allowed.idempotent and not is_metered and decision.outcome is not Outcome.FAN_OUT
+        may_try = decision.allowed.idempotent and not is_metered
         if not may_try or self._refused_until.get(client, 0) > time.monotonic():
-            return await handle_batch(sender, await parse(), validate)
+            return await self._batches.handle(sender, request)
         # Each hundred calls get the time that they would have had as a part.
         timeout = min(MAX_TIMEOUT_MS, decision.allowed.timeout_ms * -(-count // MAX_PART_CALLS))
         whole = replace(decision, allowed=replace(decision.allowed, timeout_ms=timeout)).uncached()
-        writer, is_charged = BatchWriter(sender.request), True
+        writer = BatchWriter(sender.request)
+        is_charged = True
         async with AsyncExitStack() as stack:
             try:
                 response = await stack.enter_async_context(sender.send(body, whole))
@@ -77,14 +78,14 @@ class LargeBatches:
             is_refused = _is_refusal(response, count)
             if not is_refused and _is_complete(response, body):
                 return await sender.relay(response)
-            calls = await parse()
+            calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
             if response.status == HTTPStatus.TOO_MANY_REQUESTS and "x-nodegate-rule" in response.headers:
                 is_charged = False  # the client's budget may still cover some parts
             elif is_refused:
                 self._remember(client)
             else:
                 calls = await _forward_calls(response, calls, sender.reservation, writer)
-        return await handle_batch(sender, calls, validate, writer=writer, is_charged=is_charged)
+        return await self._batches.serve(sender, calls, writer, is_charged=is_charged)
 
     def _remember(self, client: tuple[str, str]) -> None:
         if len(self._refused_until) >= MAX_REFUSALS:
@@ -98,9 +99,8 @@ def _is_complete(response: HttpResponse, request: bytes) -> bool:
     return (
         response.rest is None
         and response.status == HTTPStatus.OK
-        and body.startswith(b"[")
-        and body[-8:].rstrip().endswith(b"}]")
-        and _ID.findall(body) == _ID.findall(request)
+        and (ids := batch_ids(body)) is not None
+        and ids == batch_ids(request)
         and _RESPONSE_TOO_LARGE.search(body) is None
     )
 

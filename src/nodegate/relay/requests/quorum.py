@@ -16,12 +16,15 @@ from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decisi
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM
 from nodegate.haproxy.guard.library import classify
 from nodegate.relay.announcements import announce_block
-from nodegate.relay.jsonrpc import OVER_BUDGET, error_object, error_responses, hash_prefix, parsed_size
+from nodegate.relay.block_ids import LATEST
+from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of, requiring
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
+from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
-from nodegate.relay.requests.votes import LATEST, at_block, newest_common, reads_latest, vote_of
+from nodegate.relay.requests.votes import at_block, newest_common, reads_latest, vote_of
+from nodegate.relay.tasks import cancel_all
 
 HEDGE_DELAY = 1.0
 """Seconds without a response after which a further node gets the call."""
@@ -85,14 +88,15 @@ class _Round:
             self.responses.setdefault(vote, response)
 
 
-async def handle_quorum_read(sender: Sender, decision: Decision, body: bytes, reads_socket: Path) -> None:
+async def handle_quorum_read(reads_socket: Path, sender: Sender, request: ParsedRequest) -> None:
     """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
+    decision = admitted(request.decision, sender.request)
     assert decision.allowed is not None
     needed, method = decision.allowed.nodes, decision.call.method
     # HAProxy must not move a call to a node that votes anyway.
     decision = replace(decision, allowed=replace(decision.allowed, idempotent=False))
     try:
-        votes, shown = await _decide(sender, decision, body, needed)
+        votes, shown = await _decide(sender, decision, request.calls[0], needed)
         if shown is not None:
             hashes = hash_prefix(shown.hash)
             clients = [sender.request.headers[CLIENT]]
@@ -121,26 +125,26 @@ async def handle_quorum_read(sender: Sender, decision: Decision, body: bytes, re
 
 
 async def _decide(
-    sender: Sender, decision: Decision, body: bytes, needed: int
+    sender: Sender, decision: Decision, call: Call, needed: int
 ) -> tuple[_Round, BlockRef | None]:
     """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
-    at_latest = is_evm and reads_latest(body)
+    at_latest = is_evm and reads_latest(call)
     if is_evm:
         decision = _no_older_than(decision, floor_of(sender.request), at_latest=at_latest)
     seed = random.randrange(1000)
     picks = [f"{seed} {index}" for index in range(2 * needed - 1 + SPARE_NODES)]
-    votes = await _vote(sender, decision, body, needed, picks)
+    votes = await _vote(sender, decision, call.text, needed, picks)
     decision = decision.without_cost()
     if votes.winner is None and len(votes.groups) > 1:
         heads = await _heads(sender, decision, votes.picks.values()) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(SECOND_ROUND_DELAY)
         common = newest_common(heads.values(), needed)
-        if common is not None and (at_common := at_block(body, common.height)) != body:
-            body = at_common
+        if common is not None and (at_common := at_block(call, common.height)) is not call:
+            call = at_common
             picks = [pick for pick, head in heads.items() if head.height >= common.height]
-        votes = await _vote(sender, decision, body, needed, picks)
+        votes = await _vote(sender, decision, call.text, needed, picks)
     if votes.winner is None or not is_evm:
         return votes, None
     shown = await block_in_response(sender, votes.winner)
@@ -202,9 +206,7 @@ async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int, pi
                 else:
                     await _count(votes, pick, response, sender)
     finally:
-        for call in calls:
-            call.cancel()
-        await asyncio.gather(*calls, return_exceptions=True)
+        await cancel_all(calls)
     return votes
 
 

@@ -3,13 +3,22 @@ chunks, between which other clients are served."""
 
 from __future__ import annotations
 
-import json
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Iterable
 from contextlib import suppress
 
+from multidict import CIMultiDict
+
 from nodegate.common.model.refusals import INTERNAL_ERROR
-from nodegate.relay.jsonrpc import OVER_BUDGET, Buffer, error_object, error_responses, json_field
+from nodegate.relay.jsonrpc import (
+    OVER_BUDGET,
+    Buffer,
+    error_object,
+    error_responses,
+    id_key,
+    json_field,
+    parse_responses,
+)
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.bodies import (
     CHUNK_BYTES,
@@ -50,11 +59,19 @@ def _ids(pieces: Iterable[Piece]) -> list[str]:
 
 
 def _key(call_id: str | None) -> object:
-    """Equal for all spellings of an id: nodes decode ids and encode them again."""
-    try:
-        return json.loads(call_id or "null")
-    except ValueError:
-        return (call_id,)
+    return id_key(call_id or "null")
+
+
+async def as_response_to(call_id: str, http: HttpResponse, reservation: Reservation) -> HttpResponse:
+    """`http` with only the response to this call, or else an error. One that is streamed or compressed stays as it is."""
+    if http.rest is not None or "content-encoding" in http.headers:
+        return http
+    body: bytes | bytearray = http.body
+    if not body.startswith(b"{") or parse_responses(body, [call_id]) is None:
+        body = b"".join([chunk async for chunk in Responses(http, [call_id], reservation).for_call(call_id)])
+    headers = CIMultiDict(http.headers)
+    headers["content-type"] = "application/json"
+    return HttpResponse(status=http.status, headers=headers, body=body)
 
 
 class Responses:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Any
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.http.client import Client
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
+from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.sender import Sender
-from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, first_accepted
+from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, best_response
+from nodegate.relay.tasks import BackgroundTasks
 
 
 class RestBroadcasts:
@@ -20,11 +19,10 @@ class RestBroadcasts:
 
     def __init__(self, gateway: Client) -> None:
         self._gateway = gateway
-        self._tasks: set[asyncio.Future[Any]] = set()
+        self._tasks = BackgroundTasks()
 
-    def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+    async def close(self) -> None:
+        await self._tasks.close()
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         """Send the request to the decided number of nodes at once. Returns the first response with status 200, or else the
@@ -41,25 +39,16 @@ class RestBroadcasts:
         # HAProxy must not retry a copy on a node that gets its own.
         once = replace(decision, allowed=replace(decision.allowed, idempotent=False))
         lane = Lane(self._gateway, request, once, sender.reservation, backups=False)
+        headers = {"content-type": request.headers.get("content-type", "application/json")}
+
+        async def send_copy(lane: Lane, index: int) -> HttpResponse:
+            return await lane.send(index, request.method, request.raw_path, body, headers)
+
         try:
             count = min(decision.allowed.nodes, await lane.size())
             if count == 1:
                 return None
-            lane = await lane.detached(len(body) + count * REQUEST_BYTES)
-        except (
-            RelayRefusal,
-            OverBudget,
-        ):  # the number of nodes may be a second old, and one node is better than none
-            return None
-        headers = {"content-type": request.headers.get("content-type", "application/json")}
-        copies = [
-            asyncio.create_task(lane.send(index, request.method, request.raw_path, body, headers))
-            for index in range(count)
-        ]
-        everything = asyncio.gather(*copies, return_exceptions=True)
-        self._tasks.add(everything)
-        everything.add_done_callback(self._tasks.discard)
-        everything.add_done_callback(lambda _: lane.reservation.release())
-        return await first_accepted(copies) or min(
-            (copy.result() for copy in copies), key=lambda each: each.status
-        )
+            outcome = await lane.broadcast(self._tasks, count, len(body), send_copy, best_response)
+        except (RelayRefusal, OverBudget):
+            return None  # the number of nodes may be a second old, and one node is better than none
+        return await outcome

@@ -3,15 +3,11 @@ JSON libraries cannot do that without parsing the contents. Pure."""
 
 from __future__ import annotations
 
-import json
 import re
 from typing import NamedTuple
 
 MAX_ID_BYTES = 8192
 """The guard allows ids of 1,024 bytes, and a node may escape each of them."""
-
-MAX_ENVELOPE_BYTES = 65_536
-"""Limit for a response without the items of its result."""
 
 _IN_STRING = rb'[^"\\]*+(?:\\.[^"\\]*+)*'
 _STRING = rb'"%b"' % _IN_STRING
@@ -97,22 +93,3 @@ def _end_of(pattern: re.Pattern[bytes], text: bytes | bytearray, start: int) -> 
 
 def is_array(text: bytes | bytearray) -> bool:
     return text.startswith(b"[", _end_of(_WHITESPACE, text, 0))
-
-
-def items_of(response: bytes | bytearray) -> memoryview | None:
-    """The items of a response's result as unparsed JSON, or None unless the result is an array. Only the envelope is
-    parsed: thousands of logs would block the event loop."""
-    start, end = response.find(b"[") + 1, response.rfind(b"]")
-    if not 0 < start <= end or len(response) - (end - start) > MAX_ENVELOPE_BYTES:
-        return None
-    try:
-        envelope = json.loads(response[:start] + response[end:])
-    except (ValueError, RecursionError):
-        return None
-    if (
-        not isinstance(envelope, dict)
-        or envelope.pop("result", None) != []
-        or envelope.keys() - {"jsonrpc", "id"}
-    ):
-        return None
-    return memoryview(response)[_end_of(_WHITESPACE, response, start) : end]

@@ -8,6 +8,7 @@ import random
 import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import lru_cache
 from http import HTTPStatus
 
 from multidict import CIMultiDict
@@ -34,7 +35,7 @@ from nodegate.relay.http.messages import Content, Fields
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, receive
-from nodegate.relay.requests.responses import Responses
+from nodegate.relay.requests.responses import as_response_to
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """For a response that the relay has assembled. Its parts are already in the access log."""
@@ -70,8 +71,13 @@ def avoiding(tried: str) -> dict[str, str]:
 
 def heights_of(request: Request) -> Heights:
     """The pool's heights, from the header that `nodegate.haproxy.protocol.wire` formats; -1 stands for unknown."""
+    return _parse_heights(request.headers[HEIGHTS])
+
+
+@lru_cache(maxsize=256)
+def _parse_heights(text: str) -> Heights:
     # An HAProxy of an earlier release, which may still run during an upgrade, omits the last number.
-    head, *past, final, cacheable = map(int, [*request.headers[HEIGHTS].split("|"), "-1"][:9])
+    head, *past, final, cacheable = map(int, [*text.split("|"), "-1"][:9])
     return Heights(
         head=None if head < 0 else head,
         state=Retention(*past[:2]),
@@ -149,6 +155,15 @@ class Sender:
         async with self.send(body, decision, whole=True) as response:
             return response
 
+    async def report(self, decision: Decision, hits: Mapping[str, str]) -> bool:
+        """Have HAProxy admit calls that no node gets, and charge them by the header `HITS`. False if it refuses them,
+        or is of an earlier release. Raises OSError."""
+        headers = {**call_headers(self.request.headers), **decision_header(decision), **hits}
+        # Neither retried, which would charge twice, nor sent on a connection that may be closing.
+        reply = await self._gateway.request("POST", self.request.raw_path, headers.items(), b"", reuse=False)
+        with reply:
+            return HITS in reply.headers
+
     async def forward(self, decision: Decision, body: bytes) -> None:
         """Send the client's request as it came, and stream the response to the client, with gRPC's trailers. That needs
         nothing of the memory budget. Raises OSError."""
@@ -164,25 +179,17 @@ class Sender:
             request.start(response.status, _relayed_headers(response), int(length) if length else None)
             await self._copy(response.rest)
 
-    async def response_to(self, call_id: str, response: HttpResponse) -> bytes:
-        """Extract one call's response from a small HTTP response, or else an error."""
-        return b"".join(
-            [chunk async for chunk in Responses(response, [call_id], self.reservation).for_call(call_id)]
-        )
-
     async def relay(self, response: HttpResponse, call_id: str = "") -> None:
         """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
+        if call_id:
+            response = await as_response_to(call_id, response, self.reservation)
         headers = _relayed_headers(response)
-        if response.rest is not None:
-            self.request.start(response.status, headers)
-            await self.request.write(response.body)
-            await self._copy(response.rest)
+        if response.rest is None:
+            await self.request.respond(response.status, headers, response.body)
             return
-        body = response.body
-        if call_id and "content-encoding" not in headers:
-            body = await self.response_to(call_id, response)
-            headers["content-type"] = "application/json"
-        await self.request.respond(response.status, headers, body)
+        self.request.start(response.status, headers)
+        await self.request.write(response.body)
+        await self._copy(response.rest)
 
     async def _copy(self, content: Content) -> None:
         while chunk := await content.read(CHUNK_BYTES):

@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import hashlib
 import json
-import re
 from collections.abc import Iterable
 from typing import Any
 
 from nodegate.common.model import BlockRef
-from nodegate.relay.jsonrpc import to_bytes
+from nodegate.relay.block_ids import LATEST, PENDING, parse_block
+from nodegate.relay.jsonrpc import Call
 
 NOT_COMPARED = frozenset({"totalDifficulty", "yParity", "blockTimestamp", "author", "sealFields"})
 """Fields of blocks, transactions and logs that only some node software returns."""
-
-LATEST = "latest"
-
-_OTHER_BLOCK = re.compile(r"0x[0-9a-fA-F]{1,16}|0x[0-9a-fA-F]{64}|earliest|safe|finalized")
 
 
 def vote_of(body: bytes | bytearray) -> bytes | None:
@@ -41,18 +37,15 @@ def _comparable_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None and name not in NOT_COMPARED}
 
 
-def reads_latest(body: bytes) -> bool:
+def reads_latest(call: Call) -> bool:
     """True if a call names `latest`, or has no parameter that could be another block or a hash."""
-    params = json.loads(body).get("params")
-    names = []
-    for each in params if isinstance(params, list) else ():
+    blocks = set()
+    for each in call.params if isinstance(call.params, list) else ():
         if isinstance(each, dict):
-            names += [each.get(field) for field in ("toBlock", "blockNumber", "blockHash")]
-        else:
-            names.append(each)
-    return LATEST in names or not any(
-        isinstance(name, str) and _OTHER_BLOCK.fullmatch(name) for name in names
-    )
+            blocks |= {parse_block(each), parse_block(each.get("toBlock"))}
+        elif isinstance(each, str):
+            blocks.add(parse_block(each))
+    return LATEST in blocks or blocks <= {None, PENDING}
 
 
 def newest_common(heads: Iterable[BlockRef], needed: int) -> BlockRef | None:
@@ -61,17 +54,16 @@ def newest_common(heads: Iterable[BlockRef], needed: int) -> BlockRef | None:
     return ordered[needed - 1] if len(ordered) >= needed else None
 
 
-def at_block(body: bytes, height: int) -> bytes:
+def at_block(call: Call, height: int) -> Call:
     """A call with the tag `latest` replaced by `height`, in its parameters and in their fields."""
-    call = json.loads(body)
-    if not isinstance(params := call.get("params"), list):
-        return body
+    if not isinstance(call.params, list):
+        return call
 
     def pinned(value: Any) -> Any:
         return hex(height) if value == LATEST else value
 
     params = [
         {name: pinned(value) for name, value in each.items()} if isinstance(each, dict) else pinned(each)
-        for each in params
+        for each in call.params
     ]
-    return body if params == call["params"] else to_bytes(call | {"params": params})
+    return call if params == call.params else call.with_params(params)

@@ -26,6 +26,7 @@ from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.topics import Topic
+from nodegate.relay.tasks import cancel_all
 
 log = logging.getLogger("nodegate.subscriptions")
 
@@ -102,9 +103,7 @@ class Follower:
             )
 
     async def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
         await self.log_index.close()
         await self.reads.session.close()
 

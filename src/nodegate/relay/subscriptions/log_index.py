@@ -13,6 +13,7 @@ from typing import NamedTuple
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.subscriptions.block_logs import HASH_LENGTH, BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import Block
+from nodegate.relay.tasks import cancel_all
 
 MAX_EMPTY_BLOCKS = 16
 """Blocks without logs to step over in search of one with some."""
@@ -53,10 +54,7 @@ class LogIndex:
         self._lookups: set[asyncio.Task[NodeIndex]] = set()
 
     async def close(self) -> None:
-        tasks = [*self._lookups, *self._checks.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all([*self._lookups, *self._checks.values()])
 
     async def states(self, name: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
         """The state of these servers for the block with this number, tag or hash. Empty if nothing can be known."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -10,45 +11,68 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Raw
 
+from nodegate.common.errors import Malformed
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import (
-    Call,
+    CacheableCall,
     Finding,
+    as_cacheable,
+    has_distinct_ids,
     height_of,
     is_empty,
     is_final_document,
-    parse_calls,
-    result_of,
 )
 from nodegate.relay.cache.logs import Span
+from nodegate.relay.jsonrpc import parse_batch, parse_call, result_of
 
 METHODS = {"eth_call": "1", "eth_getLogs": "0.toBlock"}
 HASH = "0x" + "ab" * 32
 
 
-def parsed(method: str, *params: object) -> Call:
-    calls = parse_calls(json.dumps({"id": 1, "method": method, "params": params}).encode(), METHODS, 10_000)
-    assert calls is not None
-    return calls[0]
+def parsed(method: str, *params: object) -> CacheableCall | None:
+    call = parse_call(json.dumps({"id": 1, "method": method, "params": params}).encode())
+    return as_cacheable(call, METHODS, 10_000)
 
 
 def query(first: int = 1, last: int = 2, **criteria: object) -> logs.LogQuery | None:
-    return logs.parse_query(
-        parsed("eth_getLogs", {"fromBlock": hex(first), "toBlock": hex(last), **criteria})
-    )
+    call = parsed("eth_getLogs", {"fromBlock": hex(first), "toBlock": hex(last), **criteria})
+    return call and logs.parse_query(call)
 
 
 @pytest.mark.parametrize(
     ("argument", "block"),
     [
-        ("0x2710", 10_000), ("0x2711", None), ("latest", None), ("finalized", None), (None, None), (5, None), (HASH, HASH),
+        ("0x2710", 10_000), ("0x2711", None), ("latest", None), ("finalized", None), (None, None), (HASH, HASH),
         ({"blockNumber": "0x1"}, 1), ({"blockHash": HASH, "requireCanonical": True}, HASH),
         ({"blockNumber": "0x1", "BLOCKNUMBER": "latest"}, None),
     ],
 )  # fmt: skip
 def test_only_a_fixed_final_block_or_a_hash_is_cacheable(argument: object, block: object) -> None:
-    assert parsed("eth_call", {}, argument).block == block
-    assert parsed("eth_other", {}, argument).block is None
+    call = parsed("eth_call", {}, argument)
+    assert (call and call.block) == block
+    assert parsed("eth_other", {}, argument) is None
+
+
+def test_fractions_keep_their_spelling_in_keys_and_in_rewritten_calls() -> None:
+    texts = [b'{"jsonrpc":"2.0","id":1.50,"method":"eth_call","params":[%b,"0x1"]}' % each for each in (b"100", b"1e2", b"100.0", b"100.00")]  # fmt: skip
+    calls = [parse_call(text) for text in texts]
+    assert [call.with_params(call.params).text for call in calls] == texts
+    assert len({as_cacheable(call, METHODS, 1).key for call in calls}) == len(texts)
+
+
+@pytest.mark.parametrize(
+    ("ids", "expected"),
+    [
+        (b'1,"1",-1,"a"', True),
+        (b"1,1", False),
+        (b"1,1.0", False),
+        (b"0,-0", False),
+        (rb'"a","\u0061"', False),
+    ],
+)
+def test_ids_that_a_node_could_confuse_are_not_distinct(ids: bytes, expected: bool) -> None:
+    body = b"[%b]" % b",".join(b'{"id":%b,"method":"m"}' % each for each in ids.split(b","))
+    assert has_distinct_ids(parse_batch(body)) is expected
 
 
 def test_keys_ignore_only_the_order_of_fields_and_the_case_of_hexadecimal_digits() -> None:
@@ -73,9 +97,10 @@ def test_keys_ignore_only_the_order_of_fields_and_the_case_of_hexadecimal_digits
     | st.recursive(st.none() | st.integers() | st.text(), st.lists).map(json.dumps).map(str.encode)
 )
 def test_arbitrary_input_raises_nothing(text: bytes) -> None:
-    for call in parse_calls(b'{"id":1,"method":"eth_getLogs","params":%b}' % text, METHODS, 10) or ():
-        assert logs.parse_query(call) is None
-    if (result := result_of(b'{"id":1,"result":%b}' % text, b"1")) is not None:
+    with suppress(Malformed):
+        call = parse_call(b'{"id":1,"method":"eth_getLogs","params":%b}' % text)
+        assert as_cacheable(call, METHODS, 10) is None
+    if (result := result_of(b'{"id":1,"result":%b}' % text, "1")) is not None:
         assert height_of(result, HASH) in set(Finding)
 
 
@@ -87,7 +112,7 @@ def test_arbitrary_input_raises_nothing(text: bytes) -> None:
     ],
 )  # fmt: skip
 def test_a_failed_foreign_or_broken_response_has_no_result(response: bytes) -> None:
-    assert result_of(response, b"1") is None
+    assert result_of(response, "1") is None
 
 
 def test_empty_results() -> None:

@@ -11,8 +11,9 @@ import pytest
 
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.relay.http.server import HttpServer, Request
-from nodegate.relay.requests.batches import BatchWriter, group_by_cache
+from nodegate.relay.requests.batches import group_by_cache
 from nodegate.relay.requests.bodies import CHUNK_BYTES
+from nodegate.relay.requests.parts import BatchWriter
 
 Ask = Callable[[Callable[[BatchWriter], Awaitable[None]]], Awaitable[tuple[int, Any, str | None]]]
 

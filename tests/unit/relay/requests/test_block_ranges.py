@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
+from nodegate.relay.jsonrpc import Call, items_of
 from nodegate.relay.requests.block_ranges import (
     Range,
     holds_for_any_filter,
@@ -14,7 +15,6 @@ from nodegate.relay.requests.block_ranges import (
     parse_range,
     with_range,
 )
-from nodegate.relay.requests.scanner import items_of
 
 
 @pytest.mark.parametrize(
@@ -70,10 +70,10 @@ def test_the_parts_of_a_range_have_each_block_once(first: int, length: int, bloc
 
 def test_a_part_differs_from_its_call_in_nothing_but_the_range() -> None:
     criteria = {"address": "0xab", "fromBlock": "earliest"}
-    call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [criteria]}
+    call = Call(b"", "1", "eth_getLogs", [criteria])
     whole = parse_range(call, 99)
     assert (whole.first, whole.last) == (0, 99)
-    assert with_range(call, next(whole.parts(10)))["params"] == [
+    assert with_range(call, next(whole.parts(10))).params == [
         {"address": "0xab", "fromBlock": "0x0", "toBlock": "0x9"}
     ]
 
@@ -83,7 +83,7 @@ def test_a_part_differs_from_its_call_in_nothing_but_the_range() -> None:
 )
 def test_a_range_whose_ends_only_nodes_know_is_not_divided(criteria: dict[str, str]) -> None:
     with pytest.raises(Malformed):
-        parse_range({"params": [criteria]}, 99)
+        parse_range(Call(b"", "1", "eth_getLogs", [criteria]), 99)
 
 
 @pytest.mark.parametrize(
@@ -100,4 +100,4 @@ def test_a_range_whose_ends_only_nodes_know_is_not_divided(criteria: dict[str, s
     ],
 )
 def test_the_items_of_an_answer_are_cut_out_as_text(answer: bytes, items: bytes | None) -> None:
-    assert items_of(answer) == items
+    assert items_of(answer, "1") == items

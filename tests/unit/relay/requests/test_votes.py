@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nodegate.relay.jsonrpc import Call, parse_call
 from nodegate.relay.requests.votes import at_block, reads_latest, vote_of
 
 
@@ -52,10 +53,15 @@ def test_any_body_can_be_judged(body: bytes) -> None:
 
 
 def test_only_the_tag_latest_is_pinned() -> None:
-    call = {"id": "latest", "params": [{"fromBlock": "0x1", "toBlock": "latest"}, "latest", "pending"]}
+    call = {
+        "jsonrpc": "2.0",
+        "id": "latest",
+        "method": "m",
+        "params": [{"fromBlock": "0x1", "toBlock": "latest"}, "latest", "pending"],
+    }
     pinned = [{"fromBlock": "0x1", "toBlock": "0x10"}, "0x10", "pending"]
     body = json.dumps(call).encode()
-    assert json.loads(at_block(body, 16)) == call | {"params": pinned}
+    assert json.loads(at_block(parse_call(body), 16).text) == call | {"params": pinned}
 
 
 @pytest.mark.parametrize(
@@ -70,4 +76,4 @@ def test_only_the_tag_latest_is_pinned() -> None:
     ],
 )
 def test_a_call_reads_latest_by_the_tag_or_by_default(params: list[object], expected: bool) -> None:
-    assert reads_latest(json.dumps({"params": params}).encode()) is expected
+    assert reads_latest(Call(b"", "1", "eth_call", params)) is expected

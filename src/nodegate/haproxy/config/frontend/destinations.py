@@ -22,6 +22,7 @@ from nodegate.haproxy.config.language.conditions import (
     if_lane,
     if_outcome,
     if_pools,
+    unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
@@ -58,9 +59,7 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
     evaluate (fail closed). See docs/decisions/policy-enforcement.md."""
     under = [(policy, gateway.under(policy)) for policy in gateway.policies]
     crowded = [(name, if_equals(Var.POOL, name)) for name in sorted(gateway.guarded.crowded)]
-    if cache.is_enabled(gateway):
-        yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
-        yield _to(cache.FILL_BACKEND, *cache.IF_FILL)
+    yield from _to_caches(gateway, returned=returned)
     for policy, here in under:
         yield _to(refusals_name(policy.name), *if_found(Var.RULE), *here)
     # The fast path for most requests.
@@ -91,6 +90,16 @@ def _by_decision(gateway: GatewaySpec, pool: str, *, returned: bool) -> Iterator
         *if_outcome(Outcome.EXTRA_RULES),
         *cond(guard_flag(DecisionField.OTHER_LANE), "-m", "str", 1),
     )
+
+
+def _to_caches(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+    if returned:
+        yield _to(finalized.REPORTS_BACKEND, *if_found(Var.HITS))
+    if cache.is_enabled(gateway):
+        yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
+        # The fill route would be a third trip for a miss of the persistent cache.
+        undecided = unless_found(Var.DECIDED) if returned else ()
+        yield _to(cache.FILL_BACKEND, *cache.IF_FILL, *undecided)
 
 
 def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterator[Words]:

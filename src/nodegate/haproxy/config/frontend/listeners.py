@@ -74,6 +74,8 @@ def calls(gateway: GatewaySpec) -> Frontend:
             words("maxconn", options.maxconn),
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
             *(set_var(Var.DECISION, f"req.fhdr({name}),b64dec") for name in compat.names_of(DECISION)),
+            set_var(Var.DECIDED, "bool(1)", *if_found(Var.DECISION)),
+            *finalized.report_lines(),
             *failover.header_lines(),
             *cache.fill_header_lines(gateway),
             *handover.client_lines(),

@@ -1,7 +1,8 @@
 """Calls about finalized blocks: the relay serves them from its persistent cache. See docs/decisions/caching.md.
 
 A miss returns through the frontend `calls`, where it is charged and logged like any request. Hits are charged and logged
-when the relay's response passes, by the decision that it attaches.
+when the relay's response passes, by the decision that it attaches. Those of a split batch or a large body are reported in
+a request without a body, because HAProxy still has to admit them.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.relay.handover import stopping_lines
-from nodegate.haproxy.contract.decision import Outcome, Route, internal_call_line
+from nodegate.haproxy.contract.decision import Outcome, Part, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.haproxy.contract.variables import Var
@@ -28,6 +29,8 @@ from nodegate.haproxy.contract.variables import Var
 BACKEND = "bodies:finalized."
 """The name prefix of the backends, one per policy: those for large bodies, with a fallback."""
 
+
+REPORTS_BACKEND = "hit_reports"
 
 MAX_REQUEST_BYTES = {"req.body_len": 10_240, "req.hdrs,length": 2048, "url,length": 512}
 """By part. A larger request would not fit into HAProxy's buffer with the fallback's headers, so it is handled as a large body."""
@@ -71,6 +74,28 @@ def hit_lines() -> tuple[Words, ...]:
         words("http-response", "lua.nodegate_unfinalized", "if", *cond(f"res.hdr({UNFINALIZED})", "-m", "found")),
         *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED, SOURCE)),
     )  # fmt: skip
+
+
+def report_lines() -> tuple[Words, ...]:
+    """For the frontend `calls`: recognise a report of hits, before its headers are removed."""
+    return (set_var(Var.HITS, f"req.fhdr({HITS}),b64dec"),)
+
+
+def reports_backend() -> Backend:
+    """Charges and logs reported hits, which have passed the frontend's limits like any request. A refusal leaves no trace:
+    the relay then sends the calls themselves, which are refused in their protocol's format."""
+    refused = ("if", *if_found(Var.RULE))
+    lines = (
+        words("http-request", "set-log-level", "silent", *refused),
+        words("http-request", "return", "status", 429, *refused),
+        set_var(Var.DECISION, f"var({Var.HITS})"),
+        set_var(Var.VERDICT, "str(served)"),
+        words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", from_guard(Part.COST)),
+        words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", from_guard(Part.COST)),
+        words("http-request", f"sc-inc-gpc(0,{TRACK_METHOD})"),
+        words("http-request", "return", "status", 200, "hdr", HITS, 1),
+    )
+    return Backend(name=REPORTS_BACKEND, lines=lines)
 
 
 def with_fallback(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) -> Backend:

@@ -30,7 +30,7 @@ class ValidatorRequests:
         self._gateway = gateway
 
     async def close(self) -> None:
-        self._registrar.close()
+        await self._registrar.close()
         await self._store.close()
 
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:

@@ -5,22 +5,29 @@ from __future__ import annotations
 import asyncio
 import copy
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from http import HTTPStatus
+from typing import Any
 
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Decision, Refusal
-from nodegate.haproxy.contract.headers import CLIENT_NETWORK, PICK, RATED
+from nodegate.haproxy.contract.headers import CLIENT_NETWORK, PICK
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.bodies import HttpResponse, Read, receive
+from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, Read, receive
+from nodegate.relay.requests.parsed import admitted
 from nodegate.relay.requests.sender import call_headers, decision_header
+from nodegate.relay.tasks import BackgroundTasks
 
 NO_NODE = "no node for validators can take the request now, try again soon"
 
 _BEYOND_ANY_LANE = 1_000_000
+
+Copies = Sequence[asyncio.Task[HttpResponse]]
+SendCopy = Callable[["Lane", int], Coroutine[Any, Any, HttpResponse]]
+Conclude = Callable[[Copies], Coroutine[Any, Any, HttpResponse]]
 
 
 class RelayRefusal(Exception):
@@ -53,17 +60,24 @@ class Lane:
     ) -> None:
         self._gateway = gateway
         self._headers = request.headers
-        self._decision = decision.admitted(rates_counted=bool(request.headers.get(RATED)))
+        self._decision = admitted(decision, request)
         self.reservation = reservation
         self._seed = zlib.crc32(request.headers[CLIENT_NETWORK].encode())
         self._tier = "" if backups else " primary"
 
-    async def detached(self, size: int) -> Lane:
-        """A copy that may outlive the client's request, with `size` bytes that the caller releases. Raises OverBudget."""
+    async def broadcast(
+        self, tasks: BackgroundTasks, count: int, body_size: int, send: SendCopy, conclude: Conclude
+    ) -> Awaitable[HttpResponse]:
+        """Start to `send` a copy of a body to each of the first `count` nodes, and return what `conclude` will make of
+        them. All of that goes on in `tasks` if the client leaves, with memory of its own. Raises OverBudget."""
         lane = copy.copy(self)
         lane.reservation = self.reservation.budget.reserve(self.reservation.client)
-        await lane.reservation.grow(size)
-        return lane
+        await lane.reservation.grow(body_size + count * REQUEST_BYTES)
+        copies = [tasks.start(send(lane, index)) for index in range(count)]
+        outcome = tasks.start(conclude(copies))
+        everything = asyncio.gather(outcome, *copies, return_exceptions=True)
+        everything.add_done_callback(lambda _: lane.reservation.release())
+        return asyncio.shield(outcome)
 
     async def size(self) -> int:
         """The number of nodes. Raises RelayRefusal if there is none."""
@@ -112,12 +126,9 @@ class Lane:
             return error_response(HTTPStatus.BAD_GATEWAY, errors.MESSAGES[HTTPStatus.BAD_GATEWAY])
 
 
-async def first_accepted(copies: Sequence[asyncio.Task[HttpResponse]]) -> HttpResponse | None:
-    """The first response with status 200; None once all have another."""
-    pending = set(copies)
-    while pending:
-        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            if task.result().status == HTTPStatus.OK:
-                return task.result()
-    return None
+async def best_response(copies: Copies) -> HttpResponse:
+    """The first response with status 200, or else the one with the lowest status."""
+    for next_done in asyncio.as_completed(copies):
+        if (response := await next_done).status == HTTPStatus.OK:
+            return response
+    return min((task.result() for task in copies), key=lambda response: response.status)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from functools import partial
 from http import HTTPStatus
-from typing import Any
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.errors import REGISTRATION_ERRORS
-from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
-from nodegate.relay.requests.validators.lane import Lane, RelayRefusal, error_response, first_accepted
+from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.validators.lane import Copies, Lane, RelayRefusal, best_response, error_response
+from nodegate.relay.tasks import BackgroundTasks
 from nodegate.relay.validators.formats import SSZ, Registration, TooMany, error_message, json_body, parse
 from nodegate.relay.validators.store import RegistrationStore, Scope
 
@@ -36,11 +36,10 @@ class Registrar:
 
     def __init__(self, store: RegistrationStore) -> None:
         self._store = store
-        self._tasks: set[asyncio.Future[Any]] = set()
+        self._tasks = BackgroundTasks()
 
-    def close(self) -> None:
-        for task in self._tasks:
-            task.cancel()
+    async def close(self) -> None:
+        await self._tasks.close()
 
     async def register(self, lane: Lane, scope: Scope, content_type: str, body: bytes) -> HttpResponse:
         """The response for the client. Raises RelayRefusal and OverBudget."""
@@ -49,11 +48,9 @@ class Registrar:
         await lane.reservation.grow(PARSED_SIZE_FACTOR * len(body))
         registrations = await self._validated(scope, content_type, body)
         size = await lane.size()
-        # The rest goes on if the client leaves, or nodes could have newer registrations than the store.
-        lane = await lane.detached(len(body) + size * REQUEST_BYTES)
         is_ssz = content_type == SSZ and scope.topic.ssz is not None
 
-        async def send_to(index: int) -> HttpResponse:
+        async def send_copy(lane: Lane, index: int) -> HttpResponse:
             if not is_ssz:
                 return await lane.send(index, "POST", scope.topic.path, body)
             response = await lane.send(index, "POST", scope.topic.path, body, {"content-type": SSZ})
@@ -62,13 +59,10 @@ class Registrar:
             as_json = json_body(each.item for each in registrations)
             return await lane.send(index, "POST", scope.topic.path, as_json)
 
-        copies = [asyncio.create_task(send_to(index)) for index in range(size)]
-        outcome = asyncio.create_task(self._conclude(copies, scope, registrations))
-        everything = asyncio.gather(outcome, *copies, return_exceptions=True)
-        self._tasks.add(everything)
-        everything.add_done_callback(self._tasks.discard)
-        everything.add_done_callback(lambda _: lane.reservation.release())
-        return await asyncio.shield(outcome)
+        # It goes on if the client leaves, or nodes could have newer registrations than the store.
+        conclude = partial(self._conclude, scope, registrations)
+        outcome = await lane.broadcast(self._tasks, size, len(body), send_copy, conclude)
+        return await outcome
 
     async def _validated(self, scope: Scope, content_type: str, body: bytes) -> list[Registration]:
         topic = scope.topic
@@ -88,11 +82,11 @@ class Registrar:
         return registrations
 
     async def _conclude(
-        self, copies: Sequence[asyncio.Task[HttpResponse]], scope: Scope, registrations: list[Registration]
+        self, scope: Scope, registrations: list[Registration], copies: Copies
     ) -> HttpResponse:
-        accepted = await first_accepted(copies)
-        if accepted is None:
-            return min((copy.result() for copy in copies), key=lambda response: response.status)
+        accepted = await best_response(copies)
+        if accepted.status != HTTPStatus.OK:
+            return accepted
         try:
             await self._store.put(scope, registrations)
         except Unavailable as error:

@@ -1,0 +1,73 @@
+"""Request coalescing for the persistent cache: a call waits for an identical one that is in flight, and is then a hit."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Self
+
+from nodegate.haproxy.contract.headers import UNITS
+from nodegate.relay.cache.admission import Admission, is_likely_stored
+from nodegate.relay.cache.store import PoolCache
+from nodegate.relay.http.server import Request
+
+LIGHT_CLIENT_UNITS = 200
+"""A call waits for an identical one only if that one's client has used at most this many units more than twice its own."""
+
+_Name = tuple[str, str]
+"""A pool, and the key of an entry."""
+
+
+class Flight:
+    """A call in flight, whose client has used `units`. As a context manager, it is released at the end."""
+
+    __slots__ = ("_leaders", "_name", "released", "started", "units")
+
+    def __init__(self, leaders: dict[_Name, Flight], name: _Name, units: int) -> None:
+        self.units = units
+        self.started = time.monotonic()
+        self.released = asyncio.Event()
+        self._leaders = leaders
+        self._name = name
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def release(self) -> None:
+        """Wake the calls that wait for this one."""
+        if self._leaders.get(self._name) is self:
+            del self._leaders[self._name]
+        self.released.set()
+
+
+class Coalescer:
+    def __init__(self, admission: Admission) -> None:
+        self._admission = admission
+        self._leaders: dict[_Name, Flight] = {}
+
+    async def join(self, request: Request, cache: PoolCache, method: str, key: str) -> Flight:
+        """Wait for an identical call that is in flight, and for its evidence, unless fair queuing puts its client far
+        behind this one. The caller releases the flight once its result is in the cache, or has been offered to it."""
+        name = cache.name, key
+        units = request.headers.get(UNITS, "")
+        flight = Flight(self._leaders, name, int(units) if units.isdecimal() else 0)
+        leader = self._leaders.get(name)
+        node_seconds = 0.0
+        if (
+            leader
+            and leader.units <= 2 * flight.units + LIGHT_CLIENT_UNITS
+            and is_likely_stored(cache, method)
+        ):
+            await leader.released.wait()
+            node_seconds = time.monotonic() - leader.started
+        else:
+            self._leaders[name] = flight
+        try:
+            await self._admission.wait_for(cache, [key], node_seconds)
+        except asyncio.CancelledError:
+            flight.release()
+            raise
+        return flight
