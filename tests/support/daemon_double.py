@@ -46,7 +46,7 @@ from nodegate.core.views.events import AlertsDocument
 from nodegate.core.views.models import OpenCounts, SubscriptionsView
 from nodegate.enforcement.compiler import compile_policy
 from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_network
 from nodegate.monitoring.alerting.facts import AlertFacts
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.telemetry.events import Event, Severity
@@ -308,14 +308,14 @@ class MemoryFirewall:
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
         self._reach()
         until = Instant(self._clock.now() + seconds)
-        ban = Ban(client=client_key(client), until=until, automatic=False, node=node)
+        ban = Ban(client=client_network(client), until=until, automatic=False, node=node)
         others = [other for other in self.counts.bans if other.client != ban.client]
         self.counts = replace(self.counts, bans=(*others, ban))
         return ban
 
     async def unban(self, client: str) -> bool:
         self._reach()
-        kept = tuple(ban for ban in self.counts.bans if ban.client != client_key(client))
+        kept = tuple(ban for ban in self.counts.bans if ban.client != client_network(client))
         found = len(kept) < len(self.counts.bans)
         self.counts = replace(self.counts, bans=kept)
         return found

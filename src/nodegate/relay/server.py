@@ -160,7 +160,7 @@ class Server:
         return {"version": __version__, "revision": REVISION, "pid": os.getpid(), "pools": pools}
 
     def clients(self) -> list[dict[str, Any]]:
-        counts = count_open(self._open(), self._calls.filters, "pool", "who")
+        counts = count_open(self._open(), self._calls.filters, "pool", "network")
         return [{"pool": pool, "client": client, **numbers} for (pool, client), numbers in counts.items()]
 
     async def maintain(self) -> None:
@@ -218,7 +218,7 @@ class Server:
         name = f"{os.getpid()}-{next(self._names)}"
         connection = Connection(
             socket=socket, transport=request.transport, budget=self._budget,
-            who=compat.value_of(request.headers, CLIENT_NETWORK), pool=request.headers[POOL],
+            network=compat.value_of(request.headers, CLIENT_NETWORK), pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
             policy_version=request.headers.get(POLICY_VERSION, ""),
             target=request.rel_url.raw_path_qs, headers={**call_headers(request.headers), CONNECTION: name},
@@ -269,7 +269,7 @@ class Server:
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
-                who=headers[CLIENT_NETWORK], client=headers[CLIENT], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
+                network=headers[CLIENT_NETWORK], client=headers[CLIENT], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
                 connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
             )  # fmt: skip

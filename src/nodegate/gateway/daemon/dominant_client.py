@@ -17,7 +17,7 @@ from nodegate.core import dominance
 from nodegate.core.dominance import dominant_client, is_within
 from nodegate.haproxy.config.frontend.client_address import DOMINANT_CLIENT, Mark
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from nodegate.haproxy.runtime.tables import Ban, client_key
+from nodegate.haproxy.runtime.tables import Ban, client_network
 from nodegate.monitoring.telemetry.events import Kind, event
 
 log = logging.getLogger("nodegate.daemon")
@@ -61,7 +61,7 @@ class DominantClient:
 
     async def lift_automatic_ban(self, bans: Iterable[Ban]) -> None:
         """Lift a ban that HAProxy imposed before the address was recognised. An operator's ban stays."""
-        key = None if self._address is None else client_key(self._address)
+        key = None if self._address is None else client_network(self._address)
         for ban in bans:
             if ban.automatic and ban.client == key:
                 with suppress(NodegateError):  # tried again with the next sample

@@ -13,7 +13,7 @@ from nodegate.common.addresses import url_host_port
 from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Node, Snapshot
 from nodegate.common.settings import RemoteFirewallSettings
-from nodegate.haproxy.runtime.tables import client_key
+from nodegate.haproxy.runtime.tables import client_network
 
 Port = Annotated[int, Field(ge=0, le=65_535)]
 
@@ -83,7 +83,7 @@ class Exempt:
     proxies: Sequence[str]
 
     def why(self, client: str, snapshot: Snapshot) -> str | None:
-        """Why the client (a `client_key`) is exempt, or None. A /64 is exempt if any address in it is."""
+        """Why the client (a `client_network`) is exempt, or None. A /64 is exempt if any address in it is."""
         if _overlaps(client, LOOPBACK) or any(_same_client(address, client) for address in self.gateways):
             return "it is a gateway; let the node find clients by `x-forwarded-for: 1`"
         node = next((node for node, address in _addresses(snapshot) if _same_client(address, client)), None)
@@ -109,7 +109,7 @@ def _same_client(address: str, client: str) -> bool:
     if address == client or ":" not in address:
         return address == client
     try:
-        return client_key(address) == client
+        return client_network(address) == client
     except Malformed:
         return False
 

@@ -24,7 +24,7 @@ from nodegate.gateway.remote_firewall.rules import (
     Spared,
     sender,
 )
-from nodegate.haproxy.runtime.tables import Ban, client_key
+from nodegate.haproxy.runtime.tables import Ban, client_network
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.web.api import errors
 from nodegate.web.api.bodies import StrictRoute
@@ -140,7 +140,7 @@ class RemoteFirewall:
 
 def _client(item: BlockAddress, index: int) -> str:
     try:
-        return client_key(item.source_address)
+        return client_network(item.source_address)
     except Malformed as error:
         raise BadDocument.at("request", str(error), key=f"addresses[{index}].source_address") from error
 

@@ -140,7 +140,7 @@ class HaproxyFirewall:
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
         """Ban a client at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused if
         no policy is active, Unavailable if HAProxy does not respond."""
-        key = tables.client_key(client)
+        key = tables.client_network(client)
         if not self._guarded().used:
             raise Refused("no pool has a policy, so nobody can be banned")
         now = Instant(time.time())
@@ -155,7 +155,7 @@ class HaproxyFirewall:
 
     async def unban(self, client: str) -> bool:
         """Lift a ban; False when there was none. Raises as `ban`."""
-        key = tables.client_key(client)
+        key = tables.client_network(client)
         if all(ban.client != key for ban in (await self.tables()).bans):
             return False
         # Clear its refusals too, or the next one within the minute would ban it again.

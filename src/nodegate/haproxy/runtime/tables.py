@@ -120,8 +120,8 @@ def read_counter(reply: str, name: str) -> dict[str, int]:
     return {key: _counter(row, name) for key, row in _entries(reply)}
 
 
-def client_key(client: str) -> str:
-    """The key of a client's counters and bans: its IPv4 address, or its /64's first address. Raises Malformed."""
+def client_network(client: str) -> str:
+    """What a client's counters and bans apply to: its IPv4 address, or its /64's first address. Raises Malformed."""
     try:
         network = ipaddress.ip_network(client.strip(), strict=False)
     except ValueError as error:

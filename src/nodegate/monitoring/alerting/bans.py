@@ -7,7 +7,7 @@ from typing import Protocol
 
 from nodegate.common.ports import Clock
 from nodegate.core.views.formats import iso
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_key
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_network
 from nodegate.monitoring.alerting.changes import ban_event
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.telemetry.audit import audit_event, current_actor, current_reason
@@ -33,14 +33,14 @@ class AuditedBans:
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
         previous = await self._current(client)
         if previous is None:
-            self.alerting.claim(Kind.BANNED, f"client/{client_key(client)}")
+            self.alerting.claim(Kind.BANNED, f"client/{client_network(client)}")
         ban = await self.inner.ban(client, seconds, node=node)
         entry = ban_event(ban, self.clock.now(), previous=previous, reason=current_reason())
         self.alerting.emit(replace(entry, actor=current_actor()))
         return ban
 
     async def unban(self, client: str) -> bool:
-        previous, key = await self._current(client), client_key(client)
+        previous, key = await self._current(client), client_network(client)
         if previous is not None:
             self.alerting.claim(Kind.UNBANNED, f"client/{key}")
         if lifted := await self.inner.unban(client):
@@ -49,5 +49,5 @@ class AuditedBans:
         return lifted
 
     async def _current(self, client: str) -> Ban | None:
-        key = client_key(client)
+        key = client_network(client)
         return next((ban for ban in (await self.inner.refusals()).bans if ban.client == key), None)

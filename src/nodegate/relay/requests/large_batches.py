@@ -14,7 +14,7 @@ from dataclasses import replace
 from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import BatchCall
-from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED
+from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
 from nodegate.relay.memory.budget import OverBudget, Reservation
@@ -79,7 +79,7 @@ class LargeBatches:
             if not is_refused and _is_complete(response, body):
                 return await sender.relay(response)
             calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
-            if response.status == HTTPStatus.TOO_MANY_REQUESTS and "x-nodegate-rule" in response.headers:
+            if response.status == HTTPStatus.TOO_MANY_REQUESTS and RULE in response.headers:
                 is_charged = False  # the client's budget may still cover some parts
             elif is_refused:
                 self._remember(client)
@@ -107,7 +107,7 @@ def _is_complete(response: HttpResponse, request: bytes) -> bool:
 
 def _is_refusal(response: HttpResponse, count: int) -> bool:
     """True if a node has left out calls without failing, or only has errors about the batch. Their wordings vary."""
-    if response.rest is not None or "x-nodegate-rule" in response.headers:
+    if response.rest is not None or RULE in response.headers:
         return False
     is_short = response.status < HTTPStatus.INTERNAL_SERVER_ERROR and response.body.count(b'"id"') < count
     return is_short or (

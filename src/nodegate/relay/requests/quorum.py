@@ -13,7 +13,7 @@ from pathlib import Path
 from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
-from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM, RULE
 from nodegate.haproxy.guard.library import classify
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.block_ids import LATEST
@@ -223,7 +223,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     node, start = response.headers.get(ANSWERED), bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
-    if node is None or response.status != HTTPStatus.OK or "x-nodegate-rule" in response.headers:
+    if node is None or response.status != HTTPStatus.OK or RULE in response.headers:
         return
     if classify("", response.status, start).is_fault:
         return

@@ -27,6 +27,7 @@ from nodegate.haproxy.contract.headers import (
     PEER,
     PICK,
     ROUTE,
+    RULE,
     TRIED,
 )
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
@@ -233,7 +234,7 @@ def _needs_retry(response: HttpResponse, body: bytes) -> bool:
     """Whether HAProxy would have retried on another node, if the request's `body` had fitted into its buffer."""
     if len(body) <= MAX_BUFFERED_BODY_BYTES:
         return False
-    return is_retryable(response.status, response.headers.get("x-nodegate-rule", ""))
+    return is_retryable(response.status, response.headers.get(RULE, ""))
 
 
 def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:

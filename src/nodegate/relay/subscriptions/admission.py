@@ -104,7 +104,7 @@ class Admission:
     ) -> list[tuple[Connection, AdmissionState]]:
         """The connections whose state has changed since HAProxy admitted them."""
         versions = {policy: await self._version(policy) for policy in {each.policy for each in connections}}
-        states = {each: AdmissionState(versions[each.policy], each.who in banned) for each in connections}
+        states = {each: AdmissionState(versions[each.policy], each.network in banned) for each in connections}
         self._admitted = {
             each: self._admitted.get(each) or self._first_state(each, state) for each, state in states.items()
         }

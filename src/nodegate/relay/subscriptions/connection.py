@@ -40,14 +40,14 @@ CLOSE_TIMEOUT = 4.0
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
-    """`who` is the key under which the client is counted, `worker` the HAProxy process that carries the connection.
+    """`network` is what the client's limits apply to, `worker` the HAProxy process that carries the connection.
     Its calls have the path `target`, and `headers`: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
     id. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
 
     socket: web.WebSocketResponse
     transport: asyncio.Transport
     budget: MemoryBudget
-    who: str
+    network: str
     pool: str
     policy: str
     worker: str
@@ -64,8 +64,8 @@ class Connection:
     _large_response: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __post_init__(self) -> None:
-        self._channel = Channel(self.transport, self.budget, self.who, self.drop)
-        self._held_memory = self.budget.reserve(self.who)
+        self._channel = Channel(self.transport, self.budget, self.network, self.drop)
+        self._held_memory = self.budget.reserve(self.network)
 
     def notify(self, subscription: str, frame: bytes) -> None:
         if self.dropped:
@@ -129,7 +129,7 @@ class Connection:
         while len(self._calls) >= MAX_CALLS_IN_FLIGHT or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
         await self._channel.drain()
-        ids, reservation = await ids_in(body), self.budget.reserve(self.who)
+        ids, reservation = await ids_in(body), self.budget.reserve(self.network)
         try:
             await reservation.grow(REQUEST_BYTES + len(body) + BYTES_PER_ID * len(ids))
         except OverBudget:

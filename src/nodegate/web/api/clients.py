@@ -18,7 +18,7 @@ from nodegate.core.views.formats import iso
 from nodegate.core.views.models import OpenCounts
 from nodegate.core.views.policy import BanRow, BansDocument, BansLifted, ClientRow, ClientsDocument, refused
 from nodegate.core.views.requests import KEY_PREFIX, Account, RecentUse, recent_use
-from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_key
+from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_network
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.web.api.bodies import Body, StrictRoute
@@ -184,7 +184,7 @@ async def unban_all(context: Context) -> BansLifted:
 def _table_key(client: str) -> str:
     """The client's key in HAProxy's tables. Raises BadDocument for an invalid address."""
     try:
-        return client_key(client)
+        return client_network(client)
     except Malformed as error:
         raise BadDocument.at("request", str(error), key="client") from error
 

@@ -21,7 +21,7 @@ from nodegate.core.views.nodes import alias_of
 from nodegate.core.views.policy import BanRow
 from nodegate.core.views.requests import RequestsDocument, request_filter, request_row
 from nodegate.core.views.why import Explanation, explain, main_line
-from nodegate.haproxy.runtime.tables import client_key
+from nodegate.haproxy.runtime.tables import client_network
 from nodegate.monitoring.telemetry.access_log import MAX_SEARCH_BYTES, find_lines, newest
 from nodegate.web.api.clients import ban_row
 from nodegate.web.api.context import Context
@@ -89,7 +89,7 @@ async def show_request(context: Context, id: str) -> Explanation:
 async def _ban_of(line: AccessLine, firewall: Firewall) -> BanRow | None:
     """The ban of the line's client; None if it has expired or HAProxy is unavailable."""
     try:
-        client = client_key(line.client)
+        client = client_network(line.client)
         bans = (await firewall.refusals()).bans
     except (Malformed, Unavailable):
         return None

@@ -14,7 +14,7 @@ from nodegate.common.model.actor import Actor, ActorType
 from nodegate.context import GatewayContext
 from nodegate.core.access import Right
 from nodegate.core.views.formats import plural, span
-from nodegate.haproxy.runtime.tables import client_key
+from nodegate.haproxy.runtime.tables import client_network
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.nodes.registry.records.node import document_of
 from nodegate.web.api import events, intents, registrations
@@ -98,7 +98,7 @@ async def change_node(context: GatewayContext, node_id: str, changes: Mapping[st
 async def ban(context: GatewayContext, client: str, seconds: float) -> ActionResult:
     """Ban a client. Raises Refused without a policy, Malformed, Unavailable."""
     earlier = {ban.client: ban for ban in (await context.firewall.refusals()).bans}
-    found = await context.bans.ban(client_key(client), seconds)
+    found = await context.bans.ban(client_network(client), seconds)
     intents.log_intent(f"{found.client} is banned for {seconds:g} s", log=log, client=found.client)
 
     async def undo(context: GatewayContext) -> ActionResult:

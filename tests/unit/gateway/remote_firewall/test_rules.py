@@ -12,7 +12,7 @@ from nodegate.common.errors import Refused
 from nodegate.common.model import FleetHealth, Inventory, Snapshot
 from nodegate.common.settings import RemoteFirewallSettings
 from nodegate.gateway.remote_firewall.rules import Exempt, sender
-from nodegate.haproxy.runtime.tables import client_key
+from nodegate.haproxy.runtime.tables import client_network
 from support.daemon_double import T0, a_verdict, an_iri
 
 NODES = (
@@ -88,11 +88,11 @@ def test_an_operator_may_want_nodes_of_owners_to_be_obeyed() -> None:
     ],
 )
 def test_no_node_can_block_gateways_nodes_trusted_clients_and_proxies(client: str, why: str | None) -> None:
-    found = EXEMPT.why(client_key(client), SNAPSHOT)
+    found = EXEMPT.why(client_network(client), SNAPSHOT)
     assert (found is None) if why is None else (found is not None and why in found)
 
 
 @given(st.integers(0, 2**64 - 1))
 def test_nobody_in_the_network_of_a_node_is_a_way_to_block_it(host: int) -> None:
     neighbour = str(IPv6Address(int(IPv6Address("2001:db8:5::")) + host))
-    assert EXEMPT.why(client_key(neighbour), SNAPSHOT) is not None
+    assert EXEMPT.why(client_network(neighbour), SNAPSHOT) is not None

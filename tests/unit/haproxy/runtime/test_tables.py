@@ -12,7 +12,7 @@ from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Instant
 from nodegate.haproxy.config.firewall import counters
 from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
-from nodegate.haproxy.runtime.tables import client_key, read_tables
+from nodegate.haproxy.runtime.tables import client_network, read_tables
 
 HEAD = "# table: st_x, type: string, size:1048576, used:1\n"
 METHODS = "0x1: key=iri/getNodeInfo use=0 exp=5 shard=0 http_req_cnt=9 http_req_rate(10000)=3 http_err_cnt=1 bytes_out_cnt=216 http_fail_cnt=2\n"
@@ -97,10 +97,10 @@ def test_odd_bytes_are_malformed_and_nothing_else(text: str) -> None:
     ],
 )
 def test_clients_are_counted_by_address_or_by_64(given_as: str, counted: str) -> None:
-    assert client_key(given_as) == counted
+    assert client_network(given_as) == counted
 
 
 @pytest.mark.parametrize("odd", ["", "node", "192.0.2.0/24", "2001:db8::/48", "1.2.3", "key:shop"])
 def test_what_is_no_client_cannot_be_banned(odd: str) -> None:
     with pytest.raises(Malformed):
-        client_key(odd)
+        client_network(odd)

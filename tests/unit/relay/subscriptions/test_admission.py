@@ -28,13 +28,13 @@ class Haproxy:
         self.asked: list[str] = []
         self.connections: list[Mock] = []
 
-    def connect(self, who: str, policy_version: str = "") -> Mock:
+    def connect(self, network: str, policy_version: str = "") -> Mock:
         """A new connection, which HAProxy would take again."""
-        self.statuses[who] = 204
+        self.statuses[network] = 204
         self.connections.append(
             Mock(
                 spec=Connection,
-                who=who,
+                network=network,
                 policy="evm",
                 worker="1",
                 policy_version=policy_version,
@@ -45,7 +45,7 @@ class Haproxy:
 
     async def runtime(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readline()
-        bans = "".join(f"0x1: key={who} use=0 exp=9 gpt0=9\n" for who in self.banned)
+        bans = "".join(f"0x1: key={network} use=0 exp=9 gpt0=9\n" for network in self.banned)
         writer.write(f"Name: HAProxy\nPid: {self.worker}\n\n# table: st_bans\n{bans}".encode())
         writer.close()
 
@@ -54,8 +54,8 @@ class Haproxy:
         return web.Response(status=404) if self.version is None else web.Response(text=self.version)
 
     async def ask_again(self, connection: Connection) -> int:
-        self.asked.append(connection.who)
-        if (status := self.statuses[connection.who]) is None:
+        self.asked.append(connection.network)
+        if (status := self.statuses[connection.network]) is None:
             raise ClientConnectionError
         return status
 

@@ -49,7 +49,7 @@ class Service:
         await socket.prepare(request)
         assert request.transport is not None
         connection = Connection(
-            socket=socket, transport=request.transport, budget=self.budget, who="x", pool="main", policy="evm", worker="1",
+            socket=socket, transport=request.transport, budget=self.budget, network="x", pool="main", policy="evm", worker="1",
             target="/", headers={"host": "calls"},
         )  # fmt: skip
         self.connections.append(connection)

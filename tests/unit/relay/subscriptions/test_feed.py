@@ -74,7 +74,7 @@ def test_a_log_is_tried_on_few_of_the_filters_of_many_wallets(
 def test_nothing_is_left_of_who_has_gone() -> None:
     feed, client = Feed(), Client()
     topic = parse_topic(["logs", {"address": ONE}])
-    filter_ = Filter(pool="main", who="x", topic=topic, used=0)
+    filter_ = Filter(pool="main", network="x", topic=topic, used=0)
     subscription = client.wish(topic)
     feed.add(subscription)
     feed.add(filter_)
@@ -87,7 +87,7 @@ def test_nothing_is_left_of_who_has_gone() -> None:
 
 def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
     feed = Feed()
-    filter_ = Filter(pool="main", who="x", topic=Topic("syncing"), used=0)
+    filter_ = Filter(pool="main", network="x", topic=Topic("syncing"), used=0)
     feed.add(filter_)
     for _ in range(MAX_FILTER_ITEMS):
         feed.publish(Topic("syncing"), b"false")
