@@ -132,11 +132,12 @@ async def run(options: Options) -> Outcome:
         async with _gateway(workdir, session.nodes) as gateway:
             await _join(session, gateway)
             await session.compare("warm-up", partial(workloads.batches, count=10))  # starts the relay
+            await session.compare("steady", reads)
+            await session.compare("wallets", partial(workloads.wallets, seconds=share * SECONDS))
+            # Not earlier: this workload is short, and the daemon's one-time work after a start would distort it.
             await session.compare(
                 "batches", partial(workloads.batches, count=round(share * workloads.BATCHES))
             )
-            await session.compare("steady", reads)
-            await session.compare("wallets", partial(workloads.wallets, seconds=share * SECONDS))
             await session.compare("first backfill", backfill)
             await session.compare("backfill", backfill)
         async with _gateway(workdir, session.nodes) as gateway:
