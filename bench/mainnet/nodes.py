@@ -79,12 +79,18 @@ class _State:
         assert request.transport is not None
         node = ADDRESSES.index(request.transport.get_extra_info("sockname")[0])
         document = json.loads(await request.content.read())
-        if not request.headers.get("user-agent", "").startswith("nodegate/"):
+        if not _is_probe(request):
             self.calls += len(document) if isinstance(document, list) else 1
         await asyncio.sleep(self.latencies[node] + STALL * (random.random() < self.stall_share))
         return web.Response(
             body=chain.respond(document, chain.head()).encode(), content_type="application/json"
         )
+
+
+def _is_probe(request: web.BaseRequest) -> bool:
+    """The cache's calls for evidence have the same User-Agent, but they pass through HAProxy."""
+    is_own = request.headers.get("user-agent", "").startswith("nodegate/")
+    return is_own and "x-forwarded-for" not in request.headers
 
 
 async def _serve(port: int) -> None:
