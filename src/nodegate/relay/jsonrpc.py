@@ -158,9 +158,14 @@ def join_batch(texts: Iterable[Buffer]) -> bytes:
     return b"[%b]" % b",".join(texts)
 
 
+def result_start(call_id: str) -> bytes:
+    """A response up to its result, after which a closing brace follows."""
+    return b'{"jsonrpc":"2.0","id":%b,"result":' % call_id.encode()
+
+
 def result_response(call_id: str, *result_parts: Buffer) -> bytes:
     """The response whose result consists of these parts."""
-    return b"".join((b'{"jsonrpc":"2.0","id":%b,"result":' % call_id.encode(), *result_parts, b"}"))
+    return b"".join((result_start(call_id), *result_parts, b"}"))
 
 
 class CallFailed(Exception):
@@ -196,37 +201,21 @@ def to_bytes(document: object) -> bytes:
     return json.dumps(document, separators=(",", ":")).encode()
 
 
-def result(call: dict[str, Any], value: object) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": call.get("id"), "result": value}
+def result(call: Call, value: object) -> Sequence[Buffer]:
+    """A response in chunks. `value` may be `RawJson`."""
+    chunks = value.chunks if isinstance(value, RawJson) else [to_bytes(value)]
+    return [result_start(call.id), *chunks, b"}"]
 
 
-def error(call: dict[str, Any], details: object) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": call.get("id"), "error": details}
-
-
-def encode(response: dict[str, Any]) -> Sequence[Buffer]:
-    """A response in chunks. Its result may be `RawJson`."""
-    if not isinstance(raw := response.get("result"), RawJson):
-        return [to_bytes(response)]
-    return [b'{"jsonrpc":"2.0","id":%s,"result":' % to_bytes(response["id"]), *raw.chunks, b"}"]
+def error(call: Call, details: object) -> Sequence[Buffer]:
+    """An error response, in the form of `result`."""
+    return [error_responses([call.id], details)]
 
 
 def error_responses(ids: Iterable[str], details: object) -> bytes:
     """Comma-separated responses with the same error, for the calls with these `ids` (as JSON)."""
     text = to_bytes(details)
     return b",".join(b'{"jsonrpc":"2.0","id":%s,"error":%s}' % (each.encode(), text) for each in ids)
-
-
-def parse_calls(body: bytes) -> tuple[list[dict[str, Any]], bool]:
-    """Parse a body into its calls, and whether it is a batch. Raises Malformed."""
-    try:
-        document = json.loads(body)
-    except ValueError as cause:
-        raise Malformed("the body is not JSON") from cause
-    calls = document if isinstance(document, list) else [document]
-    if not all(isinstance(call, dict) for call in calls):
-        raise Malformed("a call is not an object")
-    return calls, isinstance(document, list)
 
 
 def json_object(response: bytes | bytearray) -> dict[str, Any]:

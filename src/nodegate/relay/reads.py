@@ -16,7 +16,7 @@ import aiohttp
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, POOL, SERVER
 from nodegate.nodes.kinds.fields import optional_hash
-from nodegate.relay.jsonrpc import json_field, to_bytes
+from nodegate.relay.jsonrpc import encode_call, json_field
 
 T = TypeVar("T")
 
@@ -93,7 +93,7 @@ class NodeClient:
 
     async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
         """(number, result) of the first node with a result, starting at `number`. Raises Unavailable."""
-        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        body = encode_call(method, params)
         responder, result = await first_result(partial(self._result, body), number, HEDGE_DELAY)
         if result is None:
             raise Unavailable(f"no node of pool {self.pool} responds to {method}")
@@ -101,7 +101,7 @@ class NodeClient:
 
     async def request(self, method: str, params: list[Any], node: int | str) -> bytes:
         """The response of one node, as in `send`."""
-        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        body = encode_call(method, params)
         _, response = await self.send(body, node)
         return response
 
@@ -110,7 +110,7 @@ class NodeClient:
     ) -> list[Any]:
         """The results of one call at about this many different `nodes`, `without` the one with that number. While too
         few nodes are known, further numbers are tried, each only once."""
-        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        body = encode_call(method, params)
         known = {server: number for number, server in self._servers.items()}
         if without is not None:
             known.pop(self._servers.get(without % NODE_NUMBERS, ""), None)

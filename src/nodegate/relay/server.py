@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import socket
 from contextlib import suppress
@@ -41,13 +40,17 @@ from nodegate.relay.http.server import HttpServer, Request
 from nodegate.relay.jsonrpc import (
     NO_RESPONSE,
     OVER_BUDGET,
+    Call,
     CallFailed,
     RawJson,
-    encode,
+    encode_call,
     error,
     error_object,
+    error_responses,
     items_of,
-    parse_calls,
+    json_object,
+    parse_batch,
+    parse_call,
     parsed_size,
     to_bytes,
 )
@@ -56,6 +59,7 @@ from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.block_ranges import TOO_LARGE
 from nodegate.relay.requests.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.dispatch import Dispatcher
+from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.requests.sender import Sender, call_headers
 from nodegate.relay.revocation import Revocations
 from nodegate.relay.subscriptions.admission import Admission
@@ -249,13 +253,16 @@ class Server:
                 await reservation.grow(REQUEST_BYTES)
                 body = await read_body(request.content, reservation, MAX_BODY_BYTES)
                 await reservation.grow(parsed_size(body))
-                calls, is_batch = parse_calls(body)
+                is_batch = is_array(body)
+                calls = parse_batch(body) if is_batch else [parse_call(body)]
             except Malformed as cause:
-                refusal = error({}, error_object(INVALID_PARAMS, str(cause)))
-                await request.respond(HTTPStatus.OK, _JSON, to_bytes(refusal))
+                refusal = error_responses(["null"], error_object(INVALID_PARAMS, str(cause)))
+                await request.respond(HTTPStatus.OK, _JSON, refusal)
                 return
             except OverBudget:
-                await request.respond(HTTPStatus.SERVICE_UNAVAILABLE, _JSON, to_bytes(error({}, OVER_BUDGET)))
+                await request.respond(
+                    HTTPStatus.SERVICE_UNAVAILABLE, _JSON, error_responses(["null"], OVER_BUDGET)
+                )
                 return
             writer = BodyWriter(request, _JSON)
             await writer.write(b"[" if is_batch else b"")
@@ -265,7 +272,7 @@ class Server:
             await writer.write(b"]" if is_batch else b"")
             await writer.end()
 
-    async def _respond(self, request: Request, call: dict[str, Any], writer: BodyWriter) -> None:
+    async def _respond(self, request: Request, call: Call, writer: BodyWriter) -> None:
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
@@ -273,14 +280,14 @@ class Server:
                 connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
             )  # fmt: skip
-            chunks = encode(await self._calls.handle(call, caller))
+            chunks = await self._calls.handle(call, caller)
             size = sum(map(len, chunks))
             try:
                 if size > SMALL_RESPONSE_BYTES:
                     # `_call_as_client` has already reserved its result.
                     await reservation.grow(max(0, size - reservation.size))
             except OverBudget:
-                chunks = encode(error(call, OVER_BUDGET))
+                chunks = error(call, OVER_BUDGET)
             for chunk in chunks:
                 await writer.write(chunk)
 
@@ -288,7 +295,7 @@ class Server:
         self, request: Request, reservation: Reservation, method: str, params: list[Any]
     ) -> Any:
         """Make a call on the client's behalf and within its limits. Logs come as `RawJson`. Raises CallFailed."""
-        body = to_bytes({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        body = encode_call(method, params)
         is_logs = method == "eth_getLogs"
         try:
             response = await Sender(self._gateway, request, reservation).fetch(body)
@@ -300,13 +307,10 @@ class Server:
             return RawJson([b"[", items, b"]"])
         if len(response.body) > MAX_PARSED_BYTES:
             raise CallFailed(OVER_BUDGET)
-        try:
-            document = json.loads(response.body)
-            if refusal := document.get("error"):
-                raise CallFailed(refusal)
-            return document["result"]
-        except (ValueError, AttributeError, KeyError) as cause:
-            raise CallFailed(NO_RESPONSE) from cause
+        document = json_object(response.body)
+        if document.get("error") or "result" not in document:
+            raise CallFailed(document.get("error") or NO_RESPONSE)
+        return document["result"]
 
 
 async def serve(directory: Path, listener: socket.socket, stop: asyncio.Event) -> None:

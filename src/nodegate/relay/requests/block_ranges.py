@@ -19,7 +19,15 @@ from nodegate.common.model import BlockRef, Heights
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.block_ids import LATEST, PENDING, range_bound
-from nodegate.relay.jsonrpc import Call, CallFailed, error_object, error_responses, items_of, json_field
+from nodegate.relay.jsonrpc import (
+    Call,
+    CallFailed,
+    error_object,
+    error_responses,
+    items_of,
+    json_field,
+    result_start,
+)
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import fetch_block, requiring
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, failure
@@ -159,7 +167,7 @@ def _settled_block(heights: Heights) -> int:
 
 def _combined(call_id: str, parts: list[memoryview]) -> HttpResponse:
     """The items of all parts as one result. Each part is freed once it is copied, so their reservation covers it."""
-    body = bytearray(b'{"jsonrpc":"2.0","id":%b,"result":[' % call_id.encode())
+    body = bytearray(result_start(call_id) + b"[")
     while parts:
         body += parts.pop(0)
         if parts:

@@ -10,7 +10,7 @@ from itertools import groupby
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.cache.calls import CacheableCall
 from nodegate.relay.cache.compression import Compressed
-from nodegate.relay.jsonrpc import Buffer, Call, join_batch, result_of, result_response
+from nodegate.relay.jsonrpc import Buffer, Call, join_batch, result_of, result_response, result_start
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, read_ahead
 from nodegate.relay.requests.cache_access import CacheAccess, for_nodes, miss_headers, source_of
 from nodegate.relay.requests.cached_logs import read_segments
@@ -155,7 +155,7 @@ class CachedBatch:
                 result = self._access.result_in(entry, call)
                 parts = None if result is None else [result]
             if parts is not None:
-                await writer.add(b'{"jsonrpc":"2.0","id":%b,"result":' % call.id.encode())
+                await writer.add(result_start(call.id))
                 for part in (*parts, b"}"):
                     await writer.body.write(part)
                 return

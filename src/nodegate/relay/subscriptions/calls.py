@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +13,7 @@ from operator import attrgetter
 from secrets import token_hex
 from typing import Any
 
+import msgspec
 from aiohttp import WSCloseCode
 
 from nodegate.common.errors import Malformed, Unavailable
@@ -24,7 +24,17 @@ from nodegate.common.model.refusals import (
     NO_SUCH_METHOD,
     SERVER_ERROR,
 )
-from nodegate.relay.jsonrpc import OVER_BUDGET, CallFailed, RawJson, error, error_object, result, to_bytes
+from nodegate.relay.jsonrpc import (
+    OVER_BUDGET,
+    Buffer,
+    Call,
+    CallFailed,
+    RawJson,
+    error,
+    error_object,
+    json_object,
+    result,
+)
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge, Filter, Subscriber, Subscription
@@ -92,12 +102,11 @@ class SubscriptionCalls:
     def filters(self) -> Collection[Filter]:
         return self._filters.values()
 
-    async def handle(self, call: dict[str, Any], caller: Caller) -> dict[str, Any]:
-        method = self._methods.get(str(call.get("method")))
+    async def handle(self, call: Call, caller: Caller) -> Sequence[Buffer]:
+        """The response, in chunks."""
+        method = self._methods.get(call.method)
         if method is None:
-            return error(
-                call, error_object(NO_SUCH_METHOD, f"the method {call.get('method')} is not available")
-            )
+            return error(call, error_object(NO_SUCH_METHOD, f"the method {call.method} is not available"))
         try:
             return result(call, await method(call, caller))
         except CallFailed as failure:
@@ -107,7 +116,7 @@ class SubscriptionCalls:
         except Unavailable as cause:
             return error(call, error_object(INTERNAL_ERROR, str(cause)))
         except Exception:
-            log.exception("%s failed", call.get("method"))
+            log.exception("%s failed", call.method)
             return error(call, error_object(INTERNAL_ERROR, "internal error"))
 
     def forget(self, connection: Connection) -> None:
@@ -126,9 +135,9 @@ class SubscriptionCalls:
 
     # Subscriptions
 
-    async def _subscribe(self, call: Mapping[str, Any], caller: Caller) -> str:
+    async def _subscribe(self, call: Call, caller: Caller) -> str:
         connection = await _connection(caller)
-        with self._charged_topic(caller, call.get("params")) as (topic, charge):
+        with self._charged_topic(caller, call.params) as (topic, charge):
             follower = await self._ready(caller)
             if connection.dropped:
                 raise CallFailed(error_object(SERVER_ERROR, "the connection is closed"))
@@ -144,7 +153,7 @@ class SubscriptionCalls:
         await self._add(caller, follower, new, lambda: self._remove(connection, name))
         return name
 
-    async def _unsubscribe(self, call: Mapping[str, Any], caller: Caller) -> bool:
+    async def _unsubscribe(self, call: Call, caller: Caller) -> bool:
         connection = await _connection(caller)
         if not self._remove(connection, str(_first_param(call))):
             raise CallFailed(error_object(SERVER_ERROR, "subscription not found"))
@@ -159,10 +168,10 @@ class SubscriptionCalls:
 
     # Filters
 
-    async def _new_filter(self, call: Mapping[str, Any], caller: Caller) -> str:
-        kind = _FILTER_TOPICS[call["method"]]
+    async def _new_filter(self, call: Call, caller: Caller) -> str:
+        kind = _FILTER_TOPICS[call.method]
         with self._charged_topic(caller, [kind, _first_param(call)]) as (topic, charge):
-            criteria = to_bytes(_first_param(call) or {}) if kind == LOGS else b""
+            criteria = msgspec.json.encode(_first_param(call) or {}) if kind == LOGS else b""
             if not charge.try_resize(charge.size + len(criteria)):
                 raise CallFailed(OVER_BUDGET)
             follower = await self._ready(caller)
@@ -174,7 +183,7 @@ class SubscriptionCalls:
         await self._add(caller, follower, new, lambda: self._drop(name))
         return name
 
-    async def _changes(self, call: Mapping[str, Any], caller: Caller) -> RawJson:
+    async def _changes(self, call: Call, caller: Caller) -> RawJson:
         filter_ = self._find_filter(call, caller)
         count = len(filter_.items)
         if count and filter_.topic.shows_blocks:
@@ -182,20 +191,20 @@ class SubscriptionCalls:
             self._find_filter(call, caller)  # it may have been lost meanwhile
         return RawJson([b"[", b",".join(filter_.take(count)), b"]"])
 
-    async def _logs(self, call: Mapping[str, Any], caller: Caller) -> object:
+    async def _logs(self, call: Call, caller: Caller) -> object:
         filter_ = self._find_filter(call, caller)
         if not filter_.criteria:
             raise CallFailed(error_object(SERVER_ERROR, "filter not found"))
-        return await caller.call("eth_getLogs", [json.loads(filter_.criteria)])
+        return await caller.call("eth_getLogs", [json_object(filter_.criteria)])
 
-    async def _uninstall(self, call: Mapping[str, Any], caller: Caller) -> bool:
+    async def _uninstall(self, call: Call, caller: Caller) -> bool:
         name = str(_first_param(call))
         if name not in self._filters or self._filters[name].pool != caller.pool:
             return False
         self._drop(name)
         return True
 
-    def _find_filter(self, call: Mapping[str, Any], caller: Caller) -> Filter:
+    def _find_filter(self, call: Call, caller: Caller) -> Filter:
         filter_ = self._filters.get(str(_first_param(call)))
         if filter_ is None or filter_.pool != caller.pool or filter_.lost:
             raise CallFailed(error_object(SERVER_ERROR, "filter not found"))
@@ -262,9 +271,9 @@ async def _connection(caller: Caller) -> Connection:
     raise CallFailed(error_object(NO_SUCH_METHOD, "notifications not supported"))
 
 
-def _first_param(call: Mapping[str, Any]) -> Any:
+def _first_param(call: Call) -> Any:
     """The first parameter, None when there is none. Raises Malformed."""
-    params = call.get("params") or []
+    params = call.params or []
     if not isinstance(params, list):
         raise Malformed("non-array args")
     return params[0] if params else None

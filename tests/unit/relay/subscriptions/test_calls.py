@@ -12,7 +12,7 @@ from typing import Any, cast
 import pytest
 
 from nodegate.common.model.refusals import INVALID_PARAMS, LIMIT_EXCEEDED, NO_SUCH_METHOD, SERVER_ERROR
-from nodegate.relay.jsonrpc import RawJson
+from nodegate.relay.jsonrpc import Call
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import calls as module
 from nodegate.relay.subscriptions.calls import BUDGET_FRACTION, Caller, SubscriptionCalls
@@ -87,9 +87,7 @@ def calls(pools: dict[str, Pool], budget: MemoryBudget) -> SubscriptionCalls:
 
 async def answer(calls: SubscriptionCalls, method: str, *params: object, caller: Caller = CALLER) -> Any:
     """The result of a call, else the code of its error."""
-    document = await calls.handle({"method": method, "params": [*params]}, caller)
-    if isinstance(raw := document.get("result"), RawJson):
-        return json.loads(b"".join(raw.chunks))
+    document = json.loads(b"".join(await calls.handle(Call(b"", "1", method, [*params]), caller)))
     return document["error"]["code"] if "error" in document else document["result"]
 
 
