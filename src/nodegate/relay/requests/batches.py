@@ -125,13 +125,13 @@ class Batches:
     ) -> Decision | None:
         """The decision on a part. None leaves it to HAProxy, whose guard also knows what clients have sent and seen."""
         # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
-        is_large = len(text) > MAX_BUFFERED_BODY_BYTES
-        if not is_charged and not is_large and not any(call.route in _IN_PLACE for call in calls):
+        needs_decision = is_charged or len(text) > MAX_BUFFERED_BODY_BYTES
+        if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
             return None
         decision = await self._validator.validate(sender.request, text)
         if decision.route in _IN_PLACE:
             return decision
-        if not decision.allowed or decision.route is not Route.NODE:
+        if not needs_decision or not decision.allowed or decision.route is not Route.NODE:
             return None
         return decision.uncached().without_cost() if is_charged else decision.uncached()
 
