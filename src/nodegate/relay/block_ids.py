@@ -6,6 +6,7 @@ nodes also accept leading zeros, decimal strings and JSON integers, which are un
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 from nodegate.nodes.kinds.fields import optional_quantity
 
@@ -35,11 +36,15 @@ def parse_block(argument: object) -> int | str | None:
             return None
         argument = named[0]
     if isinstance(argument, str):
-        if argument in TAGS:
-            return argument
         if len(argument) > _MAX_NUMBER_CHARS:
             return argument if _HASH.fullmatch(argument) else None
+        return _tag_or_number(argument)
     return optional_quantity(argument)
+
+
+@lru_cache(maxsize=256)  # the calls of a backfill name few blocks
+def _tag_or_number(text: str) -> int | str | None:
+    return text if text in TAGS else optional_quantity(text)
 
 
 def range_bound(argument: object) -> int | None:

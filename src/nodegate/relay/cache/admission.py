@@ -255,7 +255,7 @@ def _is_range(call: CacheableCall) -> bool:
 def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
     """An empty result is also what some nodes return when they lack the data. That can be ruled out for a list, by the
     block's transactions or the probes of old logs, and for a read of state, by the probes of old state."""
-    return not is_empty(result) or call.method in cache.state.state_methods or bytes(result).startswith(b"[")
+    return call.method in cache.state.state_methods or not is_empty(result) or bytes(result).startswith(b"[")
 
 
 def _claims_empty_block(candidate: Candidate) -> bool:

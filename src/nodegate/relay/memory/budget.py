@@ -46,7 +46,10 @@ class MemoryBudget:
 
     def _allows(self, held: int, used: int) -> bool:
         """Whether one client may hold `held` bytes while all together hold `used`."""
-        return any(held <= self.total * share and used <= self.total * fill for share, fill in TIERS)
+        for share, fill in TIERS:
+            if held <= self.total * share:
+                return used <= self.total * fill  # later tiers fill less
+        return False
 
     def _resize(self, reservation: Reservation, size: int) -> bool:
         client, change = reservation.client, size - reservation.size

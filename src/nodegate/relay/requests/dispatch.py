@@ -42,6 +42,9 @@ RestHandler = Callable[[Sender, Decision, bytes], Awaitable[HttpResponse | None]
 _PARSED_ROUTES = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY, Route.QUORUM})
 """Their handlers read the calls' arguments."""
 
+_SMALL_BODY_BYTES = 256
+"""`REQUEST_BYTES` covers the parsed form of such a body."""
+
 
 class Dispatcher:
     """Handles these requests. `gateway` is the client for HAProxy."""
@@ -107,7 +110,8 @@ class Dispatcher:
             decision = replace(decision, route=Route.BATCH)
         calls = []
         if decision.route in _PARSED_ROUTES and request.method == "POST":
-            await sender.reservation.grow(parsed_size(body))
+            if len(body) > _SMALL_BODY_BYTES:
+                await sender.reservation.grow(parsed_size(body))
             calls = parse_batch(body) if decision.is_batch else [parse_call(body)]
         return await self._handlers[decision.route](sender, ParsedRequest(decision, body, calls))
 
