@@ -88,6 +88,7 @@ class Writer:
         self._pending: dict[str, _Group] = {}  # by key, also of the group that is being written
         self._pending_bytes = 0
         self._urgent = asyncio.Event()
+        self._is_closing = False
         self._writing: asyncio.Task[None] | None = None
         self._hits: Counter[str] = Counter()
         self._misses: Counter[str] = Counter()
@@ -96,6 +97,7 @@ class Writer:
 
     async def close(self) -> None:
         """Write what is pending."""
+        self._is_closing = True
         self._urgent.set()
         while task := self._writing or self._recording:
             await task
@@ -153,6 +155,8 @@ class Writer:
     async def _write_groups(self) -> None:
         while self._queue:
             group = self._queue.popleft()
+            if not self._queue and not self._is_closing:
+                self._urgent.clear()
             await self._run(partial(self._write, group))
             self._pending_bytes -= group.size
             for key in group.entries:
@@ -163,8 +167,6 @@ class Writer:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WRITE_INTERVAL):
                     await self._urgent.wait()
-            if len(self._queue) <= 1:
-                self._urgent.clear()
         self._writing = None
 
     def _write(self, group: _Group) -> None:

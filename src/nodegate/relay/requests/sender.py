@@ -211,6 +211,8 @@ class Sender:
         attempts = attempts_for(decision)
         for attempt in range(1, attempts + 1):
             is_last = attempt == attempts
+            # HAProxy has charged the first attempt. It closes an idle connection only long after the pool would have, or
+            # when its process ends, which loses that process's counters as well.
             if attempt > 1 and decision is not None:
                 decision = decision.without_cost()
             headers = [*fields, *decision_header(decision).items(), *node.items()]
