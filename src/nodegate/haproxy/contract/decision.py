@@ -119,6 +119,7 @@ class Rules(StrEnum):
     """Which of HAProxy's optional rules an allowed request needs."""
 
     BY_OUTCOME = "0"  # none, or with `Outcome.EXTRA_RULES` all but the rate limits
+    NONE = "n"  # none, although it is for the relay: only with `Route.FINALIZED`
     RATE_LIMITS = "1"  # all: the method has its own rate limits
     KEY = "k"  # only those for an API key
     ENCODING = "e"  # only those for an Accept-Encoding that the guard cannot inflate
@@ -299,6 +300,13 @@ class Decision:
         if allowed and rates_counted:
             allowed = replace(allowed, rate_limited=False)
         return replace(self, outcome=Outcome.EXTRA_RULES, allowed=allowed)
+
+    def without_extra_rules(self) -> Self:
+        """For an `admitted` request without an API key, whose headers HAProxy has sanitised: it takes the short way
+        through HAProxy's rules, unless it has yet to be counted against its method's rate limits."""
+        if self.allowed is None or self.allowed.rate_limited:
+            return self
+        return replace(self, outcome=Outcome.OTHER_LANE if self.allowed.other_lane else Outcome.ALLOWED)
 
     def uncached(self) -> Self:
         """Bypass the head cache. A large body has to, because HAProxy holds only its beginning."""

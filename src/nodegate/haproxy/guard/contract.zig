@@ -49,6 +49,7 @@ pub const CachedFor = enum(u8) {
 
 pub const Rules = enum(u8) {
     by_outcome = '0',
+    none = 'n',
     rate_limits = '1',
     key = 'k',
     encoding = 'e',

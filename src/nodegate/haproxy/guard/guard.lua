@@ -45,6 +45,7 @@ if not native then
     -- `OPTIONS *` has no path; the empty target is refused.
     return guard.validate(txn:get_var(Var.POOL) or "", f:method(), f:pathq() or "", f:req_hdrs(), f:req_body() or "", f:req_body_size(), f:src())
   end)
+  core.register_converters("nodegate_heights", guard.get_heights)
   for _, part in ipairs(DECISION_PARTS) do
     core.register_converters("nodegate_" .. part, function(decision) return guard.cut(decision, part) end)
   end
@@ -98,8 +99,6 @@ core.register_cli({ "nodegate", "heights" }, "nodegate heights POOL HEAD|OLD|FIR
   local words = { ... }
   if not guard.set_heights(words[#words - 1], words[#words]) then applet:send("no such pool\n") end
 end)
-
-core.register_converters("nodegate_heights", guard.get_heights)
 
 -- The relay has found that these hashes are not final yet: see finalized.zig.
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)

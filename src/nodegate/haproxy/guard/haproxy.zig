@@ -187,6 +187,7 @@ fn register() void {
     addConverter("nodegate_limit", exceededLimit, 0) catch return;
     addTypedConverter("nodegate_queue_delay", queueDelay, 0, number_type) catch return;
     addConverter("lua.nodegate_time", formatTime, 0) catch return;
+    addConverter("lua.nodegate_heights", heights, 0) catch return;
     inline for (comptime std.enums.values(decisions.Part)) |part| {
         addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, if (decisions.isNumber(part)) number_type else string_type) catch return;
     }
@@ -239,6 +240,12 @@ fn validate(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) 
     if (fetches.target.of(sample)) request.target = sample.bytes();
     if (fetches.headers.of(sample)) request.headers = sample.bytes();
     setString(sample, pools.validate(pool, request));
+    return 1;
+}
+
+/// Converter: pool name to its heights.
+fn heights(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
+    setString(sample, pools.formatHeights(sample.bytes()));
     return 1;
 }
 

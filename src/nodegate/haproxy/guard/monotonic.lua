@@ -41,9 +41,9 @@ do
   else
     guard.setenv("NODEGATE_FLOOR_CHECK", "lua.nodegate_floor_check")
     core.register_converters("nodegate_floor_route", guard.floor_route)
+    core.register_converters("nodegate_floor_for_relay", guard.floor_for_relay)
     core.register_fetches("nodegate_floor_check", is_older)
   end
-  core.register_converters("nodegate_floor_for_relay", guard.floor_for_relay)
 
   core.register_cli({ "nodegate", "heads" }, "nodegate heads POOL REPORT: set the heads that probes have found", function(applet, ...)
     local words = { ... }

@@ -404,6 +404,13 @@ pub fn register() !void {
     fetches = .{ .server = try haproxy.findFetch("srv_name"), .body = try haproxy.findFetch("res.body") };
     try haproxy.addConverter("lua.nodegate_floor_route", routeConverter, 0);
     try haproxy.addConverter("nodegate_floor_check", checkConverter, 0);
+    try haproxy.addConverter("lua.nodegate_floor_for_relay", handOverConverter, 0);
+}
+
+fn handOverConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const found = protect(handOver, .{sample.bytes()});
+    haproxy.setString(sample, found);
+    return @intFromBool(found.len > 0);
 }
 
 fn routeConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {

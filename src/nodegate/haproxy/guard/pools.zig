@@ -184,14 +184,19 @@ fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, task.length + 1);
 }
 
-/// get_heights(POOL): the heights in the format of `set_heights`.
-fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
-    const heights: validation.Heights = if (pools.getPtr(api.toString(lua, 1))) |pool| pool.readHeights() else .{};
-    var buffer: [9 * 21]u8 = undefined;
-    const result = std.fmt.bufPrint(&buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
+threadlocal var heights_buffer: [9 * 21]u8 = undefined;
+
+/// The pool's heights in the format of `set_heights`, valid until this thread's next call.
+pub fn formatHeights(name: []const u8) []const u8 {
+    const heights: validation.Heights = if (pools.getPtr(name)) |pool| pool.readHeights() else .{};
+    return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
         heights.head, heights.state.old, heights.state.first, heights.blocks.old, heights.blocks.first, heights.receipts.old, heights.receipts.first, heights.final, heights.cacheable,
-    }) catch return 0;
-    return api.pushString(lua, result);
+    }) catch "";
+}
+
+/// get_heights(POOL): see `formatHeights`.
+fn luaGetHeights(lua: *Lua) callconv(.c) c_int {
+    return api.pushString(lua, formatHeights(api.toString(lua, 1)));
 }
 
 /// validate(POOL, METHOD, TARGET, HEADERS, BODY, SIZE, CLIENT): the decision.

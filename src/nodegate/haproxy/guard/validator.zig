@@ -359,7 +359,7 @@ pub const Validator = struct {
         out.put(&[_]u8{
             if (totals.idempotent) '1' else '0',
             @backingInt(totals.cachedFor()),
-            @backingInt(self.rulesOf(rated, needs_rules)),
+            @backingInt(self.rulesOf(route, rated, needs_rules)),
             if (other_lane) '1' else '0',
         });
         out.fixed(contract.fields.newest_block.length, totals.blocks.newest);
@@ -382,11 +382,12 @@ pub const Validator = struct {
         return if (other_lane) .other_lane else .allowed;
     }
 
-    inline fn rulesOf(self: *const Validator, rated: bool, needs_rules: bool) contract.Rules {
+    inline fn rulesOf(self: *const Validator, route: Route, rated: bool, needs_rules: bool) contract.Rules {
         if (rated) return .rate_limits;
         if (needs_rules) return .by_outcome;
         const opaque_encoding = self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding();
         if (self.client.key != null) return if (opaque_encoding) .key_and_encoding else .key;
+        if (route == .finalized) return .none;
         return if (opaque_encoding) .encoding else .by_outcome;
     }
 

@@ -83,9 +83,12 @@ def source_of(response: HttpResponse) -> str:
 def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
     """The decision with which a miss returns to HAProxy. It passes the head cache, which tracks the heights that clients
     have seen, if HAProxy's buffer holds its `body`."""
-    return decision.admitted(
-        rates_counted=bool(sender.request.headers.get(RATED)), cached=len(body) <= MAX_BUFFERED_BODY_BYTES
+    headers = sender.request.headers
+    decision = decision.admitted(
+        rates_counted=bool(headers.get(RATED)), cached=len(body) <= MAX_BUFFERED_BODY_BYTES
     )
+    has_key = decision.key != "-" or "x-api-key" in headers
+    return decision if has_key else decision.without_extra_rules()
 
 
 def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[str, str]:

@@ -90,6 +90,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from failover.encoding_lines(gateway, "!", *cache.if_state("hit"))
     yield words("http-request", "allow", "if", *if_guard("plain"))
     if not returned:
+        yield words("http-request", "allow", "if", *_IF_PLAIN_FINALIZED)
         yield from api_keys.moving_lines()
     yield from _keyed_exit(gateway, returned=returned)
     yield from tokens.issuer_lines(gateway.guarded)
@@ -109,6 +110,11 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     )
     yield from cache.lookup_lines(gateway, *further, *_IF_CACHEABLE)
 
+
+_IF_PLAIN_FINALIZED = (
+    *if_outcome(Outcome.FAN_OUT),
+    *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.NONE),
+)
 
 _IF_CACHEABLE = (
     "!",
