@@ -197,6 +197,8 @@ class _Connection(asyncio.Protocol):
         self._parser = None  # it refers back to this object
         if self._request is not None and self._task is not None:
             self._task.cancel()
+        # A cancelled task keeps its frames, which refer back to this object. Their buffers would wait for the garbage collector.
+        self._task = None
         self._request = None
         self.resume_writing()
         if self._lingering is not None:

@@ -84,11 +84,19 @@ class CachedBatch:
 
     async def _load(self, keys: Sequence[str]) -> None:
         """Replace the entries in memory with as many of these as one read loads."""
-        self._sender.reservation.release(_size(self._entries))
+        reservation = self._sender.reservation
+        reservation.release(_size(self._entries))
         self._entries = {}
-        entries = await self._access.cache.get(keys)
-        await self._sender.reservation.grow(_size(entries))
-        self._entries = entries
+        reserved = 0
+        while True:
+            entries = await self._access.cache.get(keys)
+            size = _size(entries)
+            if reservation.try_resize(reservation.size - reserved + size):
+                self._entries = entries
+                return
+            del entries  # they would wait outside the budget, so they are read again
+            await reservation.grow(size - reserved)
+            reserved = size
 
     async def _subset(self, calls: Sequence[Call]) -> tuple[bytes, Decision]:
         """The batch of these calls alone, and the guard's decision on it."""
