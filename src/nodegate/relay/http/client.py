@@ -131,7 +131,7 @@ class _Connection(asyncio.Protocol):
         self._expects_body = True
         self._head_bytes = 0
         self._headers: CIMultiDict[str] = CIMultiDict()
-        self._waiter: asyncio.Future[Reply] | None = None  # until the head has arrived
+        self._waiter: asyncio.Future[Reply | None] | None = None  # until the head has arrived
         self._reply: Reply | None = None  # until the body has arrived
 
     async def exchange(self, head: bytes, body: bytes) -> Reply:
@@ -139,18 +139,21 @@ class _Connection(asyncio.Protocol):
             raise ConnectionResetError("HAProxy has closed the connection")
         self._expects_body = not head.startswith(b"HEAD ")
         self._head_bytes = 0
-        waiter: asyncio.Future[Reply] = self._loop.create_future()
+        waiter: asyncio.Future[Reply | None] = self._loop.create_future()
         self._waiter = waiter
         write_message(self.transport, head, (body,), len(body))
         try:
-            return await waiter
+            reply = await waiter
         except asyncio.CancelledError:
             # HAProxy then cancels the request to the node. After a whole response, another request may have this connection.
             if waiter.cancelled():
                 self.transport.abort()
-            elif waiter.exception() is None:
-                waiter.result().close()
+            elif (reply := waiter.result()) is not None:
+                reply.close()
             raise
+        if reply is None:
+            raise ConnectionResetError("HAProxy has closed the connection")
+        return reply
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -164,7 +167,9 @@ class _Connection(asyncio.Protocol):
                 self.data_received(os.read(self.transport.get_extra_info("socket").fileno(), MAX_HEAD_BYTES))
         self._parser = None  # it refers back to this object
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_exception(ConnectionResetError("HAProxy has closed the connection"))
+            self._waiter.set_result(
+                None
+            )  # an exception would keep the request in memory, in a reference cycle
         if self._reply is not None:
             self._reply.content.fail("the response was cut off")
         self._waiter = None
