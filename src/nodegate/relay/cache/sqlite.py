@@ -50,7 +50,7 @@ STALLED_READ = 0.25
 SLOW_DISK_MEMORY = 30.0
 """Seconds after a slow read for which all reads take a thread."""
 
-_PROGRESS_INSTRUCTIONS = 100
+_PROGRESS_INSTRUCTIONS = 200
 """A read on the event loop checks its deadline after this many of SQLite's instructions: every few keys."""
 
 # Values have their own table, so that marking an entry as used, or searching entries, does not touch them.
