@@ -114,10 +114,12 @@ class CachedBatch:
         response = await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
         node = source_of(response)
         admission = self._access.admission
+        cache = self._access.cache
 
+        # Must not refer to `self`: that cycle would keep the response until the next garbage collection.
         async def offer_streamed(index: int, text: bytearray) -> None:
             if isinstance(call := calls[index], CacheableCall):
-                await admission.offer(self._access.cache, node, [(call, result_of(text, call.id))])
+                await admission.offer(cache, node, [(call, result_of(text, call.id))])
 
         ids = [call.id for call in calls]
         if response.status != HTTPStatus.OK:
@@ -130,7 +132,7 @@ class CachedBatch:
             for call, parsed in zip(calls, self._misses.parsed or (), strict=False)
             if isinstance(call, CacheableCall)
         ]
-        self.headers |= miss_headers(sender, await admission.offer(self._access.cache, node, results))
+        self.headers |= miss_headers(sender, await admission.offer(cache, node, results))
 
     async def _write_hits(self, calls: Sequence[CacheableCall], writer: BatchWriter) -> None:
         """Small results are written together, in chunks."""
@@ -145,9 +147,10 @@ class CachedBatch:
                 chunk.append(result_response(call.id, result))
                 size += len(chunk[-1])
             if chunk and (result is None or size > CHUNK_BYTES or call is calls[-1]):
-                await writer.add(b",".join(chunk))
+                joined = b",".join(chunk)
                 chunk.clear()
                 size = 0
+                await writer.add(joined)
             if result is None:
                 await self._write_large_hit(call, writer)
             del self._hits[call.id]
