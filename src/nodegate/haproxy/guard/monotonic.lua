@@ -360,10 +360,8 @@ do
   -- The ticket for a call to `node` that starts now; nil if the request needs none.
   local function ticket_for(txn, socket, node)
     if not txn:get_var(Var.FLOOR) then return end
-    if has_batch(txn) then -- a batch also has calls that need the floor
-      close_reads(socket, txn:get_var(Var.POOL), read_state(txn), node)
-      ask_for_block(socket, txn:get_var(Var.POOL), node)
-    end
+    close_reads(socket, txn:get_var(Var.POOL), read_state(txn), node)
+    if has_batch(txn) then ask_for_block(socket, txn:get_var(Var.POOL), node) end -- its other calls need the floor
     return read_state(txn).ticket
   end
 
