@@ -19,6 +19,7 @@ from nodegate.common.model import PoolView
 from nodegate.common.model.lanes import HISTORY_LANE, backend_name
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.relay.cache import sqlite, store
+from nodegate.relay.http import client
 from support import free_port, until
 from support.cache_rig import (
     FINALIZED,
@@ -297,6 +298,24 @@ async def test_entries_go_with_their_node_and_their_chain() -> None:
         assert await twice(1) == [False, True]
         await rig.cache.maintain()
         assert await rig.cache.purge(None, None) == 1
+
+
+async def test_misses_over_pooled_connections_keep_their_client_and_survive_a_reload(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(client, "IDLE_CHECK_INTERVAL", 3600)
+    async with CacheRig(trust_single_node=True) as rig:
+        node = await rig.chain_node()
+        calls = {f"192.0.2.{n}": rpc("eth_getBalance", TOKEN, hex(n)) for n in range(1, 7)}
+        for number, (address, call) in enumerate(calls.items()):
+            if number == 3:
+                await rig.reload(rig.shape)
+                await rig.agree()
+            assert await reaching(rig, node, call, by=address) == [call]
+        await until(lambda: len(rig.lines()) >= len(calls), what="all calls are logged")
+        assert sorted((line["client"], line["status"]) for line in rig.lines()) == [
+            (each, 200) for each in calls
+        ]
 
 
 async def test_a_dead_relay_a_damaged_file_and_an_unreachable_server_cost_only_speed() -> None:
