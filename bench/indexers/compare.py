@@ -26,6 +26,9 @@ ROUNDS = 3
 QUICK_SHARE = 0.5
 """Of the requests, in a quick run."""
 
+MAX_RECHECK_SHARE = 0.1
+"""Of the calls. Some reach the nodes even if all are hits."""
+
 IDLE_SECONDS = 3.0
 
 WRITE_DELAY = 1.2
@@ -87,7 +90,8 @@ class Session:
     async def _is_ready(self, subject: Subject, backfill: Backfill) -> bool:
         await self.nodes.take_calls()
         await backfill.send(subject.url)
-        return not subject.has_cache or not await self.nodes.take_calls()
+        node_share = await self.nodes.take_calls() / backfill.calls
+        return not subject.has_cache or node_share < MAX_RECHECK_SHARE
 
     async def _measure(self, subject: Subject, backfill: Backfill) -> Sample:
         is_large = subject.name == LARGE
