@@ -16,6 +16,7 @@ from bench.indexers.report import LARGE, NGINX, NODEGATE, PLAIN, UNCACHED, Resul
 from bench.indexers.workloads import CONNECTIONS, WORKLOADS, Backfill
 from bench.mainnet import chain
 from bench.mainnet.nodes import ADDRESSES, Nodes
+from bench.mainnet.workloads import Traffic, batches
 from bench.options import Options
 from bench.proxies import NGINX_CACHE, PLAIN_POOL, Proxy
 from bench.rig import Daemon, Usage, until
@@ -66,7 +67,7 @@ class Session:
     _blocks = iter(chain.SMALLER_BLOCKS[1_000_000:])
 
     async def warm_up(self, name: str) -> None:
-        """Wait until the caches serve this workload. That also starts the relays."""
+        """Wait until the caches serve this workload."""
         backfill = Backfill(WORKLOADS[name], self._blocks, CONNECTIONS)
         for subject in self.subjects:
             is_ready = partial(self._is_ready, subject, backfill)
@@ -169,4 +170,7 @@ async def _start_gateway(stack: AsyncExitStack, name: str, nodes: Nodes, directo
         await asyncio.to_thread(large_cache.fill, cache)
     await stack.enter_async_context(gateway)
     await until(lambda: gateway.serves("main", len(ADDRESSES)), what="all nodes serve")
+    await batches(
+        Traffic(gateway.url), 1
+    )  # starts the relay, or with the cache off it would start during a measurement
     return Subject(name=name, url=gateway.url, pid=gateway.pid, has_cache=bool(cache), cache=cache)
