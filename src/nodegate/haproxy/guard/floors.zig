@@ -100,7 +100,11 @@ pub const Floor = struct {
         if (self.block.height == 0) return true;
         if (read.node == self.node and read.started > self.at) return true;
         const needs_hash = self.needsHash(pool, now);
-        if (head) |block| if (std.meta.eql(block, self.block) or (!needs_hash and block.isAtLeast(self.block))) return true;
+        if (head) |block| {
+            if (std.meta.eql(block, self.block)) return true;
+            const may_be_rival = block.height == self.block.height and !pool.identifies(block, now);
+            if (!needs_hash and !may_be_rival and block.isAtLeast(self.block)) return true;
+        }
         const node = pool.byId(read.node) orelse return false;
         if (node.history.contained(self.block, read.started)) return true;
         if (needs_hash) return false;

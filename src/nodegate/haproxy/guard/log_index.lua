@@ -19,7 +19,8 @@ do
   local STATE_LINE = "(%a+) (%d+) (%S+) ([^\n]+)" -- from the relay: STATE HEIGHT HASH SERVER
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
 
-  local OPEN_ENDED = "latest\n" -- precedes the relay's lines in txn.indexed if the range has no fixed last block
+  -- txn.indexed has the block that was checked, the request's `range_end`, and the relay's lines.
+  local CHECK_RECORD = "^(%S+) (%a+)\n(.*)$"
 
   local last_check = {} -- by pool
   local relay_socket
@@ -41,6 +42,12 @@ do
     local body = txn.f:req_body() or ""
     if has_batch(txn) and count_in(body, '"eth_getLogs"') > 1 then return end
     return match(body, '"eth_getLogs"[^}]-"blockHash"%s*:%s*"(0x%x+)"') or (not has_batch(txn) and match(body, '"blockHash"%s*:%s*"(0x%x+)"'))
+  end
+
+  -- What can change the request's last block after the check: nothing (`fixed`), a `reorg`, or also a `new` block.
+  local function range_end_of(txn, block, is_final)
+    if is_final or block_hash(txn) then return "fixed" end
+    return block == "latest" and "new" or "reorg"
   end
 
   local function has_late_nodes(pool) return (guard.log_checks(pool)) end
@@ -104,7 +111,7 @@ do
   end
 
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
-  local function route(txn, reads, pool, block)
+  local function route(txn, reads, pool, block, range_end)
     local nodes = lane_nodes(txn, pool, 0)
     if #nodes == 0 then return true end
     local lines = check(pool, block, nodes)
@@ -113,8 +120,8 @@ do
       return not (has_late or was_checked), block
     end
     local hash = block == "latest" and has_late_nodes(pool) and block_hash(txn)
-    if hash then return route(txn, reads, pool, hash) end
-    txn:set_var(Var.INDEXED, lines)
+    if hash then return route(txn, reads, pool, hash, range_end) end
+    if lines ~= "" then txn:set_var(Var.INDEXED, block .. " " .. range_end .. "\n" .. lines) end
     local states = parse_states(txn, lines)
     if #states.others == 0 then return true end
     local usable = with_floor(txn, reads, states.indexed)
@@ -130,16 +137,12 @@ do
     local pool, deadline = txn:get_var(Var.POOL), now_ms() + DEADLINE_MS
     local block, is_final = last_block(txn, pool)
     if not block then return end
-    local is_open_ended = block == "latest"
+    local range_end = range_end_of(txn, block, is_final)
     relay_socket = relay
     for _, delay in ipairs(RETRY_DELAYS_MS) do
       local is_routed
-      is_routed, block = route(txn, reads, pool, block)
-      if is_routed then
-        if is_final or block_hash(txn) then return txn:unset_var(Var.INDEXED) end -- no reorg can change the result
-        if is_open_ended then txn:set_var(Var.INDEXED, OPEN_ENDED .. (txn:get_var(Var.INDEXED) or "")) end
-        return txn:set_var(Var.NOT_INDEXED, not_indexed_error(txn, pool)) -- the body is gone once a node responds
-      end
+      is_routed, block = route(txn, reads, pool, block, range_end)
+      if is_routed then return txn:set_var(Var.NOT_INDEXED, not_indexed_error(txn, pool)) end -- the body is gone once a node responds
       if now_ms() + delay > deadline then break end
       core.msleep(delay)
     end
@@ -147,10 +150,10 @@ do
     txn:set_var(Var.AHEAD, "?")
   end, 2)
 
-  -- The height and hash of the block up to which the server had indexed the logs.
-  local function indexed_block(lines, server)
+  -- The server's state in the relay's lines, and the height and hash of the block that it applies to.
+  local function state_of(lines, server)
     for state, height, hash, name in string.gmatch(lines, STATE_LINE) do
-      if name == server and state == "indexed" and hash ~= "-" then return tonumber(height), hash end
+      if name == server then return state, tonumber(height), hash end
     end
   end
 
@@ -171,10 +174,16 @@ do
   end
 
   function has_complete_logs(txn, reads, node, text)
-    local pool, lines = txn:get_var(Var.POOL), txn:get_var(Var.INDEXED)
-    local height, hash = indexed_block(lines or "", node.server)
-    if not height then return not is_unindexed(txn, node.server) end
-    if string.find(lines, "^" .. OPEN_ENDED) and may_end_in_late_block(pool, node, height, text) then return false end
+    local pool = txn:get_var(Var.POOL)
+    local block, range_end, lines = match(txn:get_var(Var.INDEXED) or "", CHECK_RECORD)
+    if not block then return true end
+    local state, height, hash = state_of(lines, node.server)
+    -- A retry may reach a node that was not checked, such as one that has just returned to service.
+    if not state then state, height, hash = state_of(ask_relay(pool, block .. " " .. node.server) or "", node.server) end
+    if not state or state == "slow" then return not (is_unindexed(txn, node.server) or has_late_nodes(pool)) end
+    if state ~= "indexed" then return state == "unknown" or (state == "absent" and not is_unindexed(txn, node.server)) end
+    if range_end == "fixed" or hash == "-" then return true end
+    if range_end == "new" and may_end_in_late_block(pool, node, height, text) then return false end
     local response = call_node(reads, pool, node, block_requests(pool, height)[1], CHECK_TIMEOUT_MS)
     if not response then return not has_late_nodes(pool) end
     return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil

@@ -406,6 +406,16 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     pool.announced = floor;
 }
 
+/// True if the server with this id may have replaced `block` since the relay got it there. The block's announcement must then
+/// not be taken for a reorg back to it.
+pub fn isOutdated(name: []const u8, id: u64, block: Block, is_reorg: bool) bool {
+    defer unlock();
+    const pool = lock(name) orelse return false;
+    if (pool.branches.isOrphan(block)) return true;
+    const node = pool.byId(id) orelse return false;
+    return !is_reorg and node.history.blockAt(block.height).conflictsWith(block);
+}
+
 /// The server with this id has replaced its blocks from `block` on.
 pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     defer unlock();

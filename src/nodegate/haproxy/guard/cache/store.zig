@@ -163,8 +163,10 @@ pub const Store = struct {
         const node = announcement.node;
         const height = announcement.height;
         const block: block_history.Block = .{ .height = height, .hash = block_history.parseHash(announcement.hashes) };
-        if (announcement.is_reorg) node_heights.reportReorg(name, node.number(), block, now);
-        if (!node_heights.report(name, node.id, node.server, .{ .block = block, .evidence = .present }, null, now)) return;
+        if (!node_heights.isOutdated(name, node.number(), block, announcement.is_reorg)) {
+            if (announcement.is_reorg) node_heights.reportReorg(name, node.number(), block, now);
+            if (!node_heights.report(name, node.id, node.server, .{ .block = block, .evidence = .present }, null, now)) return;
+        }
         node_heights.announce(name, node.number(), block, announcement.is_reorg, announcement.addresses, now);
         const pool = self.pools.getPtr(name) orelse return;
         pool.announced = if (announcement.is_reorg) height else @max(pool.announced, height);
