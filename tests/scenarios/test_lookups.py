@@ -14,9 +14,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nodegate.common.model import ChangeKind, Heights, Retention
+from nodegate.common.model import ChangeKind, Heights, PoolView, Retention
 from nodegate.common.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.tools.lab.transaction import GENESIS, with_fields
 from support.dataplane_support import Request, http, resting, server
 from support.policy_rig import PolicyRig
@@ -229,6 +230,27 @@ async def test_a_lookup_reaches_the_node_that_has_shown_a_new_block_in_a_batch()
         await pool.call([rpc("eth_blockNumber"), nonce], by=other_client)
         pool.reset(NULL, FOUND, NULL)
         assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+async def test_after_a_rewind_a_batch_with_lookups_goes_to_the_node_that_is_ahead() -> None:
+    def at_height(height: int, found: object) -> Callable[[Request], bytes]:
+        head = {"hash": hash_of(height << 224), "number": hex(height)}
+        results = {"eth_getBlockByNumber": head, "eth_getCode": "0x" + "00" * 20_000}
+        return responding(lambda call: {"result": results.get(call["method"], found)})
+
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        await pool.rig.driver.set_pools(
+            {"main": PoolSnapshot(view=PoolView(pool="main", height=HEAD), level=True)}
+        )
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        behind = at_height(HEAD - 5, None)
+        for height in (HEAD, HEAD - 5, HEAD - 4):
+            pool.reset(behind, at_height(height, {"status": "0x1"}), behind)
+            await pool.call(LATEST, by=other_client, Cache_Control="no-cache")
+        # The failover cannot see a null that follows such a long result.
+        _, lookup = await pool.call([rpc("eth_getCode", ADDRESS, "latest"), receipt(1, call_id=2)])
+        assert lookup["result"] == {"status": "0x1"}
 
 
 async def test_a_reload_keeps_which_node_has_returned_an_item() -> None:

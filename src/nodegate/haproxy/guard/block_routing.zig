@@ -29,11 +29,13 @@ fn serverWith(request: Request, at: i64) []const u8 {
     const is_required = request.newest >= blocks.required;
     const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null; // otherwise it is a random number
     const is_named = request.newest != 0 and request.newest != decisions.any_block;
-    const height = if (is_named) request.newest % blocks.required else seenHeight(request, is_sticky, at);
+    var height = if (is_named) request.newest % blocks.required else seenHeight(request, is_sticky, at);
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return "";
     const has_rewound = pool.hasUnprobedRewind();
     if (is_required) return if (pool.height != null and (height > pool.common or has_rewound)) undecided else "";
+    // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
+    if (has_rewound and !is_named) height = @min(height, pool.greatestHeight(at));
     // As in `seenHeight`, a batch's lookups may not be retried.
     const needs_branch = request.is_batch and request.newest != 0 and pool.isForked(at);
     if (height == 0 or (height <= pool.level and !has_rewound and !needs_branch)) return "";

@@ -178,12 +178,15 @@ do
     local block, range_end, lines = match(txn:get_var(Var.INDEXED) or "", CHECK_RECORD)
     if not block then return true end
     local state, height, hash = state_of(lines, node.server)
-    -- A retry may reach a node that was not checked, such as one that has just returned to service.
-    if not state then state, height, hash = state_of(ask_relay(pool, block .. " " .. node.server) or "", node.server) end
+    -- A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
+    if not state or state == "absent" then
+      state, height, hash = state_of(ask_relay(pool, block .. " " .. node.server) or "", node.server)
+    end
     if not state or state == "slow" then return not (is_unindexed(txn, node.server) or has_late_nodes(pool)) end
     if state ~= "indexed" then return state == "unknown" or (state == "absent" and not is_unindexed(txn, node.server)) end
     if range_end == "fixed" or hash == "-" then return true end
-    if range_end == "new" and may_end_in_late_block(pool, node, height, text) then return false end
+    local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
+    if may_grow and may_end_in_late_block(pool, node, height, text) then return false end
     local response = call_node(reads, pool, node, block_requests(pool, height)[1], CHECK_TIMEOUT_MS)
     if not response then return not has_late_nodes(pool) end
     return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil

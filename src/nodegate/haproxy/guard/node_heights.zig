@@ -247,6 +247,13 @@ pub const Pool = struct {
         return highest;
     }
 
+    /// Of all nodes, without the blocks that are doubted.
+    pub fn greatestHeight(self: *Pool, now: i64) u64 {
+        var greatest: u64 = 0;
+        for (self.nodes()) |*node| greatest = @max(greatest, node.height(now));
+        return greatest;
+    }
+
     pub fn nodes(self: *Pool) []Node {
         return self.slots[0..self.count];
     }
