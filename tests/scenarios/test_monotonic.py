@@ -283,6 +283,22 @@ async def test_after_its_node_has_died_a_client_gets_no_other_block_of_the_heigh
         assert rule(response) == "block-unavailable" or has_floor_expired
 
 
+async def test_a_client_that_has_seen_both_blocks_of_an_undecided_fork_reads_from_the_winner() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.other.branch = "b"
+        await pool.probe()
+        before = time.monotonic()
+        await pool.read(*LATEST)
+        await pool.rig.driver.set_heights({"main": Heights(head=6)})
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(6), False) is not None
+        response = await pool.send(*NONCE)
+        has_floor_expired = time.monotonic() - before > 4.9
+        assert rule(response) == "block-unavailable" or has_floor_expired
+        pool.own.branch = "b"
+        assert await pool.read(*NONCE) == "6b"
+
+
 async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_has_seen_the_block() -> None:
     async with two_nodes() as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=5)})

@@ -57,7 +57,10 @@ pub const Branches = struct {
 
     /// The chain has gone back to `height`.
     pub fn rewind(self: *Branches, height: u64) void {
-        for (&self.slots) |*rivals| if (rivals.height > height) rivals.setWinner(0);
+        for (&self.slots) |*rivals| if (rivals.height > height) {
+            rivals.setWinner(0);
+            rivals.is_decided = true;
+        };
         if (self.fork_height > height) self.fork_height = 0;
     }
 

@@ -19,6 +19,9 @@ pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
 /// A block that a response names.
 pub const Shown = struct { block: Block, evidence: history.Evidence };
 
+/// Instead of a floor's hash: the client has seen two blocks of that height, and it is not decided which is the newer.
+const either_branch = std.math.maxInt(u64);
+
 /// The newest block that a client has seen, and when which `node` (0 if none) has last shown it.
 pub const Floor = struct {
     block: Block = .{},
@@ -27,7 +30,11 @@ pub const Floor = struct {
 
     /// Move to `other` if that is newer.
     pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
-        if (self.isOlderThan(pool, other)) self.moveTo(other);
+        if (other.block.conflictsWith(self.block) and !pool.branches.isDecided(self.block.height)) {
+            self.* = .{ .block = .{ .height = self.block.height, .hash = either_branch }, .at = @max(self.at, other.at) };
+        } else if (self.isOlderThan(pool, other)) {
+            self.moveTo(other);
+        }
     }
 
     fn moveTo(self: *Floor, other: Floor) void {
@@ -37,6 +44,7 @@ pub const Floor = struct {
 
     fn isOlderThan(self: Floor, pool: *const Pool, other: Floor) bool {
         if (other.block.height != self.block.height) return other.block.height > self.block.height;
+        if (self.block.hash == either_branch) return pool.branches.isWinner(other.block);
         if (other.block.conflictsWith(self.block)) {
             const is_orphan = pool.branches.isOrphan(self.block);
             if (is_orphan != pool.branches.isOrphan(other.block)) return is_orphan;
@@ -62,13 +70,14 @@ pub const Floor = struct {
 
     /// Advance to a block that `read` has only claimed. Its node may be one block short of a preconfirmed block.
     fn advanceToClaim(self: *Floor, pool: *Pool, read: Read, block: Block) void {
+        var other: Floor = .{ .block = block, .node = read.node, .at = read.ended };
         if (pool.branches.isOrphan(block)) {
+            if (!pool.branches.isDecided(block.height)) return self.advance(pool, other);
             // It was found by its hash. After a rewind, no node has its height.
             const is_replaced = pool.branches.winnerAt(block.height).hash != 0;
             if (is_replaced) self.advance(pool, .{ .block = .{ .height = block.height }, .at = read.ended });
             return;
         }
-        var other: Floor = .{ .block = block, .node = read.node, .at = read.ended };
         if (!pool.branches.isWinner(block)) {
             const node = pool.byId(read.node) orelse return;
             if (block.height == self.block.height or !pool.isOnNewestBranch(node, read.ended)) return;
@@ -99,6 +108,7 @@ pub const Floor = struct {
     pub fn allows(self: Floor, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         if (self.block.height == 0) return true;
         if (read.node == self.node and read.started > self.at) return true;
+        if (self.block.hash == either_branch) return self.isSettledFor(pool, read);
         const needs_hash = self.needsHash(pool, now);
         if (head) |block| {
             if (std.meta.eql(block, self.block)) return true;
@@ -115,6 +125,14 @@ pub const Floor = struct {
         if (rival.hash != 0) return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
         // The node may have another block of that height. The floor's own node may have replaced it.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
+    }
+
+    /// For a floor on `either_branch`: true if the node of `read` had a higher block, or the one that has won.
+    fn isSettledFor(self: Floor, pool: *Pool, read: Read) bool {
+        const node = pool.byId(read.node) orelse return false;
+        const height = self.block.height;
+        if (node.history.highest(read.started).height > height) return true;
+        return pool.branches.isDecided(height) and node.history.contained(pool.branches.winnerAt(height), read.started);
     }
 
     /// True if the client may get what `read` has found in `block`, whether or not its node has the floor. If the block is
