@@ -241,7 +241,11 @@ def _list_fits(rule: ArgRule, value: Value) -> bool:
 def quantity(text: bytes) -> int | None:
     """`0x1a` → 26; None for anything else and for more than 2**53."""
     digits = text[2:]
-    if not text.startswith(HEX_PREFIXES) or not 1 <= len(digits) <= 16 or digits.strip(b"0123456789abcdefABCDEF"):
+    if (
+        not text.startswith(HEX_PREFIXES)
+        or not 1 <= len(digits) <= 16
+        or digits.strip(b"0123456789abcdefABCDEF")
+    ):
         return None
     number = int(digits, 16)
     return number if number <= MAX_INTEGER else None
