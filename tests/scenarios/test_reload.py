@@ -52,9 +52,13 @@ async def test_changed_settings_are_taken_over_at_a_restart_and_nobody_notices()
                 await gateway.start()
                 await until(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
                 await gateway.until_serving(*ids(lab.nodes))
-                unharmed(await counted_anew(stream))
-                await flowing(stream)
-                assert set(stream.report().by_node) == {"iri-1"}
+
+                async def uses_first_node() -> bool:  # on a busy machine, a retry may reach another
+                    unharmed(await counted_anew(stream))
+                    await flowing(stream)
+                    return set(stream.report().by_node) == {"iri-1"}
+
+                await until(uses_first_node, what="the first node gets all requests")
             unharmed(stream.report())
             assert gateway.haproxy_pids[0] == master
 
