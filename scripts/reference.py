@@ -19,6 +19,7 @@ from pathlib import Path
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
+from pydantic import JsonValue
 from pydantic.fields import FieldInfo
 from typer.main import get_command
 
@@ -124,6 +125,8 @@ _TYPE_NAMES = {
 
 def _type_name(annotation: Any) -> str:
     origin, arguments = get_origin(annotation), get_args(annotation)
+    if annotation is JsonValue:
+        return "value"
     if origin is Annotated:
         return _type_name(arguments[0])
     if origin is Literal:

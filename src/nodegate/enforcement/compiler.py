@@ -59,7 +59,9 @@ def compile_policy(
             if not method.deny and policy.cached(name, method)
         ),
         subscriptions=policy.has_subscriptions,
+        basic_auth=policy.head.basic_auth,
         monotonic=policy.monotonic is not None,
+        logs_method=policy.chain.logs_method,
     )
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
@@ -29,6 +30,7 @@ from nodegate.core.policy.values import (
     CLASS_ORDER,
     UNLISTED,
     ArgRule,
+    BlockRequest,
     ItemRule,
     Method,
     Policy,
@@ -92,13 +94,18 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "values": body.max_values,
         "denied": [_glob(pattern) for pattern in body.denied],
         "named": body.named_params,
+        "jsonrpc_1": body.jsonrpc_1,
+        "basic_auth": head.basic_auth,
         "batch": body.max_batch,
         "split": int(body.split_batches),
         "cost": body.max_cost,
         "archive_lane": ARCHIVE_LANE,
         "blocks_lane": BLOCKS_LANE,
         "receipts_lane": RECEIPTS_LANE,
-        "monotonic": policy.monotonic and policy.monotonic.model_dump(),
+        "monotonic": _monotonic(policy),
+        "decimal": policy.chain.is_decimal,
+        "block_call": _block_call(policy.chain.block_request),
+        "logs_method": policy.chain.logs_method,
         "answers": policy.cache.max_answers,
         "answer_bytes": policy.cache.max_bytes,
     }
@@ -133,6 +140,27 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
     yield {"t": "unlisted", **_method(policy, UNLISTED, policy.unlisted)}
 
 
+def _monotonic(policy: Policy) -> dict[str, Any] | None:
+    table = policy.monotonic
+    if table is None:
+        return None
+    return {"ask": table.ask, "height": _block_fields(policy, table.height, table.hash)}
+
+
+def _block_fields(policy: Policy, height: str | None, block_hash: str | None) -> str | None:
+    """Where a response names its block, in the format of `shown_block.read`."""
+    if height is None or not policy.chain.is_decimal:
+        return height
+    return f"{height};{block_hash or ''}"
+
+
+def _block_call(request: BlockRequest | None) -> dict[str, str] | None:
+    if request is None or request.height is None:
+        return None
+    call = {"jsonrpc": "2.0", "id": 1, **request.model_dump(include={"method", "params"})}
+    return {"template": _hex(json.dumps(call, separators=(",", ":"))), "height": request.height}
+
+
 def _account_limits(policy: Policy, key: str | None) -> dict[str, int]:
     """The concurrency limit and both budgets for clients with this key; 0 is no limit."""
     budget = policy.budget_of(key)
@@ -150,7 +178,7 @@ _COPIED_FIELDS = {
     "epoch_length",
     "final",
     "stale",
-    "height",
+    "persist_depth",
     "nodes",
     "registrations",
     "quorum",
@@ -162,6 +190,7 @@ _COPIED_FIELDS = {
 
 
 def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
+    argument = partial(_argument, method)
     part: dict[str, Any] = {
         "name": name,
         **method.model_dump(include=_COPIED_FIELDS),
@@ -173,31 +202,39 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "comparable": is_comparable(name, method),
         "ms": milliseconds(method.timeout),
         "cache": policy.cached(name, method),
-        **{key: _argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
-        "persist": _argument(policy.persisted(method)),
+        "height": _block_fields(policy, method.height, method.hash),
+        "subject": "" if name in policy.chain.id_methods else policy.chain.subject_fields.get(name),
+        **{key: argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
+        "persist": argument(policy.persisted(method)),
+        "persist_if": [
+            {"path": argument(path), "one_of": [_hex(json.dumps(value)) for value in values]}
+            for path, values in method.persist_if.items()
+        ],
         "lookup": method.is_lookup,
-        "lookup_ids": [_argument(path) for path in method.lookup_ids],
+        "lookup_ids": [argument(path) for path in method.lookup_ids],
         "not_found": [_hex(text) for text in method.not_found] or None,
         "rates": [
             limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)
         ],
         "batch": method.batchable and policy.body.split_batches != 1,
         "cost": method.cost.base,
-        "items": [(_argument(path), units) for path, units in method.cost.per_item.items()],
-        "prices": [(_argument(path), units) for path, units in method.cost.per_value.items()],
-        "any": [_argument(path) for path in method.any_of],
+        "items": [(argument(path), units) for path, units in method.cost.per_item.items()],
+        "prices": [(argument(path), units) for path, units in method.cost.per_value.items()],
+        "any": [argument(path) for path in method.any_of],
         "any_say": _hex(describe_any_of(name, method.any_of)),
         "open": method.unknown_args == "allow",
-        "known": sorted({path.partition(".")[0] for path in method.args}),
-        "args": [_arg(name, path, rule) for path, rule in method.args.items()],
+        "known": sorted(
+            {each for path in method.args for each in (path.partition(".")[0], *method.spellings(path))}
+        ),
+        "args": [{"path": argument(path), **_arg(name, path, rule)} for path, rule in method.args.items()],
         "types": method.types or None,
         "range": None,
-        "gaps": [(_argument(path), MAX_TRANSACTIONS) for path in lists_with_gaps(policy, method)],
+        "gaps": [(argument(path), MAX_TRANSACTIONS) for path in lists_with_gaps(policy, method)],
         "rest": None,
     }
     if method.range is not None:
         part["range"] = {
-            **{key: _argument(getattr(method.range, key)) for key in ("start", "end", "unless")},
+            **{key: argument(getattr(method.range, key)) for key in ("start", "end", "unless")},
             "max": method.range.max,
             "split": method.range.split,
             "units": method.cost.per_blocks,
@@ -208,8 +245,12 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
     return part
 
 
-def _argument(path: str | None) -> list[str] | None:
-    return None if path is None else path.split(".")
+def _argument(method: Method, path: str | None) -> list[str] | None:
+    """The parts of `path`. If the method's `params` has the first one, that is followed by `|POSITION|NAME…`."""
+    if path is None:
+        return None
+    first, *rest = path.split(".")
+    return ["|".join((first, *method.spellings(path))), *rest]
 
 
 def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
@@ -221,7 +262,6 @@ def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
 
 def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
     return {
-        "path": _argument(path),
         "say": _hex(describe_arg(f"{method}: {format_arg_path(path)}", rule)),
         **rule.model_dump(exclude={"type", "min_length", "max_length", "pattern", "one_of", "items"}),
         "one_of": None if rule.one_of is None else [_hex(option) for option in rule.one_of],

@@ -22,6 +22,19 @@ _MAX_NUMBER_CHARS = 18
 _HASH = re.compile(r"0[xX][0-9a-fA-F]{64}|[1-9A-HJ-NP-Za-km-z]{32,44}")
 """Of a block or transaction: hexadecimal, or base58 on IOTA."""
 
+_ANY_HASH = re.compile(r"[0-9A-Za-z+/]{32,128}={0,2}")
+"""Hexadecimal, base58 or base64."""
+
+
+def parse_decimal_block(argument: object) -> int | str | None:
+    """The number or hash in an argument of a chain with decimal heights. None for 0, which may mean the latest block."""
+    if isinstance(argument, str):
+        if _ANY_HASH.fullmatch(argument):
+            return argument
+        if len(argument) <= _MAX_NUMBER_CHARS and argument.isascii() and argument.isdecimal():
+            return int(argument) or None
+    return argument if type(argument) is int and argument > 0 else None
+
 
 def parse_block(argument: object) -> int | str | None:
     """The number, tag or hash in an argument, which may be an object as in EIP-1898. None if it has none."""

@@ -19,6 +19,7 @@ from nodegate.core.policy.values import MAX_INTEGER, ArgRule, ItemRule, Method
 
 TAGS = frozenset({b"latest", b"pending", b"safe", b"finalized", b"earliest"})
 HASH_LENGTH = 66
+MIN_HASH_LENGTH = 32
 HEX_PREFIXES = (b"0x", b"0X")
 MAX_FACTOR = 1_000_000_000
 """A priced value counts at most this much, so that no product leaves 64 bits."""
@@ -36,6 +37,39 @@ def asked_for(method: str | None) -> Iterator[None]:
     except Refusal as refusal:
         refusal.method = method
         raise
+
+
+def in_both_forms(method: Method, params: Value) -> Value:
+    """The arguments of a method with `params`, each under its position and all its names."""
+    if not method.params:
+        return params
+    given = params if isinstance(params, dict) else {}
+    if isinstance(params, list):
+        given = {str(position): value for position, value in enumerate(params)}
+    found = dict(given)
+    for position in map(str, range(len(method.params))):
+        spellings = method.spellings(position)
+        usable = spellings[1:] if isinstance(params, dict) else spellings[:1]
+        if any(each in given for each in spellings):
+            found |= dict.fromkeys(spellings, next((given[each] for each in usable if each in given), None))
+    return found
+
+
+def with_hex_heights(method: Method, root: Value) -> Value:
+    """The arguments of a call to a chain with decimal heights, with the top-level ones that name blocks in EVM's spelling."""
+    paths = {method.state, method.blocks, method.receipts}
+    if isinstance(root, list):
+        return [_in_hex(value) if str(position) in paths else value for position, value in enumerate(root)]
+    assert isinstance(root, dict)
+    return {name: _in_hex(value) if name in paths else value for name, value in root.items()}
+
+
+def _in_hex(value: Value) -> bytes | None:
+    if isinstance(value, bytes) and len(value) >= MIN_HASH_LENGTH:
+        return b"0x".ljust(HASH_LENGTH, b"0")
+    if isinstance(value, bytes) and value.isdigit():
+        value = int(value)
+    return hex(value).encode() if type(value) is int and value > 0 else None
 
 
 def price(name: str, method: Method, root: Value, *, own: str | None, heights: Heights) -> int:
@@ -155,7 +189,7 @@ def _block(path: str | None, root: Value) -> bytes | None:
 
 
 def _refuse_unknown(name: str, method: Method, root: Value, own: str | None) -> None:
-    known = {path.partition(".")[0] for path in method.args}
+    known = {each for path in method.args for each in (path.partition(".")[0], *method.spellings(path))}
     if isinstance(root, dict) and any(member not in known and member != own for member in root):
         raise Refusal("arg-unknown", name)
     if isinstance(root, list) and any(str(index) not in known for index in range(len(root))):

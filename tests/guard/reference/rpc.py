@@ -9,11 +9,13 @@ from typing import NamedTuple
 from guard.reference.arguments import (
     asked_for,
     ends_beyond,
+    in_both_forms,
     is_wide,
     lane_of_past,
     names_other_block,
     price,
     reads_finality,
+    with_hex_heights,
 )
 from guard.reference.refusal import Refusal
 from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value, parse
@@ -72,10 +74,13 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
     # Nodes ignore members that they do not know, but some read names in any case of letters.
     if any(name not in _MEMBERS and name.lower() in _MEMBERS for name in value):
         raise Refusal("rpc-member")
-    if value.get("jsonrpc") != b"2.0":
+    is_version_2 = value.get("jsonrpc") == b"2.0"
+    is_version_1 = value.get("jsonrpc", b"1.0") in (b"1.0", b"1.1")
+    if not is_version_2 and not (is_version_1 and policy.body.jsonrpc_1):
         raise Refusal("rpc-version")
-    notification = "id" not in value and isinstance(value.get("method"), bytes)
-    if not notification and not ("id" in value and _id_fits(value["id"])):
+    notification = is_version_2 and "id" not in value and isinstance(value.get("method"), bytes)
+    has_id = _id_fits(value["id"]) if "id" in value else policy.body.jsonrpc_1
+    if not notification and not has_id:
         raise Refusal("rpc-id")
     name, method, asked = find_method(policy, value.get("method"))
     params = value.get("params")
@@ -83,9 +88,12 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
         params = []
     if not isinstance(params, list) and not (policy.body.named_params and isinstance(params, dict)):
         raise Refusal("rpc-params", method=asked)
+    params = in_both_forms(method, params)
     with asked_for(asked):
         cost = price(name, method, params, own=None, heights=heights)
         uncached = notification or method.quorum > 1 or names_other_block(method, params)
+        if policy.chain.is_decimal:
+            params = with_hex_heights(method, params)
         lane = lane_of_past(method, params, heights)
         lane = lane and (policy.old_lane(name, method) or lane)
         route = _route(name, method, params, heights, notification=notification)

@@ -239,8 +239,30 @@ def _cached(policy: Policy) -> Iterable[RawFinding]:
             )
         for key in ("block", "state", "blocks", "receipts"):
             path = getattr(method, key)
-            if path is not None and policy.form != "rest" and path.partition(".")[0] not in method.args:
+            if path is not None and policy.form != "rest" and not _has_rule(method, path):
                 yield _warning(("methods", name, key), f"there is no rule for an argument {path}")
+        for key in ("persist_if", "persist_depth"):
+            if getattr(method, key) and (not method.persist or policy.form != "jsonrpc"):
+                yield _error(("methods", name, key), "needs persist, and the form jsonrpc")
+
+
+def _has_rule(method: Method, path: str) -> bool:
+    return any(each in method.args for each in (path.partition(".")[0], *method.spellings(path)))
+
+
+def _chain(policy: Policy) -> Iterable[RawFinding]:
+    is_decimal = policy.chain.is_decimal
+    for name, method in _open_methods(policy):
+        key: KeyPath = ("methods", name)
+        if method.hash and not (method.height and is_decimal):
+            yield _warning((*key, "hash"), 'has no effect without height, and chain.heights = "decimal"')
+        if is_decimal and method.range is not None and method.range.split is not None:
+            yield _error((*key, "range", "split"), "only ranges of hexadecimal heights can be split")
+        names = [each for parameter in method.params for each in parameter.split("|")]
+        if len(set(names)) < len(names):
+            yield _error((*key, "params"), "names an argument twice")
+        if method.params and policy.form != "jsonrpc":
+            yield _error((*key, "params"), "only JSON-RPC calls have positional arguments")
 
 
 def _routing(policy: Policy) -> Iterable[RawFinding]:
@@ -331,6 +353,7 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _networks,
     _keys,
     _cached,
+    _chain,
     _routing,
     _headers,
     _shadows,

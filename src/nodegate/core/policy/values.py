@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, JsonValue, model_validator
 
 from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
@@ -43,6 +43,7 @@ _METHOD = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}")
 _TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`~-]{1,64}")
 _FIELD = re.compile(r"[A-Za-z0-9_]{1,64}")
 _HEIGHT_FIELDS = re.compile(r"[A-Za-z0-9_]{1,64}([.,][A-Za-z0-9_]{1,64}){0,7}")
+_PARAMETER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}(\|[A-Za-z_][A-Za-z0-9_]{0,63}){0,3}")
 _HEAD_REQUEST = re.compile(r"[A-Za-z0-9_./:-]{1,200}")
 _ARG = re.compile(r"[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*")
 _FEATURE = re.compile(r"[A-Za-z0-9_-]{1,32}(/[A-Za-z0-9_-]{1,16})?")
@@ -112,6 +113,7 @@ FieldName = Annotated[str, _matching(_FIELD, "a field name")]
 HeightFields = Annotated[
     str, _matching(_HEIGHT_FIELDS, "a field such as slot or status.index, or several with commas")
 ]
+Parameter = Annotated[str, _matching(_PARAMETER, "an argument's name, or several such as verbosity|verbose")]
 HeadRequest = Annotated[str, _matching(_HEAD_REQUEST, "a method's name or a path")]
 Token = Annotated[str, _matching(_TOKEN, "a header's name"), AfterValidator(str.lower)]
 ArgPath = Annotated[str, _matching(_ARG, "an argument such as depth, 0 or 0.fromBlock")]
@@ -257,6 +259,9 @@ class Method(Section):
     height: HeightFields | None = None
     """Field of the response that holds the node's height, such as `result` for `eth_blockNumber`. `PARENT.NAME` is a
     field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one from above it expires all older entries."""
+    hash: HeightFields | None = None
+    """Field of the response that holds the hash of the block at `height`, written in the same way. It reveals a reorg
+    that keeps the height. Only for chains with decimal heights; on others, the field is `blockHash` or `hash`."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
     the response cache. For REST, it is the number of the path segment, whose latest block is `head`."""
@@ -276,9 +281,17 @@ class Method(Section):
     """Argument that names the block, the last block of a range, or the transaction; for REST, the number of the path
     segment, counted from 0. Once that is finalized, the result is stored in the [persistent
     cache](guides/caching.md)."""
+    persist_if: Mapping[ArgPath, tuple[bool | int | FieldName, ...]] = Field(default_factory=dict)
+    """Store the result only if each of these arguments is given with one of these values. With `{ 1 = [0, false] }`,
+    Bitcoin's raw blocks are stored, but not the verbose ones, whose `confirmations` change. JSON-RPC only."""
+    persist_depth: int = Field(0, ge=0, le=1_000_000)
+    """Store the result only once this many later blocks are finalized too. JSON-RPC only."""
     batch: bool | None = None
     """Whether the call may be sent to a node together with other calls of its batch, instead of separately. If
     unset, it may, unless the method has a rate limit."""
+    params: tuple[Parameter, ...] = ()
+    """Names of the positional arguments, in order, for nodes that also accept `body.named_params`. `|` separates
+    synonyms. All other keys may then refer to an argument by position or by name, and apply to both forms of a call."""
     args: Mapping[ArgPath, ArgRule] = Field(default_factory=dict)
     any_of: tuple[ArgPath, ...] = ()
     """Arguments of which at least one must be given."""
@@ -331,6 +344,19 @@ class Method(Section):
         """The lanes for the kinds of old data that the method reads."""
         arguments = {ARCHIVE_LANE: self.state, BLOCKS_LANE: self.blocks, RECEIPTS_LANE: self.receipts}
         return tuple(lane for lane, argument in arguments.items() if argument is not None)
+
+    def spellings(self, path: str) -> tuple[str, ...]:
+        """The position and the names of the argument that `path` begins with; empty if `params` lacks it."""
+        for position, names in enumerate(self.params):
+            spellings = (str(position), *names.split("|"))
+            if path.partition(".")[0] in spellings:
+                return spellings
+        return ()
+
+    def by_position(self, path: str) -> str:
+        """`path` for a call with positional arguments."""
+        first, dot, rest = path.partition(".")
+        return next(iter(self.spellings(path)), first) + dot + rest
 
     @property
     def is_lookup(self) -> bool:
@@ -393,6 +419,10 @@ class HeadRules(Section):
     websocket: bool = False
     """Allow WebSockets; in a REST policy, on all paths. Their messages are validated only if the policy has
     [subscriptions](concepts/subscriptions.md)."""
+    basic_auth: bool = False
+    """The nodes require Basic authentication, as Bitcoin's do, so their clients always send a
+    password. The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and
+    bypass the caches. It also does not take a node for a provider just because it has a password."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
     user_agents_denied: tuple[Glob, ...] = ()
     """Denylist of patterns for the whole `User-Agent` header. `*` matches any text, and case is ignored."""
@@ -417,6 +447,8 @@ class BodyRules(Section):
     """Denylist of patterns that may not occur anywhere in the raw body. `*` matches any text."""
     named_params: bool = False
     """Allow JSON-RPC `params` to be an object instead of a list."""
+    jsonrpc_1: bool = False
+    """Also allow JSON-RPC 1.0 and 1.1: calls whose field `jsonrpc` has one of these versions, or is missing."""
     max_batch: int = Field(0, ge=0, le=1000)
     """Maximum number of calls in a batch; 0 forbids batches."""
     split_batches: bool | Annotated[int, Field(ge=1, le=1000)] = False
@@ -446,6 +478,58 @@ class MonotonicRules(Section):
     """How the gateway asks a node for its head: a method without arguments or, for REST, a path. Several are tried in turn."""
     height: HeightFields
     """Field of the response that holds the height, written like a method's `height`."""
+    hash: HeightFields | None = None
+    """Field of the response that holds the head's hash, like a method's `hash`. Without it, a chain with decimal heights
+    is tracked by height alone."""
+
+
+class BlockRequest(Section):
+    """The JSON-RPC call for the block at a height. The persistent cache uses it to [tie its entries to a
+    chain](concepts/caching.md#chains-and-forks)."""
+
+    method: MethodName
+    """Method to call."""
+    params: tuple[JsonValue, ...] | Mapping[str, JsonValue]
+    """Its arguments. The string `"{height}"` stands for the height as a JSON number, `"{height:decimal}"` for a decimal
+    string, and `"{height:hex}"` for a string such as `"0x1a"`."""
+    hash: ArgPath | Literal[""] = ""
+    """Path of the block's hash in the result; empty if the result is the hash."""
+    height: HeightFields | None = None
+    """Field of the response that holds the height. Set it if `"{height:hex}"` may also be the tag `latest`: the call then
+    keeps reads monotonic, in place of [`[monotonic]`](#monotonic)."""
+
+
+class HeaderRequest(Section):
+    """The JSON-RPC call whose only argument is a block's hash. On a chain with decimal heights, the persistent cache
+    needs it for results that do not state their height, such as raw blocks."""
+
+    method: MethodName
+    """Method to call."""
+    height: HeightFields
+    """Field of the result that holds the height, written like a method's `height`."""
+
+
+class ChainRules(Section):
+    """How a JSON-RPC chain names its blocks, for routing and caching. A JSON-RPC policy of a plug-in that lacks this
+    table gets that of `evm`."""
+
+    heights: Literal["hex", "decimal"] = "hex"
+    """With `hex`, a height in an argument is a string such as `"0x1a"`, and a hash has `0x` and 64 digits. With
+    `decimal`, a height is a JSON number or a decimal string, and any string of 32 characters or more is a hash. Height 0
+    is then neither routed nor stored, because some methods take it for the latest block."""
+    block_request: BlockRequest | None = None
+    header_request: HeaderRequest | None = None
+    logs_method: MethodName | None = None
+    """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/complete-logs.md)."""
+    id_methods: tuple[MethodName, ...] = ()
+    """Methods whose result is the numeric chain id. The head cache does not store another one."""
+    subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)
+    """By method, the field of the result that must repeat the first argument, if that begins with `0x`. The head cache
+    does not store a result about another block or transaction."""
+
+    @property
+    def is_decimal(self) -> bool:
+        return self.heights == "decimal"
 
 
 class Cors(Section):
@@ -557,6 +641,7 @@ class Policy(Section):
     client: ClientRules = Field(default_factory=ClientRules)
     cors: Cors | None = None
     cache: CacheRules = Field(default_factory=CacheRules)
+    chain: ChainRules = Field(default_factory=ChainRules)
     monotonic: MonotonicRules | None = None
     budget: Budget = Field(default_factory=Budget)
     keys: Mapping[MethodName, ApiKey] = Field(default_factory=dict)

@@ -6,13 +6,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from hashlib import blake2b
 
+import msgspec
+
 from nodegate.common.model import BlockParameter, Check, Consensus, Intent, Node, Reading, Status
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
-from nodegate.relay.cache.state import PoolState, Source
+from nodegate.relay.cache.calls import MethodRules, canonical
+from nodegate.relay.cache.state import BlockRequest, HeaderRequest, PoolState, Source
 
 
 def label_of(node: Node) -> str:
@@ -23,7 +26,30 @@ def label_of(node: Node) -> str:
 
 def cacheable_methods(policy: Policy) -> dict[str, str]:
     """`PoolState.methods`."""
-    return {name: path for name, method in policy.methods.items() if (path := policy.persisted(method))}
+    return {
+        name: method.by_position(path)
+        for name, method in policy.methods.items()
+        if (path := policy.persisted(method))
+    }
+
+
+def method_rules(policy: Policy) -> dict[str, MethodRules]:
+    """`PoolState.rules`."""
+    is_decimal = policy.chain.is_decimal
+    return {
+        name: MethodRules(
+            is_decimal=is_decimal,
+            params=tuple(tuple(names.split("|")) for names in method.params),
+            conditions={
+                method.by_position(path): frozenset(map(canonical, values))
+                for path, values in method.persist_if.items()
+            },
+            depth=method.persist_depth,
+            height=method.height,
+        )
+        for name, method in policy.methods.items()
+        if method.persist and (is_decimal or method.params or method.persist_if or method.persist_depth)
+    }
 
 
 def has_wrong_data(node: Node, facts: ReconcileFacts) -> bool:
@@ -56,7 +82,7 @@ def pool_state(
     if finalized and view and view.height is not None and view.height < finalized.height:
         finalized = None
     if trust_providers:
-        providers = [node.id for node in nodes if node.is_provider]
+        providers = [node.id for node in nodes if _is_provider(node, policy)]
         consensus = replace(
             consensus,
             first_logs={**dict.fromkeys(providers, 0), **consensus.first_logs},
@@ -65,10 +91,11 @@ def pool_state(
                 **consensus.block_parameter,
             },
         )
-    sources = {node.id: source for node in nodes if (source := _source(node, consensus, facts))}
+    sources = {node.id: source for node in nodes if (source := _source(node, policy, consensus, facts))}
     inactive = [node for node in nodes if node.intent is not Intent.SERVE]
     if sources:  # while no node is left, the entries are better than errors
         inactive += [node for node in nodes if _is_failing(node, consensus, facts)]
+    chain = policy.chain.model_dump(mode="json", include={"block_request", "header_request"})
     return PoolState(
         kind=policy.kind,
         identity=identity,
@@ -78,6 +105,10 @@ def pool_state(
         sources=sources,
         inactive=frozenset(map(label_of, inactive)),
         max_batch=min(int(policy.body.split_batches) or MAX_PART_CALLS, MAX_PART_CALLS),
+        rules=method_rules(policy),
+        block_request=msgspec.convert(chain["block_request"], BlockRequest | None),
+        header_request=msgspec.convert(chain["header_request"], HeaderRequest | None),
+        jsonrpc_1=policy.body.jsonrpc_1,
     )
 
 
@@ -87,7 +118,12 @@ def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool
     return node.id in consensus.mismatches or (health is not None and health.status is Status.DOWN)
 
 
-def _source(node: Node, consensus: Consensus, facts: ReconcileFacts) -> Source | None:
+def _is_provider(node: Node, policy: Policy) -> bool:
+    """Where all nodes require a password, having one does not make a node somebody else's."""
+    return node.provider is not None if policy.head.basic_auth else node.is_provider
+
+
+def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFacts) -> Source | None:
     # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
     if node.is_third_party or node.intent is not Intent.SERVE or node.id not in consensus.verified:
         return None
@@ -109,5 +145,5 @@ def _source(node: Node, consensus: Consensus, facts: ReconcileFacts) -> Source |
         first_block=reading.first_block or 0,
         first_logs=consensus.first_logs.get(node.id),
         first_state=first_state,
-        is_provider=node.is_provider,
+        is_provider=_is_provider(node, policy),
     )

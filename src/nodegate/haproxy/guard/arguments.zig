@@ -5,6 +5,7 @@ const compare = @import("compare.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Validator = @import("validator.zig").Validator;
+const heightOf = @import("blocks.zig").heightOf;
 const Value = json.Value;
 const Error = json.Error;
 const Method = policies.Method;
@@ -97,7 +98,7 @@ fn rangeEnd(self: *Validator, method: *const Method, found: ?*const Value) Error
     if (value.is("earliest")) return .{ .block = 0, .open = false };
     if (self.heights.final >= 0 and (value.is("finalized") or value.is("safe"))) return .{ .block = self.heights.final, .open = false };
     if (compare.isTag(value)) return .{ .block = height, .open = true };
-    if (compare.quantity(value)) |number| return .{ .block = number, .open = false };
+    if (heightOf(self, value)) |number| return .{ .block = number, .open = false };
     return self.refuse("range-form", method.name);
 }
 

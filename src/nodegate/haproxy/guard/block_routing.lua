@@ -58,12 +58,13 @@ end
 -- The requests that show whether a node has a block, by default its head; the field with the height; and what that proves.
 -- A policy with the table `monotonic` can only ask for the head.
 local function block_requests(pool, height)
-  local BLOCK = '{"jsonrpc":"2.0","id":1,"method":"eth_getBlockByNumber","params":["%s",false]}'
   local CALLS = { jsonrpc = '{"jsonrpc":"2.0","id":1,"method":"%s","params":[]}', command = '{"command":"%s"}' }
   local field, names = guard.head_requests(pool)
   if not field then
-    local body = string.format(BLOCK, height and string.format("0x%x", height) or "latest")
-    return { { body = body } }, "number", height and "present" or "head"
+    local height_field, template = guard.block_call(pool)
+    if not template then return {} end
+    local body = string.gsub(template, "{height:hex}", height and string.format("0x%x", height) or "latest")
+    return { { body = body } }, height_field, height and "present" or "head"
   end
   local requests, call = {}, CALLS[guard.form(pool)]
   for name in string.gmatch(names, "%S+") do

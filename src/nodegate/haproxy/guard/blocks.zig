@@ -33,6 +33,25 @@ const max_block = any_block - 1;
 /// Some nodes may still lack blocks this close to the head.
 const recent_blocks = 128;
 
+/// No height is this long, in any encoding.
+pub const min_hash_bytes = 32;
+
+/// The height in an argument, as the policy's chain writes it.
+pub fn heightOf(self: *const Validator, value: *const Value) ?i64 {
+    if (!self.policy.decimal) return compare.quantity(value);
+    const number = switch (value.kind) {
+        .integer => value.number,
+        .string => if (value.text.len < min_hash_bytes) compare.decimal(value.text) orelse return null else return null,
+        else => return null,
+    };
+    return if (number < 0 or number > json.max_integer) null else number;
+}
+
+fn isHash(self: *const Validator, value: *const Value) bool {
+    if (!self.policy.decimal) return compare.isHash(value);
+    return value.kind == .string and value.text.len >= min_hash_bytes;
+}
+
 pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
     const value = try self.lookup(root, method.block orelse return false) orelse return false;
     return !value.is("latest");
@@ -40,7 +59,7 @@ pub fn namesOtherBlock(self: *Validator, method: *const Method, root: ?*const Va
 
 /// True for a call that returns the `safe` or `finalized` block, which the relay keeps from going back.
 pub fn readsFinality(self: *Validator, method: *const Method, root: ?*const Value) Error!bool {
-    if (method.height == null or self.heights.final < 0) return false;
+    if (method.height == null or self.heights.final < 0 or self.policy.decimal) return false;
     const path = method.block orelse return false;
     if (path.parts.len != 1 or path.parts[0].index != 0) return false; // where the relay expects the tag
     const value = try self.lookup(root, path) orelse return false;
@@ -71,7 +90,7 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
     const lane = try historyLane(self, state, blocks, receipts) orelse try laneFromGenesis(self, method, receipts);
     var needed: Blocks = .{ .lane = if (lane != null) method.old_lane orelse lane else null };
     if (self.heights.head < 0) return needed;
-    if (if (by_hash == null and end != null) compare.quantity(end.?) else null) |last| {
+    if (if (by_hash == null and end != null) heightOf(self, end.?) else null) |last| {
         needed.newest = required + @min(last, max_block);
         needed.may_be_missing = last > self.heights.head;
     } else needed.newest = newestOf(self, .{ state, blocks, receipts });
@@ -95,7 +114,7 @@ pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
 }
 
 /// The lane whose nodes have the history that the call reads, or null if all do. Every node has the genesis block, and
-/// treats its own oldest block as "earliest".
+/// treats its own oldest block as "earliest". With decimal heights, 0 may mean the latest block.
 fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, receipts: ?*const Value) Error!?[]const u8 {
     const heights = &self.heights;
     for (
@@ -104,14 +123,14 @@ fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, re
         [_][]const u8{ "old-state", "old-blocks", "old-receipts" },
         [_][]const u8{ self.policy.archive_lane, self.policy.blocks_lane, self.policy.receipts_lane },
     ) |found, past, rule, lane| if (found) |value| {
-        if (compare.isHash(value)) {
+        if (isHash(self, value)) {
             if (past.old == all_blocks or (past.old > past.first and !isNew(self, value.text))) return lane;
             continue;
         }
         if (past.old == all_blocks and (value.is("safe") or value.is("finalized"))) return lane;
         const is_state = past == &heights.state;
-        const number = if (is_state and value.is("earliest")) 0 else compare.quantity(value) orelse continue;
-        if (number == 0 and !is_state) continue;
+        const number = if (is_state and value.is("earliest")) 0 else heightOf(self, value) orelse continue;
+        if (number == 0 and (!is_state or self.policy.decimal)) continue;
         if (number < past.first) return self.refuseWithLimit(rule, past.first);
         if (number < past.old) return lane;
     };
@@ -121,8 +140,8 @@ fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, re
 /// The lane of a log range that starts at the genesis block. A node that has more blocks than logs would omit the rest.
 fn laneFromGenesis(self: *Validator, method: *const Method, start: ?*const Value) Error!?[]const u8 {
     const value = start orelse return null;
-    if (method.range == null or compare.isHash(value)) return null;
-    if (!value.is("earliest") and compare.quantity(value) != 0) return null;
+    if (method.range == null or isHash(self, value)) return null;
+    if (!value.is("earliest") and heightOf(self, value) != 0) return null;
     const past = self.heights.receipts;
     if (past.first > @max(1, self.heights.blocks.first)) return self.refuseWithLimit("old-receipts", past.first);
     return if (past.old > past.first) self.policy.receipts_lane else null;
@@ -136,9 +155,9 @@ fn isNew(self: *const Validator, hash: []const u8) bool {
 fn newestOf(self: *const Validator, named: [3]?*const Value) i64 {
     var newest: i64 = 0;
     for (named) |found| if (found) |value| {
-        if (compare.isHash(value)) return any_block;
+        if (isHash(self, value)) return any_block;
         if (value.is("pending")) return pending;
-        newest = @max(newest, @min(compare.quantity(value) orelse 0, max_block));
+        newest = @max(newest, @min(heightOf(self, value) orelse 0, max_block));
     };
     return if (newest > self.heights.head - recent_blocks) newest else 0;
 }

@@ -8,6 +8,7 @@ const api = @import("lua.zig");
 const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
 const json = @import("json.zig");
+const Condition = @import("policy.zig").Condition;
 const Method = @import("policy.zig").Method;
 const Validator = @import("validator.zig").Validator;
 const Value = json.Value;
@@ -15,8 +16,7 @@ const Value = json.Value;
 /// Direct-mapped: each slot has a hash's fingerprint and its block's height. A collision only costs a detour or a miss.
 var unfinalized: [32_768]std.atomic.Value(u64) = @splat(.init(0));
 const height_mask = (1 << 40) - 1;
-/// In base58, as on IOTA.
-const min_hash_bytes = 32;
+const min_hash_bytes = blocks.min_hash_bytes;
 const hex_hash_bytes = 66;
 
 /// True if the JSON-RPC call may be about a cacheable block.
@@ -25,8 +25,17 @@ pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) js
     if (self.heights.cacheable < 0) return false;
     const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(params, unless) else null else null;
     const value = by_hash orelse try blocks.blockAt(self, path, params) orelse return false;
-    if (compare.quantity(value)) |number| return number <= self.heights.cacheable;
-    return value.kind == .string and isBlock(self, value.text);
+    for (method.persist_if) |condition| if (!try holds(self, condition, params)) return false;
+    const decimal = self.policy.decimal;
+    if (blocks.heightOf(self, value)) |number| return number + method.persist_depth <= self.heights.cacheable and !(decimal and number == 0);
+    if (value.kind != .string) return false;
+    return if (decimal) value.text.len >= min_hash_bytes and mayBeFinal(self, value.text) else isBlock(self, value.text);
+}
+
+fn holds(self: *Validator, condition: Condition, params: ?*const Value) json.Error!bool {
+    const value = try self.lookup(params, condition.path) orelse return false;
+    for (condition.one_of orelse return false) |option| if (std.mem.eql(u8, option, compare.rawText(value))) return true;
+    return false;
 }
 
 /// The same for a REST request, whose block is a segment of its path.
@@ -43,7 +52,12 @@ fn isBlock(self: *const Validator, text: []const u8) bool {
     if (text.len < min_hash_bytes) return (compare.decimal(text) orelse return false) <= self.heights.cacheable;
     if (text[0] == '0' and text.len != hex_hash_bytes) return false; // base58 has no zero
     if (self.is_new) |isNew| if (text.len == hex_hash_bytes and isNew(self.pool, text)) return false;
-    const slot, const fingerprint = locate(self.pool, text);
+    return mayBeFinal(self, text);
+}
+
+/// False if the relay has reported that this hash is in a block that is not cacheable yet.
+fn mayBeFinal(self: *const Validator, hash: []const u8) bool {
+    const slot, const fingerprint = locate(self.pool, hash);
     const known = slot.load(.monotonic);
     return known & ~@as(u64, height_mask) != fingerprint or known & height_mask <= self.heights.cacheable;
 }

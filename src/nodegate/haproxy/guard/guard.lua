@@ -102,7 +102,7 @@ end)
 
 -- The relay has found that these hashes are not final yet: see finalized.zig.
 core.register_action("nodegate_unfinalized", { "http-res" }, function(txn)
-  for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%w+)=(%d+)") do
+  for hash, height in string.gmatch(txn.f:res_fhdr(Header.UNFINALIZED), "(%S+)=(%d+)") do
     guard.unfinalized(txn:get_var(Var.POOL), hash, tonumber(height))
   end
 end)

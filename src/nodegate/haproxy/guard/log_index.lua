@@ -1,6 +1,6 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: keeps eth_getLogs from nodes that have a new block, but have not yet indexed all of its logs.
+-- Appended to guard.lua: keeps calls for logs from nodes that have a new block, but have not yet indexed all of its logs.
 -- The relay checks the nodes (relay/subscriptions/log_index.py); the request itself stays in HAProxy.
 --
 --   lua.nodegate_await_logs RELAY READS   an action after those that choose a node; the arguments are sockets. While some node
@@ -40,8 +40,9 @@ do
   -- The hash of the only block whose logs the request reads, if it names one.
   local function block_hash(txn)
     local body = txn.f:req_body() or ""
-    if has_batch(txn) and count_in(body, '"eth_getLogs"') > 1 then return end
-    return match(body, '"eth_getLogs"[^}]-"blockHash"%s*:%s*"(0x%x+)"') or (not has_batch(txn) and match(body, '"blockHash"%s*:%s*"(0x%x+)"'))
+    local method = '"' .. string.gsub(guard.logs_method(txn:get_var(Var.POOL)) or "", "%p", "%%%0") .. '"'
+    if has_batch(txn) and count_in(body, method) > 1 then return end
+    return match(body, method .. '[^}]-"blockHash"%s*:%s*"(0x%x+)"') or (not has_batch(txn) and match(body, '"blockHash"%s*:%s*"(0x%x+)"'))
   end
 
   -- What can change the request's last block after the check: nothing (`fixed`), a `reorg`, or also a `new` block.
@@ -187,7 +188,8 @@ do
     if range_end == "fixed" or hash == "-" then return true end
     local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
     if may_grow and may_end_in_late_block(pool, node, height, text) then return false end
-    local response = call_node(reads, pool, node, block_requests(pool, height)[1], CHECK_TIMEOUT_MS)
+    local request = block_requests(pool, height)[1]
+    local response = request and call_node(reads, pool, node, request, CHECK_TIMEOUT_MS)
     if not response then return not has_late_nodes(pool) end
     return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil
   end

@@ -21,7 +21,7 @@ do
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_FAILED_RESENDS = 2
   local NODE_LINE = "\n(%d+) (%d) (%d) (%d) (%d) (%d) (%d) ([^\n]+)" -- see `writeState` in monotonic.zig
-  local HASH_LENGTH = 66
+  local MIN_HASH_LENGTH = 43 -- 32 bytes in base64; an EVM address is shorter
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
@@ -351,7 +351,8 @@ do
   local function may_leave_lane(pool, body)
     for _, call in ipairs((calls_in(pool, body))) do
       local lane = match(call.decision, '"lane":"([^"]*)"') -- `guard.cut` has none for a call that the relay may serve
-      local is_by_hash = #(match(call.text, '"params"%s*:%s*%[%s*"(0x%x+)"') or "") == HASH_LENGTH
+      local first = match(call.text, '"params"%s*:%s*%[%s*"([%w+/=]+)"') or match(call.text, '"params"%s*:%s*{[^{}]-:%s*"([%w+/=]+)"')
+      local is_by_hash = #(first or "") >= MIN_HASH_LENGTH
       if not (LANES_OF_ALL_NODES[lane] or (is_by_hash and LANES_OF_OLD_BLOCKS[lane])) then return false end
     end
     return true

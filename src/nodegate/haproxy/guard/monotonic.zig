@@ -166,11 +166,13 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     return options;
 }
 
-/// Like `optionsOf`, for a policy with the table `monotonic`. Its calls name no recent blocks and are never batched.
-fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, target: []const u8) ?Options {
+/// Like `optionsOf`, for a policy with the table `monotonic`. Unless it has decimal heights, its calls name no recent blocks
+/// and are never batched.
+fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, target: []const u8, now: i64) ?Options {
     const is_rest = policy.form == .rest;
     if (is_rest and method.height == null and method.block == null and !method.lookup) return null;
     if (eql(u8, method.class, "write")) return .{ .is_routed = true, .is_write = true };
+    if (policy.decimal and !is_rest) return optionsOf(policy, method, pool, decision, false, now);
     if (!method.idem or method.final or isHistoryLane(policy, decisions.extract(decision, .lane))) return null;
     const block = if (is_rest) shown_block.blockOfTarget(method, target) else "head";
     const at_latest = eql(u8, block, "head");
@@ -202,15 +204,16 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
     const is_pinned = request.pinned.len > 0;
     if (is_pinned and policy.monotonic != null) return;
+    if (policy.monotonic == null and policy.block_call == null) return; // its nodes cannot be asked for their heads
     var options = (if (policy.monotonic != null)
-        optionsByTable(policy, method, request.pool, decision, request.target)
+        optionsByTable(policy, method, request.pool, decision, request.target, now)
     else
         optionsOf(policy, method, request.pool, decision, is_pinned, now)) orelse return;
     const is_spread = std.mem.findNone(u8, request.affinity, "0123456789") == null; // then it is a random number
     options.is_sticky = !is_spread and !is_pinned;
     // In a batch, every call has a result.
     const fields = method.height orelse "";
-    const has_fields = decisions.numberPart(decision, .batch_size) == 1 or !eql(u8, fields, "result");
+    const has_fields = decisions.numberPart(decision, .batch_size) == 1 or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
     const newest = decisions.newestOf(decision);
 
     defer node_heights.unlock();
@@ -544,6 +547,17 @@ fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, table.height) + api.pushString(lua, out.buffered());
 }
 
+/// block_call(POOL): the field with the height, and the template of the policy's call for a block; nil if it has none.
+fn luaBlockCall(lua: *Lua) callconv(.c) c_int {
+    const call = (pools.policyOf(api.toString(lua, 1)) orelse return 0).policy.block_call orelse return 0;
+    return api.pushString(lua, call.height) + api.pushString(lua, call.template);
+}
+
+/// logs_method(POOL): the policy's method for EVM logs; nil if it has none.
+fn luaLogsMethod(lua: *Lua) callconv(.c) c_int {
+    return pushFound(lua, (pools.policyOf(api.toString(lua, 1)) orelse return 0).policy.logs_method orelse "");
+}
+
 fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) error{}!void {
     defer node_heights.unlock();
     const pool = node_heights.lock(name) orelse return;
@@ -557,8 +571,14 @@ fn luaReportUnreachable(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(setUnreachable, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
+/// False if a node that is asked for its head cannot show its hash. A read would then stay open until the next probe.
+fn tracksHashes(pool: []const u8) bool {
+    const table = (pools.policyOf(pool) orelse return true).policy.monotonic orelse return true;
+    return !std.mem.endsWith(u8, table.height, ";");
+}
+
 fn setHeads(name: []const u8, text: []const u8, now: i64, out: *Writer) !void {
-    try node_heights.updateHeads(name, text, now -| clock.sinceEpoch(), now);
+    try node_heights.updateHeads(name, text, tracksHashes(name), now -| clock.sinceEpoch(), now);
     try out.writeAll("ok");
 }
 
@@ -575,6 +595,8 @@ pub const functions = .{
     .{ "stamp", luaStamp },
     .{ "learn_block", luaLearnBlock },
     .{ "head_requests", luaHeadRequests },
+    .{ "block_call", luaBlockCall },
+    .{ "logs_method", luaLogsMethod },
     .{ "report_unreachable", luaReportUnreachable },
     .{ "set_heads", luaSetHeads },
 };

@@ -373,7 +373,7 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
 
 /// Apply the heads that the daemon's probes have found, in the format of `nodegate.haproxy.runtime.node_heights`. Adding
 /// `offset` to a time since the epoch gives the monotonic time.
-pub fn updateHeads(name: []const u8, text: []const u8, offset: i64, now: i64) error{Invalid}!void {
+pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset: i64, now: i64) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
     var records = std.mem.splitScalar(u8, text, '|');
@@ -386,7 +386,7 @@ pub fn updateHeads(name: []const u8, text: []const u8, offset: i64, now: i64) er
         if (started == node.probe_started or started +| offset > now or !pool.isPlausible(height, now)) continue;
         node.probe_started = started;
         node.probe_stamp = block_history.stampAt(started +| offset);
-        const block: Block = .{ .height = height, .hash = block_history.parseHash(fields.rest()) };
+        const block: Block = .{ .height = height, .hash = if (with_hashes) block_history.parseHash(fields.rest()) else 0 };
         pool.learn(node, .{ .block = block, .evidence = .head }, node.probe_stamp, now);
     }
     if (pool.rewound_at > 0) pools.setHeights(name, pool.usableHeights(now));

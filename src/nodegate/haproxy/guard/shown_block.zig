@@ -27,8 +27,14 @@ pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
 }
 
 /// The block that `text` names. `fields` are alternatives, separated by commas; `PARENT.NAME` is the first `NAME` after
-/// `PARENT`. Of a list, such as logs, the last item counts.
+/// `PARENT`. Of a list, such as logs, the last item counts. The fields with the hash may follow after a semicolon; without
+/// one, they are those of EVM.
 pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?Shown {
+    if (find(fields, 0, ';')) |end| {
+        var shown = read(text, fields[0..end], evidence) orelse return null;
+        shown.block.hash = if (startsWith(u8, text, "[")) 0 else hashAt(text, fields[end + 1 ..]);
+        return shown;
+    }
     var alternatives = std.mem.splitScalar(u8, fields, ',');
     while (alternatives.next()) |path| {
         var value = valueAt(text, path) orelse continue;
@@ -69,6 +75,18 @@ fn hashOfBlock(text: []const u8) u64 {
     const hash = valueAt(text, "hash") orelse return 0;
     const is_of_transaction = valueAt(text[0 .. text.len - hash.len], "transactions") != null;
     return if (is_of_transaction) 0 else parseHash(hash);
+}
+
+/// Of a hash without `0x`, the last digits count: a proof of work begins with zeros. runtime/node_heights.py does the same.
+fn hashAt(text: []const u8, fields: []const u8) u64 {
+    const end = 1 + 64;
+    var alternatives = std.mem.tokenizeScalar(u8, fields, ',');
+    while (alternatives.next()) |path| {
+        const value = valueAt(text, path) orelse continue;
+        if (startsWith(u8, value, "\"0x")) return parseHash(value);
+        if (find(value, @min(1, value.len), '"') == end) return history.parseHash(value[end - history.hash_digits .. end]);
+    }
+    return 0;
 }
 
 fn parseHash(value: []const u8) u64 {

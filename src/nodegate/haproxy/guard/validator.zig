@@ -160,6 +160,7 @@ pub const Validator = struct {
     fn checkRequest(self: *Validator, request: Request) Error!void {
         const policy = self.policy;
         self.headers.parse(request.headers);
+        if (policy.basic_auth and self.headers.has("authorization")) self.headers.needs_stripping = true;
         var for_node = request;
         for_node.target = try self.identify(request);
         const posted = switch (try target.validate(self, for_node)) {
@@ -274,6 +275,11 @@ pub const Validator = struct {
         return null;
     }
 
+    fn fieldAmong(self: *const Validator, object: *const Value, names: []const []const u8) ?*const Value {
+        for (names) |name| if (self.field(object, name)) |value| return value;
+        return null;
+    }
+
     pub fn lookup(self: *Validator, root: ?*const Value, path: Path) Error!?*const Value {
         var value = root orelse return null;
         for (path.parts) |part| switch (value.kind) {
@@ -284,7 +290,7 @@ pub const Validator = struct {
                 for (0..index) |_| at = self.values[at].next;
                 value = &self.values[at];
             },
-            .object => value = self.field(value, part.name) orelse {
+            .object => value = self.field(value, part.name) orelse self.fieldAmong(value, part.synonyms) orelse {
                 var at = self.firstChild(value);
                 for (0..value.count) |_| {
                     if (json.eqlIgnoreCase(self.values[at].name, part.name)) return self.refuse("arg-case", path.label);
@@ -412,12 +418,23 @@ pub const Validator = struct {
     /// The source of a call's id; empty if it has none that can be echoed.
     pub fn idOf(self: *const Validator, call: *const Value) []const u8 {
         if (call.kind != .object) return "";
-        const id = self.field(call, "id") orelse return if (self.isNotification(call)) contract.no_id else "";
+        const id = self.field(call, "id") orelse return self.missingId(call);
         return switch (id.kind) {
             .string => if (id.text.len > max_id_bytes) "" else compare.rawText(id),
             .true, .false, .array, .object => "",
             else => id.text,
         };
+    }
+
+    /// A JSON-RPC 1.0 node responds to a call without an id as if that were null.
+    fn missingId(self: *const Validator, call: *const Value) []const u8 {
+        if (self.isNotification(call)) return contract.no_id;
+        return if (self.policy.jsonrpc_1) "null" else "";
+    }
+
+    inline fn allowsVersion(self: *const Validator, found: ?*const Value) bool {
+        const version = found orelse return self.policy.jsonrpc_1;
+        return version.is("2.0") or (self.policy.jsonrpc_1 and (version.is("1.0") or version.is("1.1")));
     }
 
     fn isNotification(self: *const Validator, call: *const Value) bool {
@@ -453,7 +470,7 @@ pub const Validator = struct {
         self.method_name = null;
         if (value.kind != .object) return self.refuse("json-shape", "");
         const members = try self.membersOf(value);
-        if (members.jsonrpc == null or !members.jsonrpc.?.is("2.0")) return self.refuse("rpc-version", "");
+        if (!self.allowsVersion(members.jsonrpc)) return self.refuse("rpc-version", "");
         const id = self.idOf(value);
         if (id.len == 0) return self.refuse("rpc-id", "");
         const is_notification = eql(id, contract.no_id);

@@ -16,8 +16,9 @@ MAX_LISTED_NODES = 48
 CLOCK_MARGIN = 0.05
 """Seconds by which a probe may have started earlier than its record says: another gateway may have shared it."""
 
-_HASH_DIGITS = re.compile(r"0x([0-9a-fA-F]{12})")
-"""The start of a block's hash, by which the guard tells blocks apart."""
+_HASH_DIGITS = re.compile(r"(?:0x|[0-9a-fA-F]{52}(?=.{12}$))([0-9a-fA-F]{12})")
+"""The digits by which the guard tells blocks apart: the first after `0x`, or else the last, because a proof of work
+begins with zeros. `guard/shown_block.zig` reads the same from responses."""
 
 
 def encode(pool: PoolHeights) -> str:

@@ -53,9 +53,10 @@ def _shipped(kind: str, package: str, name: str) -> Document:
 def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPolicy:
     """The shipped policy, overlaid with the operator's document or file. Raises BadDocument."""
     base = default_document(kind)
-    if operator is None:
-        return LoadedPolicy(policy=validate(Policy, base), document=base)
     own = load(operator) if isinstance(operator, Path) else operator
+    base = _with_default_chain(base, own)
+    if own is None:
+        return LoadedPolicy(policy=validate(Policy, base), document=base)
     if "kind" in own.data and kind_of(own) != kind:
         message = f"this policy is for {own.data['kind']!r}, not for {kind!r}"
         raise BadDocument([own.fault(("kind",), message)])
@@ -67,6 +68,14 @@ def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPol
         document = _layered(kind, replace(base, data=adapted), own)
         policy = validate(Policy, document)
     return LoadedPolicy(policy=prefer_own_routes(policy, base.data, own.data), document=document)
+
+
+def _with_default_chain(base: Document, own: Document | None) -> Document:
+    """A JSON-RPC policy without the table `chain` gets that of `evm`, which applied to all before the table existed."""
+    layers = [each.data for each in (base, own) if each is not None]
+    if any("chain" in each for each in layers) or not any(each.get("form") == "jsonrpc" for each in layers):
+        return base
+    return replace(base, data={**base.data, "chain": default_document("evm").data["chain"]})
 
 
 def _layered(kind: str, base: Document, own: Document) -> Layered:

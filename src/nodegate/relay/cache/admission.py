@@ -13,7 +13,15 @@ from dataclasses import dataclass, field
 from msgspec import Raw, structs
 
 from nodegate.relay.cache import evidence, logs
-from nodegate.relay.cache.calls import CacheableCall, Finding, canonical, height_of, is_empty, key_of
+from nodegate.relay.cache.calls import (
+    CacheableCall,
+    Finding,
+    canonical,
+    decimal_height_of,
+    height_of,
+    is_empty,
+    key_of,
+)
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
@@ -96,14 +104,14 @@ class Admission:
                 unfinalized[call.block] = None
             if result is None or not _is_storable(cache, call, result):
                 continue
-            height = call.block if _is_range(call) else height_of(result, call.block)
+            height = _height_of(cache, call, result)
             if height is Finding.NO_HEIGHT and lookups and _can_store(cache, node):
                 lookups -= (cache.name, cache.state.identity, call.block) not in self._heights
                 height = await self._look_up(cache, node, call)
             if not isinstance(height, int):
                 continue
-            if isinstance(call.block, str) and height > cache.finalized:
-                unfinalized[call.block] = height
+            if isinstance(call.block, str) and height + cache.state.depth_of(call.method) > cache.finalized:
+                unfinalized[call.block] = height + cache.state.depth_of(call.method)
             elif (candidate := _candidate(call, height, bytes(result))) is not None:
                 candidates.append(candidate)
         self.submit(cache, node, candidates)
@@ -200,13 +208,24 @@ class Admission:
         name = (cache.name, cache.state.identity, call.block)
         if name in self._heights:
             return self._heights[name]
-        query = Query(method="eth_getBlockByHash", params=[call.block, False])
-        if call.method.endswith(_BY_TRANSACTION):
+        header = cache.state.header_request
+        if header is not None:
+            query = Query(method=header.method, params=[call.block])
+        elif _is_decimal(cache, call):
+            return Finding.UNUSABLE
+        elif call.method.endswith(_BY_TRANSACTION):
             query = Query(method="eth_getTransactionReceipt", params=[call.block])
+        else:
+            query = Query(method="eth_getBlockByHash", params=[call.block, False])
         if cache.state.sources[node].is_provider:
             node = next(iter(_others(cache, node)), node)
         result = await _cached(cache, query) or await self._nodes.fetch(cache.name, cache.state, node, query)
-        height = Finding.UNUSABLE if result is None else height_of(Raw(result), call.block)
+        if result is None:
+            return Finding.UNUSABLE
+        if header is None:
+            height = height_of(Raw(result), call.block)
+        else:
+            height = decimal_height_of(result, call.block, header.height)
         if isinstance(height, int) and height <= cache.finalized:
             self._heights[name] = height
             if len(self._heights) > MAX_KNOWN_HEIGHTS:
@@ -252,10 +271,25 @@ def _is_range(call: CacheableCall) -> bool:
     return call.method == logs.METHOD and isinstance(call.block, int)
 
 
+def _is_decimal(cache: PoolCache, call: CacheableCall) -> bool:
+    rules = cache.state.rules.get(call.method)
+    return rules is not None and rules.is_decimal
+
+
+def _height_of(cache: PoolCache, call: CacheableCall, result: Raw) -> int | Finding:
+    if _is_decimal(cache, call):
+        return decimal_height_of(result, call.block, cache.state.rules[call.method].height)
+    if call.method == logs.METHOD and isinstance(call.block, int):
+        return call.block
+    return height_of(result, call.block)
+
+
 def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
-    """An empty result is also what some nodes return when they lack the data. That can be ruled out for a list, by the
+    """An empty result is also what some nodes return when they lack the data. That can be ruled out for an EVM list, by the
     block's transactions or the probes of old logs, and for a read of state, by the probes of old state."""
-    return call.method in cache.state.state_methods or not is_empty(result) or bytes(result).startswith(b"[")
+    if call.method in cache.state.state_methods or not is_empty(result):
+        return True
+    return bytes(result).startswith(b"[") and not _is_decimal(cache, call)
 
 
 def _claims_empty_block(candidate: Candidate) -> bool:

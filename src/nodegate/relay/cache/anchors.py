@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Collection
+from typing import Any
 
 import msgspec
 
@@ -74,7 +75,9 @@ class Anchors:
         if lookups := [self._lookups[each] for each in unknown if each in self._lookups]:
             await asyncio.wait(lookups, timeout=LOOKUP_WAIT)
         return {
-            anchor for anchor, each in heights.items() if self._hashes.get(each) == anchor.partition(":")[2]
+            anchor
+            for anchor, each in heights.items()
+            if self._hashes.get(each) == anchor.partition(":")[2].lower()
         }
 
     async def _look_up(self, key: _Height, state: PoolState) -> None:
@@ -83,10 +86,11 @@ class Anchors:
         try:
             nodes = [node for node in state.sources if state.has_data(node, "", Span(height, height))]
             nodes = [node for node in nodes if not state.sources[node].is_provider] or nodes
-            if not nodes:
+            request = _hash_query(state, height)
+            if not nodes or request is None:
                 return
             self._turn += 1
-            query, path = _hash_query(state.kind, height)
+            query, path = request
             result = await self._nodes.fetch(pool, state, nodes[self._turn % len(nodes)], query)
             if result is not None and (found := _hash_in(result, query, path)):
                 self._remember(key, found)
@@ -94,22 +98,32 @@ class Anchors:
             del self._lookups[key]
 
     def _remember(self, key: _Height, block_hash: str) -> None:
-        self._hashes[key] = block_hash
+        self._hashes[key] = block_hash.lower()
         self._hashes.move_to_end(key)
         if len(self._hashes) > MAX_KNOWN:
             self._hashes.popitem(last=False)
 
 
-def _hash_query(kind: str, height: int) -> tuple[Query, tuple[str, ...]]:
-    """The request for the block at `height`, and the path of the hash in its result."""
-    if kind == "beacon":
-        return Query(method="headers", target=f"{HEADERS}{height}", accept="application/json"), (
-            "data",
-            "root",
-        )
-    if kind == "rebased":
-        return Query(method="iota_getCheckpoint", params=[str(height)]), ("digest",)
-    return Query(method="eth_getBlockByNumber", params=[hex(height), False]), ("hash",)
+def _hash_query(state: PoolState, height: int) -> tuple[Query, tuple[str, ...]] | None:
+    """The request for the block at `height`, and the path of the hash in its result. None if the pool has none."""
+    if state.kind == "beacon":
+        query = Query(method="headers", target=f"{HEADERS}{height}", accept="application/json")
+        return query, ("data", "root")
+    request = state.block_request
+    if request is None:
+        return None
+    query = Query(method=request.method, params=_with_height(request.params, height))
+    return query, tuple(request.hash.split(".")) if request.hash else ()
+
+
+def _with_height(template: Any, height: int) -> Any:
+    if isinstance(template, list):
+        return [_with_height(each, height) for each in template]
+    if isinstance(template, dict):
+        return {name: _with_height(each, height) for name, each in template.items()}
+    return {"{height}": height, "{height:decimal}": str(height), "{height:hex}": hex(height)}.get(
+        template, template
+    )
 
 
 def _hash_in(result: bytes, query: Query, path: tuple[str, ...]) -> str | None:

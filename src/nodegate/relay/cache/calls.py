@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Raw
 
 from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.relay.block_ids import TAGS, parse_block
+from nodegate.relay.block_ids import TAGS, parse_block, parse_decimal_block
 from nodegate.relay.jsonrpc import NULL, Buffer, Call
 
 _HEX_STRING = re.compile(rb'(?<!\\)"0x[0-9a-f]*+[A-F][0-9a-fA-F]*+"(?!:)')
@@ -65,6 +65,17 @@ class CacheableCall(Call, frozen=True):
     key: str
 
 
+class MethodRules(msgspec.Struct, frozen=True, kw_only=True):
+    """What a method's policy says beyond `persist`. `params` has the names of each positional argument. `conditions` is
+    `persist_if`, by position and with the values as JSON. `depth` is `persist_depth`."""
+
+    is_decimal: bool = False
+    params: tuple[tuple[str, ...], ...] = ()
+    conditions: dict[str, frozenset[str]] = {}
+    depth: int = 0
+    height: str | None = None
+
+
 def key_of(*parts: str) -> str:
     return blake2b("\n".join(parts).encode(errors="surrogateescape"), digest_size=16).hexdigest()
 
@@ -85,20 +96,41 @@ def final_block(argument: object, finalized: int) -> int | str | None:
     return None if block in TAGS else block
 
 
-def as_cacheable(call: Call, methods: Mapping[str, str], finalized: int) -> CacheableCall | None:
+def as_cacheable(
+    call: Call, methods: Mapping[str, str], finalized: int, rules: MethodRules | None = None
+) -> CacheableCall | None:
     """None if the call's result cannot be in the cache. `methods` is `PoolState.methods`."""
     path = methods.get(call.method)
     if path is None:
         return None
-    argument = _argument(call.params, path)
-    if argument is None and "." in path:  # a filter may name one block instead of a range
-        argument = _argument(call.params, f"{path.rpartition('.')[0]}.blockHash")
-    block = final_block(argument, finalized)
+    if rules is None:
+        block = final_block(_block_argument(call.params, path), finalized)
+    else:
+        block = _final_block_under(rules, call.params, path, finalized)
     if block is None:
         return None
     request = canonical(call.params)
     key = key_of(call.method, request)
     return CacheableCall(call.text, call.id, call.method, call.params, block, request, key)
+
+
+def _block_argument(params: Any, path: str) -> Any:
+    argument = _argument(params, path)
+    if argument is None and "." in path:  # a filter may name one block instead of a range
+        return _argument(params, f"{path.rpartition('.')[0]}.blockHash")
+    return argument
+
+
+def _final_block_under(rules: MethodRules, params: Any, path: str, finalized: int) -> int | str | None:
+    """`final_block` for a method with `rules`."""
+    if rules.params and isinstance(params, dict):
+        params = [next((params[name] for name in names if name in params), None) for names in rules.params]
+    if any(canonical(_argument(params, each)) not in values for each, values in rules.conditions.items()):
+        return None
+    if not rules.is_decimal:
+        return final_block(_block_argument(params, path), finalized - rules.depth)
+    block = parse_decimal_block(_argument(params, path))
+    return None if isinstance(block, int) and block + rules.depth > finalized else block
 
 
 def has_distinct_ids(calls: Sequence[Call]) -> bool:
@@ -156,6 +188,24 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
         return Finding.UNUSABLE
     height = next(iter(heights), None)
     return Finding.NO_HEIGHT if height is None else height
+
+
+def decimal_height_of(result: Buffer | Raw, block: int | str, fields: str | None) -> int | Finding:
+    """`height_of` for a chain with decimal heights. `fields` is the method's `height`."""
+    if fields is None or memoryview(result)[0] not in b"{[":
+        return block if isinstance(block, int) else Finding.NO_HEIGHT
+    found = _height_pattern(fields).match(memoryview(result))
+    if found is None:
+        return Finding.UNUSABLE
+    height = int(found[1])
+    return height if isinstance(block, str) or height == block else Finding.UNUSABLE
+
+
+@cache
+def _height_pattern(fields: str) -> re.Pattern[bytes]:
+    """Finds a height as the guard does: `PARENT.NAME` is the first `NAME` after `PARENT`, and commas separate alternatives."""
+    paths = ("".join(rf'(?>.*?"{name}"\s*:\s*)' for name in path.split(".")) for path in fields.split(","))
+    return re.compile(rf'(?:{"|".join(paths)})"?([0-9]{{1,18}})[",}}\s]'.encode(), re.DOTALL)
 
 
 class _RestBody(msgspec.Struct):

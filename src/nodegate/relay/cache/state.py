@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from nodegate.common.model import BlockRef
+from nodegate.relay.cache.calls import MethodRules
 from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
 
@@ -44,12 +46,28 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     is_provider: bool = False
 
 
+class BlockRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """The policy's `chain.block_request`."""
+
+    method: str
+    params: Any
+    hash: str
+
+
+class HeaderRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """The policy's `chain.header_request`."""
+
+    method: str
+    height: str
+
+
 class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. Entries belong to the chain `identity`; nothing is cached while `finalized` is None.
 
     `methods` maps each cacheable method to the argument that names its block, and `state_methods` are those that read
     state. `sources` are by node id. `inactive` has the labels of the nodes that are drained, down or in doubt. Nodes take
-    batches of `max_batch` calls."""
+    batches of `max_batch` calls. `rules` has the methods for which `methods` does not say everything. `jsonrpc_1`: the
+    envelope of a response depends on the node and on the request."""
 
     kind: str
     identity: str
@@ -59,6 +77,15 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     sources: dict[str, Source]
     inactive: frozenset[str] = frozenset()
     max_batch: int = 1
+    rules: dict[str, MethodRules] = {}
+    block_request: BlockRequest | None = None
+    header_request: HeaderRequest | None = None
+    jsonrpc_1: bool = False
+
+    def depth_of(self, method: str) -> int:
+        """The number of later blocks on which a result of `method` depends."""
+        rules = self.rules.get(method)
+        return 0 if rules is None else rules.depth
 
     @property
     def is_redundant(self) -> bool:
@@ -68,7 +95,7 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     def has_data(self, node: str, method: str, span: Span) -> bool:
         """Whether `node` is a source that has what `method` reads in these blocks. All have the genesis block."""
         source = self.sources.get(node)
-        if source is None or span.last > source.last_block:
+        if source is None or span.last + self.depth_of(method) > source.last_block:
             return False
         first: int | None = 0
         if method == LOGS:

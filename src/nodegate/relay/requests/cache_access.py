@@ -15,10 +15,11 @@ from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.calls import CacheableCall, as_cacheable
 from nodegate.relay.cache.compression import Compressed
+from nodegate.relay.cache.envelopes import Envelopes
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.store import PoolCache
-from nodegate.relay.jsonrpc import Call, result_of
+from nodegate.relay.jsonrpc import Buffer, Call, result_of, result_start
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.bodies import HttpResponse
 from nodegate.relay.requests.sender import Sender, heights_of
@@ -35,9 +36,30 @@ class CacheAccess:
     finalized: int
     admission: Admission
     rechecks: Rechecks
+    envelopes: Envelopes
 
     def as_cacheable(self, call: Call) -> CacheableCall | None:
-        return as_cacheable(call, self.cache.state.methods, self.finalized)
+        state = self.cache.state
+        return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method))
+
+    def can_hit(self, call: Call) -> bool:
+        """False while it is unknown which envelope a node would give the call's result."""
+        return (
+            not self.cache.state.jsonrpc_1 or self.envelopes.result_start(self.cache.name, call) is not None
+        )
+
+    def hit_start(self, call: Call) -> bytes:
+        """A hit up to its result, after which a closing brace follows."""
+        if self.cache.state.jsonrpc_1 and (start := self.envelopes.result_start(self.cache.name, call)):
+            return start
+        return result_start(call.id)
+
+    def hit(self, call: Call, result: Buffer) -> bytes:
+        return b"".join((self.hit_start(call), result, b"}"))
+
+    def learn_envelope(self, call: Call, response: Buffer) -> None:
+        if self.cache.state.jsonrpc_1:
+            self.envelopes.learn(self.cache.name, call, response)
 
     async def load(self, call: CacheableCall, reservation: Reservation) -> memoryview | None:
         """The call's result. None on a miss, and if there is no memory for it: a node's response can be streamed."""
@@ -66,6 +88,7 @@ class CacheAccess:
         """`Admission.offer` for the response to a single call, unless that is incomplete."""
         if response.rest is not None or response.status != HTTPStatus.OK:
             return {}
+        self.learn_envelope(call, response.body)
         result = result_of(response.body, call.id)
         return await self.admission.offer(self.cache, source_of(response), [(call, result)])
 

@@ -10,7 +10,7 @@ from itertools import groupby
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.cache.calls import CacheableCall
 from nodegate.relay.cache.compression import Compressed
-from nodegate.relay.jsonrpc import Buffer, Call, join_batch, result_of, result_response, result_start
+from nodegate.relay.jsonrpc import Buffer, Call, join_batch, result_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, read_ahead
 from nodegate.relay.requests.cache_access import CacheAccess, for_nodes, miss_headers, source_of
 from nodegate.relay.requests.cached_logs import read_segments
@@ -73,6 +73,8 @@ class CachedBatch:
     async def _look_up(self, calls: Sequence[CacheableCall]) -> list[CacheableCall]:
         """The calls that hit."""
         cache = self._access.cache
+        if cache.state.jsonrpc_1:
+            calls = [call for call in calls if self._access.can_hit(call)]
         keys = [call.key for call in calls]
         await self._access.admission.wait_for(cache, keys)
         if cache.settings.combine_log_ranges:
@@ -113,12 +115,14 @@ class CachedBatch:
         response = await resources.enter_async_context(sending)
         response = await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
         node = source_of(response)
-        admission = self._access.admission
-        cache = self._access.cache
+        access = self._access
+        admission = access.admission
+        cache = access.cache
 
         # Must not refer to `self`: that cycle would keep the response until the next garbage collection.
         async def offer_streamed(index: int, text: bytearray) -> None:
             if isinstance(call := calls[index], CacheableCall):
+                access.learn_envelope(call, text)
                 await admission.offer(cache, node, [(call, result_of(text, call.id))])
 
         ids = [call.id for call in calls]
@@ -127,6 +131,9 @@ class CachedBatch:
             self._misses = NodePart(response, ids, sender.reservation)
             return
         self._misses = NodePart(response, ids, sender.reservation, offer_streamed)
+        if cache.state.jsonrpc_1:
+            for call, parsed in zip(calls, self._misses.parsed or (), strict=False):
+                access.learn_envelope(call, parsed.text)
         results = [
             (call, parsed.result)
             for call, parsed in zip(calls, self._misses.parsed or (), strict=False)
@@ -144,7 +151,7 @@ class CachedBatch:
             if entry is not None and entry.size <= CHUNK_BYTES and call.id not in self._logs:
                 result = self._access.result_in(entry, call)
             if result is not None:
-                chunk.append(result_response(call.id, result))
+                chunk.append(self._access.hit(call, result))
                 size += len(chunk[-1])
             if chunk and (result is None or size > CHUNK_BYTES or call is calls[-1]):
                 joined = b",".join(chunk)
@@ -166,7 +173,7 @@ class CachedBatch:
                 result = self._access.result_in(entry, call)
                 parts = None if result is None else [result]
             if parts is not None:
-                await writer.add(result_start(call.id))
+                await writer.add(self._access.hit_start(call))
                 for part in (*parts, b"}"):
                     await writer.body.write(part)
                 return

@@ -21,6 +21,7 @@ from nodegate.relay.cache.calls import (
     key_of,
 )
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES
+from nodegate.relay.cache.envelopes import Envelopes
 from nodegate.relay.cache.evidence import Query, pack_document, unpack_document
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.rechecks import Rechecks
@@ -56,6 +57,7 @@ class FinalizedRequests:
         self._admission = Admission(self._nodes)
         self._rechecks = Rechecks(directory, self._nodes)
         self._coalescer = Coalescer(self._admission)
+        self._envelopes = Envelopes()
         self._validator = validator
         self._ranges = ranges
 
@@ -79,7 +81,7 @@ class FinalizedRequests:
             return None
         # The guard may have seen a rewind before the cache.
         finalized = min(cache.finalized, heights_of(sender.request).cacheable or 0)
-        return CacheAccess(cache, finalized, self._admission, self._rechecks)
+        return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes)
 
     # Single calls
 
@@ -224,8 +226,8 @@ async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) ->
     if access.cache.settings.combine_log_ranges and _is_range(call):
         parts = await read_segments(access, call, sender.reservation)
         return None if parts is None else result_response(call.id, *parts)
-    result = await access.load(call, sender.reservation)
-    return None if result is None else result_response(call.id, result)
+    result = await access.load(call, sender.reservation) if access.can_hit(call) else None
+    return None if result is None else access.hit(call, result)
 
 
 @asynccontextmanager

@@ -112,15 +112,16 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """A call for the logs of new blocks waits briefly for a node that has indexed them. Must follow the other rules that
     set `Var.AHEAD`."""
-    if not _checks_log_index(gateway, pool):
+    method = _checked_logs_method(gateway, pool)
+    if method is None:
         return ()
     sockets = (gateway.paths.subscriptions_socket, gateway.paths.reads_socket)
-    for_logs = cond(from_guard("method"), "-m", "str", "eth_getLogs")
+    for_logs = cond(from_guard("method"), "-m", "str", method)
     # A batch has the name of its heaviest method.
     in_batch = (
         *if_guard("newest"),
         *cond(from_guard("batch_size"), "gt", 1),
-        *cond("req.body", "-m", "sub", "eth_getLogs"),
+        *cond("req.body", "-m", "sub", method),
     )
     return (
         words("http-request", "lua.nodegate_await_logs", *sockets, "if", *for_logs, "or", *in_batch),
@@ -128,11 +129,15 @@ def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     )
 
 
-def _checks_log_index(gateway: GatewaySpec, pool: str) -> bool:
+def _checked_logs_method(gateway: GatewaySpec, pool: str) -> str | None:
+    """The method whose calls need a node with a complete log index; None if the pool has no such check."""
+    policy = gateway.guarded.of(pool)
     is_enabled = gateway.pool(pool).check_log_index
     if is_enabled is None:
         is_enabled = not gateway.traffic_of(pool).metered
-    return is_enabled and routes_by_height(gateway, pool)
+    if policy is None or not is_enabled or not routes_by_height(gateway, pool):
+        return None
+    return policy.logs_method
 
 
 def routes_by_height(gateway: GatewaySpec, pool: str) -> bool:
@@ -157,7 +162,7 @@ def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
         return ()
     lacks_block = (*if_found(Var.NO_BLOCK), *cond("status", 200), *cond("lua.nodegate_lacks_block", "eq", 1))
     refuse = words("http-response", *block_unavailable(Var.NO_BLOCK), "if", *lacks_block)
-    if not _checks_log_index(gateway, pool):
+    if _checked_logs_method(gateway, pool) is None:
         return (refuse,)
     recheck = ("lua.nodegate_recheck_logs", gateway.paths.reads_socket)
     return (words("http-response", *recheck, "if", *if_found(Var.INDEXED), *cond("status", 200)), refuse)

@@ -68,10 +68,14 @@ class EnforcedPolicy:
     proxied: bool = False
     cached: frozenset[str] = frozenset()
     """The lanes that have cached methods."""
+    basic_auth: bool = False
+    """Clients' Authorization headers are removed."""
     subscriptions: bool = False
     """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
     monotonic: bool = False
     """The policy says how to ask a node for its head, so reads can be kept monotonic in a pool that is not EVM."""
+    logs_method: str | None = None
+    """The method for EVM logs, if the policy has one."""
 
     @property
     def kind(self) -> str:

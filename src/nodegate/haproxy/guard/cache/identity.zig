@@ -1,27 +1,13 @@
-//! Identity checks: whether an EVM result is about the chain, block or transaction that was requested. One that is not
+//! Identity checks: whether a result is about the chain, block or transaction that was requested. One that is not
 //! comes from a faulty node, and must not reach other clients through the cache.
 
 const std = @import("std");
 const json = @import("../json.zig");
 const keys = @import("keys.zig");
 
-/// By method: the result's field that must repeat the first argument. Empty if the result must be the chain id.
-const checks: std.StaticStringMap([]const u8) = .initComptime(.{
-    .{ "eth_chainId", "" },
-    .{ "net_version", "" },
-    .{ "eth_getBlockByHash", "hash" },
-    .{ "eth_getBlockByNumber", "number" },
-    .{ "eth_getHeaderByHash", "hash" },
-    .{ "eth_getHeaderByNumber", "number" },
-    .{ "eth_getTransactionByHash", "hash" },
-    .{ "eth_getTransactionReceipt", "transactionHash" },
-    .{ "eth_getTransactionByBlockHashAndIndex", "blockHash" },
-    .{ "eth_getTransactionByBlockNumberAndIndex", "blockNumber" },
-});
-
 /// False if `result` contradicts `call`, or the pool's `chain` id (0 if unknown).
 pub fn matches(document: keys.Document, result: *const json.Value, call: *const keys.Call, chain: u64) bool {
-    const name = checks.get(call.method.name) orelse return true;
+    const name = call.method.subject orelse return true;
     if (name.len == 0) return chain == 0 or (std.fmt.parseInt(u64, result.text, 0) catch return false) == chain;
     var strings = std.mem.splitScalar(u8, call.key, '"');
     _ = strings.first();

@@ -121,11 +121,17 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
     } else {
         const id = document.field(item, "id") orelse return error.Uncacheable;
         const params = document.field(item, "params");
+        const version = document.field(item, "jsonrpc");
+        const is_standard = version != null and version.?.is("2.0");
+        if (!is_standard and !policy.jsonrpc_1) return error.Uncacheable;
+        const has_version = version != null or document.field(item, "version") != null;
         // An extra field could be meaningful to a node.
-        if (document.field(item, "jsonrpc") == null or item.count != @as(u32, if (params == null) 3 else 4)) return error.Uncacheable;
+        if (item.count != @as(u32, 2) + @intFromBool(has_version) + @intFromBool(params != null)) return error.Uncacheable;
         if (std.mem.findScalar(u8, rawText(id), 0x7f) != null) return error.Uncacheable;
         // Absent, null and empty params share a key.
         if (params) |value| if (value.kind != .null and (value.kind != .array or value.count > 0)) try compact(out, value.text);
+        // A node's envelope depends on the version of the request.
+        if (!is_standard) try append(out, &.{" 1.0"});
     }
     call.key = out.buffered()[start..];
     if (call.key.len > max_call_bytes) return error.Uncacheable;

@@ -117,7 +117,7 @@ const Buffers = struct {
     calls: [keys.max_calls]keys.Call,
     call_keys: [max_request_bytes + 1024]u8,
     key: [max_request_bytes + 1024]u8,
-    pieces: [5 * keys.max_calls + 2]Piece,
+    pieces: [6 * keys.max_calls + 2]Piece,
     served: [keys.max_calls]*const storage.Validity,
 };
 threadlocal var buffers: Buffers = undefined;
@@ -262,9 +262,9 @@ pub const Cache = struct {
                 pieces.appendAssumeCapacity(.{ .result = entry.value });
                 break;
             }
-            const envelope = "{\"jsonrpc\":\"2.0\",\"id\":";
-            const start = if (index > 0) "," ++ envelope else if (request.is_batch) "[" ++ envelope else envelope;
-            pieces.appendSliceAssumeCapacity(&.{ .{ .text = start }, .{ .text = call.id }, .{ .text = ",\"result\":" }, .{ .result = entry.value }, .{ .text = "}" } });
+            const envelope = entry.validity.envelope;
+            if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (index > 0) "," else "[" });
+            pieces.appendSliceAssumeCapacity(&.{ .{ .text = envelope.start() }, .{ .text = call.id }, .{ .text = ",\"result\":" }, .{ .result = entry.value }, .{ .text = envelope.end() } });
         }
         if (!self.showEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
         if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
@@ -367,7 +367,7 @@ pub const Cache = struct {
         if ((call.method.state != null or may_be_preconfirmed) and !self.hadHead(pool, miss, node)) return;
         const limits: storage.Limits = .{ .name = self.policy.name, .entries = @intCast(self.policy.answers), .bytes = @intCast(self.policy.answer_bytes) };
         var ttl_ms = call.method.cache * 1000;
-        var validity: storage.Validity = .{ .read = source, .shown = shown, .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0 };
+        var validity: storage.Validity = .{ .read = source, .shown = shown, .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0, .envelope = response.envelopeOf(item).? };
         if (!call.method.final) {
             validity.head = miss.head;
             // Do not cache a response whose height is missing, behind the head, or perhaps preconfirmed.

@@ -17,6 +17,28 @@ const max_values = 100_000;
 /// IRI returns an unknown transaction as a string that starts with this many nines.
 const unknown_transaction_nines = 2673;
 
+/// What surrounds a JSON-RPC result. Nodes that speak JSON-RPC 1.0 add `"error":null`, which their clients read.
+pub const Envelope = enum {
+    standard,
+    without_version,
+    version_1,
+    version_2,
+
+    /// The text before the id.
+    pub fn start(self: Envelope) []const u8 {
+        return switch (self) {
+            .standard, .version_2 => "{\"jsonrpc\":\"2.0\",\"id\":",
+            .version_1 => "{\"jsonrpc\":\"1.0\",\"id\":",
+            .without_version => "{\"id\":",
+        };
+    }
+
+    /// The text after the result.
+    pub fn end(self: Envelope) []const u8 {
+        return if (self == .standard) "}" else ",\"error\":null}";
+    }
+};
+
 /// A node's response to the calls of one request.
 pub const Response = struct {
     policy: *const policies.Policy,
@@ -52,14 +74,26 @@ pub const Response = struct {
         return eql(u8, rawText(id), call.id);
     }
 
+    /// The envelope of an item that has an id and a result; null if it has an error or an unknown member.
+    pub fn envelopeOf(self: *const Response, item: *const Value) ?Envelope {
+        if (self.policy.form != .jsonrpc) return .standard;
+        const version = self.document.field(item, "jsonrpc");
+        if (version != null and item.count == 3) return if (version.?.is("2.0")) .standard else null;
+        const failure = self.document.field(item, "error") orelse return null;
+        if (!self.policy.jsonrpc_1 or failure.kind != .null) return null;
+        if (version == null) return if (item.count == 3) .without_version else null;
+        if (item.count != 4) return null;
+        if (version.?.is("1.0")) return .version_1;
+        return if (version.?.is("2.0")) .version_2 else null;
+    }
+
     /// The part of a successful response to cache: everything except the JSON-RPC envelope.
     pub fn successfulResult(self: *const Response, item: *const Value) ?*const Value {
         const document = self.document;
         switch (self.policy.form) {
             .jsonrpc => {
-                const version = document.field(item, "jsonrpc") orelse return null;
                 const result = document.field(item, "result") orelse return null;
-                return if (version.is("2.0") and item.count == 3 and result.kind != .null) result else null;
+                return if (self.envelopeOf(item) != null and result.kind != .null) result else null;
             },
             .command => {
                 if (item.kind != .object or document.field(item, "error") != null or document.field(item, "exception") != null) return null;

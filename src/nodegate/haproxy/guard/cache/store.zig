@@ -6,6 +6,7 @@ const std = @import("std");
 const Coalescer = @import("coalescing.zig").Coalescer;
 const Blob = @import("blob.zig").Blob;
 const Deliveries = @import("delivery.zig").Deliveries;
+const Envelope = @import("responses.zig").Envelope;
 const floors = @import("../floors.zig");
 const block_history = @import("../block_history.zig");
 const node_heights = @import("../node_heights.zig");
@@ -82,7 +83,7 @@ pub const Entry = struct {
     }
 };
 /// `read` is the request that the response came from, and `shown` the block that it names.
-pub const Validity = struct { read: floors.Read, shown: ?floors.Shown, generation: u64, head: u64, fresh_until: i64, stale_until: i64 };
+pub const Validity = struct { read: floors.Read, shown: ?floors.Shown, generation: u64, head: u64, fresh_until: i64, stale_until: i64, envelope: Envelope };
 
 const Partition = struct { lru: std.DoublyLinkedList = .{}, count: usize = 0, bytes: usize = 0 };
 

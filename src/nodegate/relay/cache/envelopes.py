@@ -1,0 +1,51 @@
+"""The envelopes of hits in pools that speak JSON-RPC 1.0. Pure.
+
+An entry has only the result. Whether a response also has `"jsonrpc"` and `"error":null` depends on the node's software and
+on the request's version, and clients rely on it. So hits get the envelope of the last miss with the same version."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from nodegate.relay.jsonrpc import NULL, Buffer, Call
+
+_ABSENT = Raw(b"")
+
+
+class _Members(msgspec.Struct, gc=False):
+    jsonrpc: Any = None
+    error: Raw = _ABSENT
+
+
+_MEMBERS = msgspec.json.Decoder(_Members)
+
+
+class Envelopes:
+    def __init__(self) -> None:
+        self._members: dict[tuple[str, bool], bytes] = {}  # by pool, and whether the request is JSON-RPC 2.0
+
+    def learn(self, pool: str, call: Call, response: Buffer) -> None:
+        """Remember the envelope of a node's `response` to `call`, unless that is an error."""
+        try:
+            members = _MEMBERS.decode(response)
+        except (ValueError, RecursionError):
+            return
+        text = b""
+        if members.jsonrpc in ("1.0", "2.0"):
+            text = b'"jsonrpc":"%b",' % members.jsonrpc.encode()
+        if members.error == NULL:
+            text += b'"error":null,'
+        if text and members.error in (NULL, _ABSENT):
+            self._members[pool, _is_version_2(call)] = text
+
+    def result_start(self, pool: str, call: Call) -> bytes | None:
+        """Like `jsonrpc.result_start`. None until a node has responded to a call with this version."""
+        members = self._members.get((pool, _is_version_2(call)))
+        return None if members is None else b'{%b"id":%b,"result":' % (members, call.id.encode())
+
+
+def _is_version_2(call: Call) -> bool:
+    return bool(_MEMBERS.decode(call.text).jsonrpc == "2.0")
