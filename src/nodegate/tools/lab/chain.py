@@ -69,6 +69,8 @@ class ChainNode(ABC):
     """A simulated node of any kind. It sees each new block after `delay`, and may have a `fault`."""
 
     kind: str
+    login = ""
+    """`USER:PASSWORD`, if the node requires Basic authentication."""
 
     def __init__(self, chain: Chain, *, name: str, delay: Seconds) -> None:
         self.chain = chain

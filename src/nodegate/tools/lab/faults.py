@@ -45,7 +45,7 @@ class FaultName(StrEnum):
     SNAPSHOT = "snapshot", "has processed no milestone since its snapshot (IRI)"
     SILENT = "silent", "some of its neighbours stop sending (IRI)", "neighbours"
     UNHEALTHY = "unhealthy", "reports itself unhealthy (HORNET)"
-    PRUNED = "pruned", "has pruned old milestones, blocks or checkpoints (HORNET, IOTA Rebased)", "milestones"
+    PRUNED = "pruned", "has pruned old blocks (Bitcoin, CometBFT, HORNET, IOTA Rebased)", "milestones"
     UNPLUGGED = "unplugged", "has lost its plug-ins (HORNET)"
     FORK = "fork", "replaces its last two blocks and continues on its own chain, at the others' height"
     NO_LOGS = "no-logs", "has lost its index: returns no logs and no receipts (EVM)"

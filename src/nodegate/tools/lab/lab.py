@@ -15,6 +15,7 @@ from nodegate.common.errors import Conflict, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
 from nodegate.tools.lab import faults, iri
 from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconChain, BeaconNode
+from nodegate.tools.lab.bitcoin import BitcoinChain, BitcoinNode
 from nodegate.tools.lab.chain import Chain, ChainNode
 from nodegate.tools.lab.connection import Connection, Listener
 from nodegate.tools.lab.evm import EvmNode
@@ -35,8 +36,8 @@ __all__ = ["KINDS", "LOOPBACK", "Kind", "Lab", "LabOptions", "remote_limited"]
 
 _ADDRESSES_PER_SUBNET: Final = 250  # addresses used in each 127.x.y.0/24
 _MAX_ADDRESSES: Final = 200 * _ADDRESSES_PER_SUBNET * _ADDRESSES_PER_SUBNET
-Kind = Literal["iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc"]
-KINDS: Final[tuple[Kind, ...]] = ("iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc")
+Kind = Literal["iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc", "bitcoin"]
+KINDS: Final[tuple[Kind, ...]] = ("iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc", "bitcoin")
 _INTERVAL: Final = Seconds(2.0)
 _SPREAD: Final = Seconds(0.2)
 
@@ -240,6 +241,8 @@ class Lab:
         if kind == "beacon":
             events = options.plugins.get(EVENTS_PATH)
             return BeaconNode(self._network(BeaconChain), name=name, delay=delay, events=events)
+        if kind == "bitcoin":
+            return BitcoinNode(self._network(BitcoinChain), name=name, delay=delay)
         if kind == "evm":
             peers = 5 + rng.randrange(20)
             return EvmNode(self._network(Chain), name=name, delay=delay, peers=peers, habit=habit)

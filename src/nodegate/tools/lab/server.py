@@ -49,7 +49,8 @@ class NodeServer:
 
     @property
     def url(self) -> str:
-        return f"http://{self.host}:{self.port}{self.path}"
+        login = f"{self.simulated.login}@" if self.simulated.login else ""
+        return f"http://{login}{self.host}:{self.port}{self.path}"
 
     @property
     def kind(self) -> str:
