@@ -42,6 +42,9 @@ SPARE_NODES = 2
 OUTVOTED, FAILED = "outvoted", "failed"
 """The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
 
+_VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
+"""Bitcoin nodes return status 500 for a client's mistake."""
+
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
 
@@ -223,7 +226,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     node, start = response.headers.get(ANSWERED), bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
-    if node is None or response.status != HTTPStatus.OK or RULE in response.headers:
+    if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return
     if classify("", response.status, start).is_fault:
         return

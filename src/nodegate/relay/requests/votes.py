@@ -21,8 +21,9 @@ def vote_of(body: bytes | bytearray) -> bytes | None:
     Formatting, the order of fields and null fields do not matter. Nor does an error's wording, if it has data."""
     try:
         response = json.loads(body, object_pairs_hook=_comparable_fields)
-        if not isinstance(response, dict) or "jsonrpc" not in response:
+        if not isinstance(response, dict) or not response.keys() & {"jsonrpc", "id"}:
             return None
+        response.pop("jsonrpc", None)  # JSON-RPC 1.0 has none
         if isinstance(error := response.get("error"), dict):
             response["error"] = [error.get("data") or error.get("message")]
         return hashlib.sha256(json.dumps(response, sort_keys=True).encode()).digest()

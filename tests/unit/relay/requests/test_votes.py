@@ -40,6 +40,12 @@ def test_responses_with_another_meaning_do_not() -> None:
     assert len(set(votes) - {None}) == len(votes)
 
 
+def test_a_response_in_json_rpc_1_is_the_same_vote_as_in_version_2() -> None:
+    assert vote_of(b'{"result":60,"error":null,"id":1}') == vote(result=60) is not None
+    failure = b'{"result":null,"error":{"code":-5,"message":"Block not found"},"id":1}'
+    assert vote_of(failure) == vote(error={"code": -5, "message": "Block not found"}) is not None
+
+
 @pytest.mark.parametrize(
     "body", [b"", b"[]", b"{}", b"<html>", b"[" * 100_000, b'{"jsonrpc":"2.0","result":"0x1","result":"0x2"}']
 )
