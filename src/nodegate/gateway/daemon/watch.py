@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -54,7 +54,11 @@ class Watch:
         context = self.context
         now = context.clock.now()
         context.history.add_snapshot(context.snapshot(), now)
-        sample = None if self._tail is None else await asyncio.to_thread(self._tail.sample)
+        sample = (
+            None
+            if self._tail is None
+            else await asyncio.to_thread(self._tail.sample, self._jsonrpc_1_pools())
+        )
         if sample is not None:
             context.history.add_latencies(sample.latencies, now)
             context.alerting.outcomes.add(sample.ended, sample.failed, now)
@@ -73,6 +77,10 @@ class Watch:
             totals[rule.rule] += rule.refused
         context.history.add_refusals(totals, now)
         context.alerting.update_facts(replace(context.alerting.facts, bans=tables.bans))
+
+    def _jsonrpc_1_pools(self) -> set[str]:
+        in_use = self.policies.in_use()
+        return {pool for each in in_use if each.loaded.policy.body.jsonrpc_1 for pool in each.pools}
 
     async def update_facts(self) -> None:
         """Update the facts that rarely change."""
@@ -113,7 +121,8 @@ class Sample:
     clients: list[str] = field(default_factory=list)
     """The client of each request, except for health checks."""
 
-    def add(self, line: AccessLine) -> None:
+    def add(self, line: AccessLine, jsonrpc_1_pools: Container[str]) -> None:
+        """Nodes in `jsonrpc_1_pools` return status 500 for any error, including a client's mistake."""
         if line.http is not None and (line.http not in {"GET", "HEAD"} or line.path != "/"):
             self.clients.append(line.client)
         if line.verdict == "served" and line.total_ms is not None:
@@ -121,7 +130,9 @@ class Sample:
         aborted = (line.termination or "").startswith("C")  # a client abort is not a node failure
         if line.pool is not None and line.verdict != "refused" and not aborted:
             self.ended[line.pool] += 1
-            self.failed[line.pool] += line.verdict == "failed" or (line.status or 0) >= 500
+            is_rpc_error = line.status == 500 and line.pool in jsonrpc_1_pools
+            is_server_error = (line.status or 0) >= 500 and not is_rpc_error
+            self.failed[line.pool] += line.verdict == "failed" or is_server_error
 
 
 class LogTail:
@@ -131,7 +142,7 @@ class LogTail:
         self._path = path
         self._offset: int | None = None
 
-    def sample(self) -> Sample | None:
+    def sample(self, jsonrpc_1_pools: Container[str] = ()) -> Sample | None:
         """Sample the requests since the last call, only the newest if there are many. None without a log. Blocks."""
         try:
             with self._path.open("rb") as file:
@@ -148,5 +159,5 @@ class LogTail:
         found = Sample()
         for line in whole.split(b"\n"):
             with suppress(Malformed):  # such as a partial first line
-                found.add(parse_line(line))
+                found.add(parse_line(line), jsonrpc_1_pools)
         return found

@@ -59,6 +59,17 @@ def test_requests_that_failed_are_counted_by_pool_and_clients_that_gave_up_are_n
     assert (sample.ended, +sample.failed) == ({"a": 2, "b": 1}, {"a": 1, "b": 1})
 
 
+def test_status_500_is_no_failure_in_a_pool_with_json_rpc_1(tmp_path: Path) -> None:
+    log = tmp_path / "access.log"
+    log.touch()
+    tail = LogTail(log)
+    tail.sample()
+    log.write_text("".join(line(1, pool=pool, status=status) for pool in "ab" for status in (500, 503)))
+    sample = tail.sample({"a"})
+    assert sample is not None
+    assert sample.failed == {"a": 1, "b": 2}
+
+
 def test_a_log_that_was_put_aside_begins_anew_and_much_traffic_costs_no_more(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.write_text(line(1) * 10)
