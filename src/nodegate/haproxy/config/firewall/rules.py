@@ -97,6 +97,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     further = if_outcome(Outcome.EXTRA_RULES)
     yield api_keys.redaction_line()
     yield from api_keys.removal_lines(gateway)
+    yield from _password_removal_lines(gateway)
     if gateway.services is None:
         yield _mark_proxied()
     yield from sanitize_headers(forwarded=gateway.services is not None)
@@ -132,6 +133,15 @@ def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield words("http-request", f"track-sc{TRACK_METHOD}", f"var({Var.ONLY_KEYED})", "table", METHODS)
     yield from cache.lookup_lines(gateway, *keyed, *_IF_CACHEABLE)
     yield words("http-request", "allow", "if", *keyed)
+
+
+def _password_removal_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Remove the client's Authorization header where nodes have passwords of their own. The guard denies a request with
+    that header the early exits, so this precedes its cache lookup and its hand-over to the relay."""
+    for policy in gateway.policies:
+        if policy.basic_auth:
+            here = gateway.under(policy)
+            yield words("http-request", "del-header", "Authorization", *(("if", *here) if here else ()))
 
 
 def _mark_proxied() -> Words:
