@@ -55,8 +55,29 @@ _IRI: Mapping[str, str | None] = {
     "setApiRateLimit": "changes the node's rate limit",
 }
 
-_METHODS = {"evm": _EVM, "iri": _IRI}
+_BITCOIN: Mapping[str, str | None] = {
+    "sendrawtransaction signrawtransactionwithkey signmessagewithprivkey": None,
+    "stop logging setmocktime mockscheduler debuglevel getrpcinfo getmemoryinfo": (
+        "stops the node, or changes or reveals the internals of its process"
+    ),
+    "addnode node addconnection addpeeraddress disconnectnode setban clearbanned listbanned setnetworkactive"
+    " getpeerinfo getaddednodeinfo getblockfrompeer sendmsgtopeer": "manages or reveals the node's peers",
+    "invalidateblock reconsiderblock preciousblock": "decides which chain the node follows",
+    "generate* setgenerate prioritisetransaction": "controls block production",
+    "pruneblockchain loadtxoutset dumptxoutset savemempool importmempool": (
+        "changes the node's database, or reads or writes files on its machine"
+    ),
+    "*wallet* send* sign* import* dump* *bumpfee fundrawtransaction abandontransaction lockunspent keypoolrefill"
+    " sethdseed setlabel settxfee gethdkeys getnewaddress getrawchangeaddress getaddressinfo getbalance* getreceivedby*"
+    " gettransaction rescanblockchain list*": "uses or manages the node's wallets",
+}
+"""Bitcoin Core and btcd."""
+
+_METHODS = {"bitcoin": _BITCOIN, "evm": _EVM, "iri": _IRI}
 """By kind. IOTA Rebased has none: its admin API listens on a port of its own."""
+
+_UNLISTED_CONTROLS = {"bitcoin": "stop and sendtoaddress", "evm": "debug_setHead, admin_* and personal_*"}
+"""Examples, for the kinds whose shipped policy does not list all methods that control a node."""
 
 
 class _Routes(NamedTuple):
@@ -129,9 +150,8 @@ def exposures(policy: Policy) -> tuple[Exposure, ...]:
         for name, method in policy.methods.items()
         if not method.deny and not needs_named_key(policy, name) and (effect := control_of(policy, name))
     ]
-    # The shipped policy of IRI lists all of its commands, which no policy can do for whole namespaces.
-    if policy.kind == "evm":
-        effect = "lets through methods that control the node, such as debug_setHead, admin_* and personal_*"
+    if examples := _UNLISTED_CONTROLS.get(policy.kind):
+        effect = f"lets through methods that control the node, such as {examples}"
         if policy.default == "allow" and not policy.unlisted.deny and not _keys_name_methods(policy):
             found.append(Exposure(("default",), effect))
         if policy.head.websocket and not policy.has_subscriptions:
