@@ -16,6 +16,7 @@ from typing import Any
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.controls import reserved_methods
+from nodegate.core.policy.error_table import ErrorRule, in_matching_order
 from nodegate.core.policy.patterns import Atom, Segment, parse_path, parse_pattern
 from nodegate.core.policy.quorum import is_comparable
 from nodegate.core.policy.reasons import (
@@ -138,6 +139,27 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
     for name, method in policy.methods.items():
         yield {"t": "method", **_method(policy, name, method)}
     yield {"t": "unlisted", **_method(policy, UNLISTED, policy.unlisted)}
+    for index, entry in in_matching_order(policy.errors):
+        yield from _error_parts(index, entry)
+
+
+def _error_parts(index: int, entry: ErrorRule) -> Iterable[dict[str, Any]]:
+    """An entry of the error table, as one part for each pattern of its `data`. An empty pattern is no condition."""
+    for data in entry.data or [""]:
+        yield {
+            "t": "error",
+            "index": index,
+            "class": entry.class_,
+            "codes": entry.code,
+            "status": entry.status,
+            "messages": [_hex(_ascii_lower(pattern)) for pattern in entry.message],
+            "data": _hex(_ascii_lower(data)),
+            "catch_all": entry.catch_all,
+        }
+
+
+def _ascii_lower(text: str) -> str:
+    return text.encode().lower().decode()
 
 
 def _monotonic(policy: Policy) -> dict[str, Any] | None:
@@ -185,6 +207,9 @@ _COPIED_FIELDS = {
     "websocket",
     "token",
     "without_pow",
+    "transaction_hash",
+    "transaction_lookup",
+    "null_is_missing",
 }
 """Fields of a method that the guard gets unchanged."""
 
@@ -210,6 +235,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
             {"path": argument(path), "one_of": [_hex(json.dumps(value)) for value in values]}
             for path, values in method.persist_if.items()
         ],
+        "resend": method.is_resendable,
         "lookup": method.is_lookup,
         "lookup_ids": [argument(path) for path in method.lookup_ids],
         "not_found": [_hex(text) for text in method.not_found] or None,

@@ -11,6 +11,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from nodegate.core.policy.controls import control_of
+from nodegate.core.policy.error_table import ErrorRule
 from nodegate.core.policy.reasons import describe_arg
 from nodegate.core.policy.values import ApiKey, Method, Policy, Price, Rate
 
@@ -54,6 +55,7 @@ def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
     found += _at("budget", _fields(old, new, leave_out=("per_10s", "per_1m")))
     for name in sorted({*before.keys, *after.keys}):
         found += _at(f"keys.{name}", _key(before.keys.get(name), after.keys.get(name)))
+    found += _at("errors", _errors(before.errors, after.errors))
     return tuple(found)
 
 
@@ -155,6 +157,17 @@ def _describe_argument(path: str, rule: Any) -> str:
     return f"{text} (required)" if rule.required else text.replace(" must be given", " may be given")
 
 
+def _errors(old: Sequence[ErrorRule], new: Sequence[ErrorRule]) -> Iterable[Entry]:
+    added = [rule for rule in new if rule not in old]
+    removed = [rule for rule in old if rule not in new]
+    for rule in added:
+        yield Effect.CHANGES, f"new entry: {rule}"
+    for rule in removed:
+        yield Effect.CHANGES, f"entry removed: {rule}"
+    if not added and not removed and old != new:
+        yield Effect.CHANGES, "the entries have another order"
+
+
 def _key(old: ApiKey | None, new: ApiKey | None) -> Iterable[Entry]:
     was, now = old is not None and not old.disabled, new is not None and not new.disabled
     if was and not now:
@@ -232,6 +245,10 @@ def _prices(old: Price, new: Price) -> tuple[Measure, Measure]:
 _ASPECTS: tuple[tuple[str, Callable[[Method], str], Callable[[Method], Measure] | None], ...] = (
     ("timeout", lambda method: f"{method.timeout:g} s", lambda method: (method.timeout,)),
     ("may be retried on another node", lambda method: _format_value(method.idempotent), None),
+    ("resent to another node", lambda method: _format_value(method.resend), None),
+    ("transaction hash", lambda method: method.transaction_hash or "none", None),
+    ("transaction lookup", lambda method: method.transaction_lookup or "none", None),
+    ("null means missing data", lambda method: method.null_is_missing or "never", None),
     ("cached", lambda method: f"{method.cache} s", None),
     ("cache entries outlive the head", lambda method: _format_value(method.final), None),
     ("stale while revalidating", lambda method: f"{method.stale} s", None),

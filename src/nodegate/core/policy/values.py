@@ -23,6 +23,7 @@ from nodegate.common.model.lanes import (
     SUBSCRIPTIONS_LANE,
 )
 from nodegate.common.settings import Section
+from nodegate.core.policy.error_table import ErrorRule
 from nodegate.core.policy.patterns import parse_path, parse_pattern
 
 Form = Literal["command", "jsonrpc", "rest"]
@@ -243,6 +244,17 @@ class Method(Section):
     applies once all methods of the lane have it, so set `concurrency` too."""
     idempotent: bool = False
     """The call is safe to repeat, so it may be [retried on another node](concepts/failover.md)."""
+    resend: bool = False
+    """The call submits a signed transaction, which is [sent to another node](concepts/failover.md#transactions) if the
+    first one dies or fails. It has an effect only with `batch = false`. JSON-RPC only."""
+    transaction_hash: Literal["ethereum"] | None = None
+    """How to compute the result of a `resend` method from its first argument. The client gets that result if the next
+    node already has the transaction. If unset, it gets the node's error."""
+    transaction_lookup: MethodName | None = None
+    """The method that finds a transaction by that hash. It decides if the next node's error is `maybe-known`."""
+    null_is_missing: Literal["always", "known-block"] | None = None
+    """A `null` result means that the node lacks the data, so the call is retried: `always`, or only for a `known-block`,
+    which is given by number and is not beyond the pool's head. JSON-RPC only."""
     nodes: int = Field(1, ge=1, le=9)
     """Minimum number of nodes to which the call is broadcast; the first good response is returned. Use it for
     transactions, so that one stuck node does not delay them. EVM JSON-RPC and REST only."""
@@ -361,6 +373,10 @@ class Method(Section):
     @property
     def is_lookup(self) -> bool:
         return bool(self.lookup) and self.idempotent
+
+    @property
+    def is_resendable(self) -> bool:
+        return self.resend and not self.batchable
 
     @property
     def lookup_ids(self) -> tuple[str, ...]:
@@ -650,6 +666,7 @@ class Policy(Section):
     """With `default = "allow"`, the rules for all methods that are not listed. It has the keys of
     [`[methods.NAME]`](#methodsname)."""
     methods: Mapping[MethodName, Method] = Field(default_factory=dict)
+    errors: tuple[ErrorRule, ...] = Field((), max_length=1000)
 
     # Hash by identity: equal policies are rarely different objects, and hashing all fields is slower than a guard decision.
     __hash__ = object.__hash__

@@ -16,6 +16,7 @@ from nodegate.core.policy.compatibility import adapt_shipped, prefer_own_routes
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import conventions_of
+from nodegate.nodes.kinds.error_tables import merged_errors, with_shipped_errors
 
 FALLBACK_POLICY = ("nodegate.nodes.kinds", "http.toml")
 """The fallback policy for kinds that ship none; it allows almost nothing."""
@@ -54,7 +55,7 @@ def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPol
     """The shipped policy, overlaid with the operator's document or file. Raises BadDocument."""
     base = default_document(kind)
     own = load(operator) if isinstance(operator, Path) else operator
-    base = _with_default_chain(base, own)
+    base = with_shipped_errors(_with_default_chain(base, own), own)
     if own is None:
         return LoadedPolicy(policy=validate(Policy, base), document=base)
     if "kind" in own.data and kind_of(own) != kind:
@@ -79,7 +80,7 @@ def _with_default_chain(base: Document, own: Document | None) -> Document:
 
 
 def _layered(kind: str, base: Document, own: Document) -> Layered:
-    merged = {**merge(base.data, own.data), "kind": kind}
+    merged = {**merge(base.data, own.data), **merged_errors(base.data, own.data), "kind": kind}
     budget = BUDGETS.get(kind if conventions_of(kind).policy else "http", DEFAULT_BUDGET)
     return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
 

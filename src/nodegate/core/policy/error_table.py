@@ -1,0 +1,126 @@
+"""The schema of a policy's error table, which says what the errors of its nodes mean. The guard matches responses
+against it (`haproxy/guard/failover/error_table.zig`)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Annotated, Any
+
+from pydantic import (
+    AfterValidator,
+    BeforeValidator,
+    Field,
+    StrictInt,
+    ValidationInfo,
+    field_validator,
+    model_validator,
+)
+
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.common.settings import Section
+
+PLACEHOLDERS = ("{number}", "{limit}", "{first}", "{last}")
+
+MAX_PATTERN_BYTES = 200
+"""An entry with all its patterns must fit into one command on HAProxy's runtime socket."""
+
+MIN_FLOATING_CHARS = 3
+"""Letters and digits in a pattern that may match anywhere in a text."""
+
+_PLACEHOLDER = re.compile(r"\{[A-Za-z_]+\}")
+
+
+def _check_pattern(pattern: str) -> None:
+    if not pattern.isprintable() or len(pattern.encode()) > MAX_PATTERN_BYTES:
+        raise ValueError(f"a pattern is one line of at most {MAX_PATTERN_BYTES} bytes")
+    placeholders = _PLACEHOLDER.findall(pattern)
+    for name in placeholders:
+        if name not in PLACEHOLDERS:
+            raise ValueError(f"{name} is not a placeholder; there are {', '.join(PLACEHOLDERS)}")
+    if ("{first}" in placeholders) != ("{last}" in placeholders):
+        raise ValueError("{first} and {last} go together")
+    text = _PLACEHOLDER.sub("", pattern)
+    is_floating = text.startswith("*") and text.endswith("*")
+    if sum(char.isalnum() for char in text) < (MIN_FLOATING_CHARS if is_floating else 1):
+        raise ValueError(
+            f"{pattern!r} has too little text to tell errors apart: quote the message, with * for parts that vary"
+        )
+
+
+def _checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
+    for pattern in patterns:
+        _check_pattern(pattern)
+    return patterns
+
+
+def _as_list(value: Any) -> Any:
+    return value if isinstance(value, list | tuple) else [value]
+
+
+Patterns = Annotated[tuple[str, ...], BeforeValidator(_as_list), AfterValidator(_checked_patterns)]
+Code = Annotated[StrictInt, Field(ge=-(2**53), le=2**53)]
+
+
+class ErrorSample(Section):
+    """An error as a node has returned it."""
+
+    code: Code | None = None
+    """The error's `code`."""
+    message: str = Field("", max_length=2000)
+    """The error's `message`."""
+    data: str | None = Field(None, max_length=2000)
+    """The error's `data`."""
+    status: int = Field(200, ge=200, le=599)
+    """The HTTP status of the response."""
+
+
+class ErrorRule(Section):
+    """One entry of the [error table](reference/node-errors.md), which says what a node's JSON-RPC errors mean. An error
+    matches if it meets all of the conditions `code`, `status`, `message` and `data` that are given. Your entries are
+    added to the shipped ones, and take precedence."""
+
+    class_: ErrorClass = Field(alias="class")
+    """[Meaning](reference/node-errors.md#classes) of the error."""
+    code: Annotated[tuple[Code, ...], BeforeValidator(_as_list)] = Field((), max_length=16)
+    """The error's code, or a list of alternatives."""
+    status: int | None = Field(None, ge=400, le=599)
+    """HTTP status of the response."""
+    message: Patterns = Field((), max_length=16)
+    """[Pattern](reference/node-errors.md#patterns) for the whole message, or a list of alternatives."""
+    data: Patterns = Field((), max_length=16)
+    """The same for the error's `data`."""
+    quotes_client: bool = False
+    """The error may quote text that the client controls, like a revert reason. Such entries are checked before all
+    others. Only for the class `client`."""
+    catch_all: bool = False
+    """Check the entry after all others, and still list the errors that it matches as unmatched."""
+    sample: ErrorSample | None = None
+    source: str = Field("", max_length=300)
+    """Where the sample comes from."""
+
+    @field_validator("quotes_client")
+    @classmethod
+    def _quotes_are_client_errors(cls, quotes_client: bool, info: ValidationInfo) -> bool:
+        if quotes_client and info.data.get("class_", ErrorClass.CLIENT) is not ErrorClass.CLIENT:
+            raise ValueError('an error that quotes the client must have class = "client"')
+        return quotes_client
+
+    @model_validator(mode="after")
+    def _has_a_condition(self) -> ErrorRule:
+        if not (self.code or self.status or self.message or self.data):
+            raise ValueError("matches every error: give a code, status, message or data")
+        return self
+
+    def __str__(self) -> str:
+        """The conditions and the class, for messages."""
+        conditions = {"code": self.code, "message": self.message, "data": self.data}
+        parts = [f"{key} {' or '.join(map(repr, values))}" for key, values in conditions.items() if values]
+        if self.status:
+            parts.append(f"status {self.status}")
+        return f"{', '.join(parts)} is {self.class_}"
+
+
+def in_matching_order(rules: Sequence[ErrorRule]) -> list[tuple[int, ErrorRule]]:
+    """The entries with their indexes, in the order in which they are checked."""
+    return sorted(enumerate(rules), key=lambda each: (not each[1].quotes_client, each[1].catch_all))

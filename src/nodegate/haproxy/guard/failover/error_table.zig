@@ -1,0 +1,154 @@
+//! Matches a node's error against the policy's error table. `core/policy/error_table.py` has the schema. Pure.
+
+const std = @import("std");
+const find = @import("../headers.zig").find;
+
+/// `nodegate.common.model.node_errors.ErrorClass`.
+pub const Class = enum {
+    client,
+    timeout,
+    @"not-found",
+    missing,
+    pruned,
+    unsupported,
+    internal,
+    @"range-limit",
+    @"result-limit",
+    @"rate-limit",
+    plan,
+    known,
+    @"maybe-known",
+};
+
+/// Patterns are in lower case. An empty list or pattern is no condition. `index` is the entry's position in the policy.
+pub const Entry = struct {
+    index: u32,
+    class: Class,
+    codes: []const i64,
+    status: ?i64,
+    messages: []const []const u8,
+    data: []const u8,
+    catch_all: bool,
+
+    /// True if the entry depends on something that a client cannot choose, unlike a text.
+    pub fn hasCodeOrStatus(self: *const Entry) bool {
+        return self.codes.len > 0 or self.status != null;
+    }
+};
+
+/// In the order of matching.
+pub const Table = []const Entry;
+
+/// A field of an error, in lower case. If it is not `whole`, this is its beginning.
+pub const Text = struct { bytes: []const u8 = "", is_whole: bool = true };
+
+pub const NodeError = struct { status: i64, code: ?i64 = null, message: Text = .{}, data: Text = .{} };
+
+/// The values of a pattern's placeholders.
+pub const Numbers = struct { limit: ?i64 = null, first: ?i64 = null, last: ?i64 = null };
+
+pub const Match = struct { entry: *const Entry, numbers: Numbers };
+
+/// The first entry that matches.
+pub fn match(table: Table, failure: NodeError) ?Match {
+    for (table) |*entry| {
+        if (entry.status != null and entry.status != failure.status) continue;
+        if (entry.codes.len > 0 and !hasCode(entry, failure.code)) continue;
+        var numbers: Numbers = .{};
+        if (entry.data.len > 0 and !matches(entry.data, failure.data, &numbers)) continue;
+        if (entry.messages.len == 0) return .{ .entry = entry, .numbers = numbers };
+        for (entry.messages) |pattern| {
+            var found = numbers;
+            if (matches(pattern, failure.message, &found)) return .{ .entry = entry, .numbers = found };
+        }
+    }
+    return null;
+}
+
+fn hasCode(entry: *const Entry, code: ?i64) bool {
+    for (entry.codes) |each| if (each == code) return true;
+    return false;
+}
+
+/// Each part between two stars takes its leftmost match, so there is no backtracking across a star.
+fn matches(pattern: []const u8, text: Text, numbers: *Numbers) bool {
+    var parts = std.mem.splitScalar(u8, pattern, '*');
+    var at = matchPart(parts.first(), text.bytes, 0, numbers) orelse return false;
+    while (parts.next()) |part| {
+        const is_last = parts.peek() == null;
+        if (part.len == 0 and is_last) return true;
+        at = findPart(part, text.bytes, at, is_last, numbers) orelse return false;
+    }
+    return text.is_whole and at == text.bytes.len;
+}
+
+/// The end of the first match of `part` from `from` on; with `at_end`, of the first that ends the text.
+fn findPart(part: []const u8, text: []const u8, from: usize, at_end: bool, numbers: *Numbers) ?usize {
+    if (part.len == 0) return from;
+    var start = from;
+    while (start < text.len) : (start += 1) {
+        if (part[0] != '{') start = find(text, start, part[0]) orelse return null;
+        const end = matchPart(part, text, start, numbers) orelse continue;
+        if (!at_end or end == text.len) return end;
+    }
+    return null;
+}
+
+/// The end of `part`, if the text has it at `start`.
+fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers) ?usize {
+    var rest = part;
+    var at = start;
+    while (rest.len > 0) {
+        if (placeholderAt(rest)) |placeholder| {
+            const number = numberAt(text, at) orelse return null;
+            switch (placeholder) {
+                .number => {},
+                .limit => numbers.limit = number.value,
+                .first => numbers.first = number.value,
+                .last => numbers.last = number.value,
+            }
+            at = number.end;
+            rest = rest[@tagName(placeholder).len + "{}".len ..];
+        } else {
+            if (at == text.len or text[at] != rest[0]) return null;
+            at += 1;
+            rest = rest[1..];
+        }
+    }
+    return at;
+}
+
+const Placeholder = enum { number, limit, first, last };
+
+fn placeholderAt(pattern: []const u8) ?Placeholder {
+    if (pattern[0] != '{') return null;
+    const end = find(pattern, 0, '}') orelse return null;
+    return std.meta.stringToEnum(Placeholder, pattern[1..end]);
+}
+
+const Number = struct { value: i64, end: usize };
+
+/// A whole number such as `1000`, `10,000`, `2k` or `0x3e8`. Its value saturates.
+fn numberAt(text: []const u8, start: usize) ?Number {
+    if (start == text.len or !std.ascii.isDigit(text[start])) return null;
+    if (start > 0 and std.ascii.isDigit(text[start - 1])) return null;
+    const is_hex = std.mem.startsWith(u8, text[start..], "0x");
+    const base: u8 = if (is_hex) 16 else 10;
+    var value: i64 = 0;
+    var at = if (is_hex) start + "0x".len else start;
+    while (at < text.len) : (at += 1) {
+        if (!is_hex and isThousandsSeparator(text[at..])) continue;
+        const digit = std.fmt.charToDigit(text[at], base) catch break;
+        value = value *| base +| digit;
+    }
+    if (!is_hex and at < text.len and text[at] == 'k') return .{ .value = value *| 1000, .end = at + 1 };
+    return .{ .value = value, .end = at };
+}
+
+/// True for a comma before exactly three digits.
+fn isThousandsSeparator(text: []const u8) bool {
+    if (text[0] != ',') return false;
+    var digits: usize = 0;
+    while (1 + digits < text.len and std.ascii.isDigit(text[1 + digits])) digits += 1;
+    return digits == 3;
+}

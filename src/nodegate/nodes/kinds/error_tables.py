@@ -1,0 +1,50 @@
+"""The shipped error tables, which are in the folder `errors`, and how they combine with a policy's own entries."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import cache
+from importlib import resources
+from typing import Any
+
+from nodegate.common.documents import Document
+
+ERRORS = "errors"
+
+COMMON = "common"
+"""The table that applies to all JSON-RPC kinds."""
+
+DEFAULT = "evm"
+"""The table of `evm`, and of other kinds whose policy has none: it was compiled in for all kinds before."""
+
+
+def with_shipped_errors(base: Document, own: Document | None) -> Document:
+    """Complete the error table of a kind's JSON-RPC policy `base`. `own` is the operator's document."""
+    layers = [each.data for each in (base, own) if each is not None]
+    entries = base.data.get(ERRORS, _table(DEFAULT))
+    if not any(each.get("form") == "jsonrpc" for each in layers) or not isinstance(entries, list):
+        return base
+    lines = base.lines
+    if own is not None and ERRORS in own.data:  # the operator's entries come first, so the indexes are theirs
+        lines = {key: line for key, line in lines.items() if key[:1] != (ERRORS,)}
+    return replace(base, data={**base.data, ERRORS: [*entries, *_table(COMMON)]}, lines=lines)
+
+
+def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
+    """The key `errors` of a merged policy, if both documents have it: unlike other lists, it extends the shipped one."""
+    shipped = base.get(ERRORS)
+    added = own.get(ERRORS)
+    unset = own.get("unset")
+    if not isinstance(shipped, list) or not isinstance(added, list):
+        return {}
+    if isinstance(unset, list) and ERRORS in unset:
+        return {}
+    return {ERRORS: [*added, *(entry for entry in shipped if entry not in added)]}
+
+
+@cache
+def _table(name: str) -> list[Any]:
+    file = resources.files("nodegate.nodes.kinds") / ERRORS / f"{name}.toml"
+    return list(tomllib.loads(file.read_text(encoding="utf-8"))[ERRORS])
