@@ -91,6 +91,11 @@ class NodeClient:
         client = f"127.0.0.{number % NODE_NUMBERS + 1}"
         return {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
 
+    async def connect(self, number: int) -> aiohttp.ClientWebSocketResponse:
+        """Open a WebSocket to the node with this number. Raises aiohttp.ClientError, OSError or TimeoutError."""
+        closing = aiohttp.ClientWSTimeout(ws_close=1)
+        return await self.session.ws_connect(URL, headers=self.headers(number), heartbeat=10, timeout=closing)
+
     async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
         """(number, result) of the first node with a result, starting at `number`. Raises Unavailable."""
         body = encode_call(method, params)

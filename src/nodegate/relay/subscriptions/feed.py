@@ -113,6 +113,9 @@ class Feed:
         # Nodes send thousands of these a second, so do not iterate over all clients' topics.
         return frozenset(topic for topic in UPSTREAM_TOPICS if topic in self._subscribers)
 
+    def has_topic(self, topic: Topic) -> bool:
+        return topic in self._subscribers
+
     def add(self, subscriber: Subscriber) -> None:
         topic = subscriber.topic
         self._subscribers.setdefault(topic, set()).add(subscriber)
@@ -148,11 +151,16 @@ class Feed:
 
     def lose_logs(self) -> None:
         """End the log subscriptions and filters, because they would silently miss logs."""
-        for subscriber in [each for topic, own in self._subscribers.items() if topic.logs for each in own]:
+        for topic in [topic for topic in self._subscribers if topic.logs]:
+            self.lose(topic, "some logs could not be fetched: reconnect, and fetch them with eth_getLogs")
+
+    def lose(self, topic: Topic, reason: str) -> None:
+        """End the topic's subscriptions and filters."""
+        for subscriber in list(self._subscribers.get(topic, ())):
             if isinstance(subscriber, Filter):
                 subscriber.lost = True
             else:
-                subscriber.close("some logs could not be fetched: reconnect, and fetch them with eth_getLogs")
+                subscriber.close(reason)
 
     def publish(self, topic: Topic, value: bytes, *, for_filters: bytes = b"") -> None:
         """Send the JSON `value` to the topic's subscriptions. Its filters get `for_filters` instead, if given."""

@@ -23,6 +23,7 @@ from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions.block_logs import BlockLogs
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
 from nodegate.relay.subscriptions.feed import Feed
+from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.topics import Topic
@@ -65,6 +66,7 @@ class Follower:
         self.log_index = LogIndex(self.logs)
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
+        self._forwarder = Forwarder(self.reads, self.feed)
         self._path = path
         self._turn = 0  # number of the node that was polled last
         self._jumps = 0  # consecutive heads that could not be linked to the chain
@@ -88,6 +90,8 @@ class Follower:
 
     async def offers(self, topic: Topic) -> bool:
         """Subscribe at a node to a topic that was just added to the feed. Returns whether any node offers it."""
+        if topic.is_forwarded:
+            return await self._forwarder.offers(topic)
         return (
             self._poller.delivers(topic)
             or await self._socket.offers(topic)
@@ -104,6 +108,7 @@ class Follower:
 
     async def close(self) -> None:
         await cancel_all(self._tasks)
+        await self._forwarder.close()
         await self.log_index.close()
         await self.reads.session.close()
 

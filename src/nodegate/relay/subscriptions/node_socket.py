@@ -14,7 +14,7 @@ import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import json_field, to_bytes
-from nodegate.relay.reads import URL, NodeClient
+from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions.chain import Block, parse_block
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.topics import HEADS, PENDING, UPSTREAM_TOPICS, Topic
@@ -96,10 +96,7 @@ class NodeSocket:
     async def _receive(self, number: int) -> None:
         """Receive a node's notifications until it disconnects, or falls behind the others."""
         requested: dict[int, Topic] = {}
-        headers, closing = self._reads.headers(number), aiohttp.ClientWSTimeout(ws_close=1)
-        async with self._reads.session.ws_connect(
-            URL, headers=headers, heartbeat=10, timeout=closing
-        ) as socket:
+        async with await self._reads.connect(number) as socket:
             self.missed, self._unwanted = 0, False
             subscribing = asyncio.create_task(self._subscribe(socket, requested))
             try:

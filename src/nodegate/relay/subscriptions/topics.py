@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,7 +14,15 @@ from nodegate.relay.block_ids import range_bound
 
 _ADDRESS = re.compile(r"0x[0-9a-f]{40}")
 _TOPIC = re.compile(r"0x[0-9a-f]{64}")
+_TYPE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 MAX_TOPICS = 4
+
+MAX_ARGUMENT_CHARS = 65_536
+"""Limit for the arguments of a forwarded subscription, as JSON."""
+
+NODE_SOCKET_BYTES = 256 * 1024
+"""Memory of a forwarded subscription with arguments, which may need a WebSocket of its own. So the memory budget also
+limits the number of those WebSockets, for each client and in total."""
 
 MAX_INDEX_KEYS = 1000
 """Values by which one filter is indexed. Trying a larger filter on every log is cheaper than its index."""
@@ -130,11 +139,17 @@ ALL = (HEADS, LOGS, PENDING, SYNCING)
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """`logs` is the filter of a log subscription; `full` selects whole transactions instead of hashes."""
+    """`logs` is the filter of a log subscription; `full` selects whole transactions instead of hashes.
+    `arguments` are those of a forwarded type after its name, as a JSON array."""
 
     name: str
     logs: LogFilter | None = None
     full: bool = False
+    arguments: str = "[]"
+
+    @property
+    def is_forwarded(self) -> bool:
+        return self.name not in ALL
 
     @property
     def shows_blocks(self) -> bool:
@@ -142,15 +157,15 @@ class Topic:
 
     @property
     def params(self) -> list[object]:
-        return [self.name, True] if self.full else [self.name]
+        return [self.name, True] if self.full else [self.name, *json.loads(self.arguments)]
 
 
 UPSTREAM_TOPICS = frozenset({Topic(PENDING), Topic(PENDING, full=True), Topic(SYNCING)})
-"""Topics that are forwarded as a node sends them, because they cannot be fetched afterwards."""
+"""Topics that are published as a node sends them, because they cannot be fetched afterwards."""
 
 
 def parse_topic(params: object) -> Topic:
-    """Parse the parameters of eth_subscribe. Raises Malformed."""
+    """Parse the parameters of eth_subscribe, whose type the guard has checked against the policy. Raises Malformed."""
     if not isinstance(params, list) or not params:
         raise Malformed("missing value for required argument 0")
     name, more = params[0], params[1] if len(params) > 1 else None
@@ -160,12 +175,21 @@ def parse_topic(params: object) -> Topic:
         return Topic(PENDING, full=more is True)
     if name in (HEADS, SYNCING):  # no set: the client may have sent any JSON
         return Topic(name)
-    raise Malformed(f'no "{name}" subscription in eth namespace')
+    if not isinstance(name, str) or not _TYPE_NAME.fullmatch(name):
+        raise Malformed(f'no "{name}" subscription in eth namespace')
+    arguments = json.dumps(params[1:], separators=(",", ":"))
+    if len(arguments) > MAX_ARGUMENT_CHARS:
+        raise Malformed(f"the arguments of {name} are longer than {MAX_ARGUMENT_CHARS} characters")
+    return Topic(name, arguments=arguments)
 
 
 def memory_of(params: object) -> int:
     """An upper bound on the bytes of `parse_topic(params)` in a feed. Reads no values, so that refusing is cheap."""
-    criteria = params[1] if isinstance(params, list) and len(params) > 1 else None
+    if not isinstance(params, list) or len(params) <= 1:
+        return BASE_BYTES
+    if params[0] not in ALL:
+        return NODE_SOCKET_BYTES
+    criteria = params[1]
     if not isinstance(criteria, dict):
         return BASE_BYTES
     topics = criteria.get("topics")
@@ -177,6 +201,6 @@ def memory_of(params: object) -> int:
 def subscription_id(pool: str, topic: Topic, number: int) -> str:
     """The id of a connection's `number`th (from 0) subscription to a topic. Equal for all, to share one frame."""
     logs = topic.logs or LogFilter()
-    parts = [pool, topic.name, topic.full, number, logs.from_block, logs.to_block]
+    parts = [pool, topic.name, topic.full, topic.arguments, number, logs.from_block, logs.to_block]
     parts += [sorted(logs.addresses), [sorted(each) for each in logs.topics]]
     return "0x" + blake2b(repr(parts).encode(), digest_size=16).hexdigest()

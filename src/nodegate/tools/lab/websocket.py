@@ -85,6 +85,9 @@ class _Session:
             topic = parse_topic(call.get("params"))
         except Malformed as error:
             return rpc_error_response(call.get("id"), INVALID_PARAMS, str(error))
+        if topic.is_forwarded:
+            message = f'no "{topic.name}" subscription in eth namespace'
+            return rpc_error_response(call.get("id"), INVALID_PARAMS, message)
         name = f"0x{token_hex(16)}"
         self._topics[name] = topic
         return rpc_response(call.get("id"), result=name)

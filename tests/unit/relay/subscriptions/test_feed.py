@@ -102,7 +102,8 @@ def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
     [
         None,
         [],
-        ["nope"],
+        ["no such type"],
+        ["pendingLogs", "x" * 70_000],
         [{}],
         [["newHeads"]],
         ["logs", 1],

@@ -1,0 +1,111 @@
+"""Subscription types that the policy allows and the gateway does not implement, such as `newFlashblocks`.
+
+Each topic gets its own WebSocket to a node that offers it, shared by its subscribers, so that one client's arguments
+cannot disturb other topics. Missed notifications cannot be fetched later: if the WebSocket is lost, the subscribers'
+connections are closed, as they would be at the node."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+import aiohttp
+import msgspec
+
+from nodegate.relay.jsonrpc import encode_call, json_field
+from nodegate.relay.reads import NodeClient
+from nodegate.relay.subscriptions.feed import Feed
+from nodegate.relay.subscriptions.node_socket import CHECK_INTERVAL, MAX_ATTEMPTS, SUBSCRIBE_TIMEOUT
+from nodegate.relay.subscriptions.topics import Topic
+from nodegate.relay.tasks import BackgroundTasks
+
+log = logging.getLogger("nodegate.subscriptions")
+
+SEARCH_SECONDS = 6.0
+"""After this time, no further node is tried for a new topic."""
+
+
+class _Params(msgspec.Struct):
+    result: msgspec.Raw
+
+
+class _Notification(msgspec.Struct):
+    params: _Params
+
+
+_NOTIFICATION = msgspec.json.Decoder(_Notification)
+
+
+class Forwarder:
+    """Publishes the notifications of forwarded topics to `feed`."""
+
+    def __init__(self, reads: NodeClient, feed: Feed) -> None:
+        self._reads = reads
+        self._feed = feed
+        self._subscribed: dict[Topic, asyncio.Future[bool]] = {}
+        self._tasks = BackgroundTasks()
+
+    async def offers(self, topic: Topic) -> bool:
+        """Subscribe at a node to a topic that was just added to the feed. Returns whether any node offers it."""
+        if topic not in self._subscribed:
+            self._subscribed[topic] = asyncio.get_running_loop().create_future()
+            self._tasks.start(self._forward(topic, self._subscribed[topic]))
+        return await asyncio.shield(self._subscribed[topic])
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    async def _forward(self, topic: Topic, subscribed: asyncio.Future[bool]) -> None:
+        socket = None
+        try:
+            socket = await self._find_node(topic)
+            if socket is not None:
+                subscribed.set_result(True)
+                await self._receive(socket, topic)
+        finally:
+            # Before the next await, so that a new subscriber gets a new WebSocket.
+            del self._subscribed[topic]
+            if socket is None:
+                subscribed.set_result(False)
+            else:
+                self._feed.lose(topic, "the node of a subscription was lost: reconnect, and subscribe again")
+                await socket.close()
+
+    async def _find_node(self, topic: Topic) -> aiohttp.ClientWebSocketResponse | None:
+        """A WebSocket with the subscription. Nodes are tried in turn, because only some may offer the type."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + SEARCH_SECONDS
+        for number in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
+            try:
+                if (socket := await self._subscribe(topic, number)) is not None:
+                    return socket
+            except (aiohttp.ClientError, OSError, TimeoutError) as error:
+                log.debug("pool %s: cannot subscribe to %s: %s", self._reads.pool, topic.name, error)
+            if clock() > deadline:
+                break
+        return None
+
+    async def _subscribe(self, topic: Topic, number: int) -> aiohttp.ClientWebSocketResponse | None:
+        """Subscribe at the node with this number; None if it refuses."""
+        socket = await self._reads.connect(number)
+        is_confirmed = False
+        try:
+            await socket.send_str(encode_call("eth_subscribe", topic.params).decode())
+            message = await socket.receive(timeout=SUBSCRIBE_TIMEOUT)
+            if message.type is aiohttp.WSMsgType.TEXT:
+                is_confirmed = json_field(message.data.encode(), "result") is not None
+        finally:
+            if not is_confirmed:
+                await socket.close()
+        return socket if is_confirmed else None
+
+    async def _receive(self, socket: aiohttp.ClientWebSocketResponse, topic: Topic) -> None:
+        """Publish notifications until the node disconnects, or the last subscriber has left."""
+        while self._feed.has_topic(topic):
+            with suppress(TimeoutError, msgspec.DecodeError):
+                message = await socket.receive(timeout=CHECK_INTERVAL)
+                if message.type is not aiohttp.WSMsgType.TEXT:
+                    return
+                self._feed.publish(topic, bytes(_NOTIFICATION.decode(message.data).params.result))
+            await asyncio.sleep(0)  # buffered messages are received without yielding
