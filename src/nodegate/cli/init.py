@@ -19,7 +19,7 @@ from nodegate.common.settings.alerts import url_fault
 from nodegate.common.settings.checks import ClientAddress
 from nodegate.common.systemfile import write
 from nodegate.common.systemfile.private import write_private
-from nodegate.core.health.chain import format_chain
+from nodegate.core.health.formats import format_chain
 
 LISTEN = "*:14267"
 """Default listen address: all interfaces, since a gateway serves other hosts."""

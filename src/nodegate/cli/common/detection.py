@@ -17,8 +17,9 @@ from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.suggestions import suggest_url
 from nodegate.common.systemfile.text import UnusableFile
-from nodegate.core.health.chain import format_chain
+from nodegate.core.health.formats import format_chain
 from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.detect import candidates, description
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.registry.keys import read_key
@@ -67,10 +68,11 @@ def mixed_chains(nodes: Sequence[NamedNode]) -> dict[str, str]:
 
 def mixed_chains_text(chains: Mapping[str, str]) -> str:
     """Format the result of `mixed_chains` as a sentence, without keys."""
-    parts = (
-        f"{without_secrets(text.partition('=')[2])} is on {format_chain(chain)}"
-        for text, chain in chains.items()
-    )
+    parts = []
+    for text, chain in chains.items():
+        kind, _, url = text.partition("=")
+        names = adapter_of(kind).criteria.chain_names
+        parts.append(f"{without_secrets(url)} is on {format_chain(chain, names)}")
     return f"the nodes are on different chains, and a pool serves only one: {', '.join(parts)}"
 
 

@@ -10,7 +10,7 @@ from rich.text import Text
 from nodegate.cli.common.output import Listing, ago, latency, number
 from nodegate.common.model import Intent, Source, Status
 from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import span
+from nodegate.core.views.formats import named_chain, span
 
 if TYPE_CHECKING:
     from nodegate.core.views.costs import NodeCosts
@@ -78,21 +78,25 @@ def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
 
 
 def pools_listing(rows: Sequence[PoolRow]) -> Listing:
-    """One row per pool. The standby column appears only if it is used."""
+    """One row per pool. The standby and chain columns appear only if they are used."""
     standby = ("standby",) if any(row.standby for row in rows) else ()
     fields = ("nodes", "up", "degraded", "down", "unknown", "serving", *standby, "height")
-    counts = (*map(str.upper, fields), "STEP")
+    counts = (*map(str.upper, fields), "STEP", "MAX-LAG", "MAX-STALL")
+    chain = ("CHAIN",) if any(row.chain_name for row in rows) else ()
     return Listing(
-        ("POOL", "KIND", *counts),
+        ("POOL", "KIND", *counts, *chain),
         (
             (
                 row.name, ", ".join(row.kinds), *(number(getattr(row, name)) for name in fields),
                 None if row.step_seconds is None else span(row.step_seconds),
+                number(row.max_lag),
+                None if row.max_stall_seconds is None else span(row.max_stall_seconds),
+                *([row.chain_name] if chain else []),
             )
             for row in rows
         ),
         right=counts,
-        spare=("STEP", "KIND", "UNKNOWN", "HEIGHT", "DEGRADED"),
+        spare=("MAX-STALL", "UNKNOWN", "MAX-LAG", "STEP", "KIND", "CHAIN", "HEIGHT", "DEGRADED"),
     )  # fmt: skip
 
 
@@ -180,7 +184,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
             f"{ago(probe.at)} ago, {latency(probe.duration_ms)}{', ' if outcome else ''}{outcome}"
         )
         facts["claimed tip"] = number(probe.claimed_tip)
-        facts["chain"] = probe.chain
+        facts["chain"] = named_chain(probe.chain, probe.chain_name)
         facts["application"] = probe.app
         facts["newest block"] = probe.head_time
         facts["epoch"] = number(probe.epoch)

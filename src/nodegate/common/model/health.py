@@ -39,15 +39,22 @@ class Standing(StrEnum):
     REPLACED = "replaced"  # down or only just recovered: a backup tier serves instead
 
 
+MIN_STALL = Seconds(10.0)
+"""Minimum stall limit, however fast the chain: a few probes must have a chance to see progress."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Criteria:
     """The requirements for a node to be up; None disables a rule.
 
     `max_lag` is in heights (blocks, milestones); `max_latency`, `max_head_age` and `max_stall` in seconds.
-    `max_stall` None means: derive it from the pool's block time.
+    `max_stall` None means: derive it from the pool's block time, but allow at least `min_stall`, the longest ordinary
+    gap between two blocks. With `lag_seconds`, a node may lack the blocks of that many seconds, and `max_lag` is only
+    the starting point (`core.health.lag_limit`). `chain_names` has the names of well-known chains, for display.
     """
 
     max_lag: int | None = None
+    lag_seconds: Seconds | None = None
     min_peers: int | None = None
     min_version: str | None = None
     app: str | None = None
@@ -55,7 +62,9 @@ class Criteria:
     max_latency: Seconds | None = None
     max_head_age: Seconds | None = None
     max_stall: Seconds | None = None
+    min_stall: Seconds = MIN_STALL
     require_pow: bool = False
+    chain_names: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
     unit: str = "height"  # singular noun for one height in health reasons, such as "block" or "slot"
 
     @property
@@ -105,7 +114,8 @@ class PoolView:
     least half of the nodes were last seen at that height. `step` is the block time (None until learned), estimated from
     `advances` samples; only a new `peak` (the maximum height, first reached at `peak_at`) counts as a sample.
     `stall_after` is how many seconds a node may stall while the pool advances (None until known). `consensus` is
-    the result of comparing the nodes' blocks and data."""
+    the result of comparing the nodes' blocks and data. `criteria` are those in effect, with the lag limit that was
+    derived from `recent_heights` (when the pool reached which height, oldest first)."""
 
     pool: str
     height: int | None = None
@@ -119,6 +129,8 @@ class PoolView:
     peak: int | None = None
     peak_at: Instant | None = None
     consensus: Consensus = field(default_factory=Consensus)
+    criteria: Criteria = field(default_factory=Criteria)
+    recent_heights: tuple[tuple[Instant, int], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -135,7 +135,7 @@ class PoolSettings(Section):
     nodes, and remembers it."""
     max_lag: int | None = Field(None, ge=0)
     """Number of blocks (or slots, checkpoints or milestones) that a node may be behind. If unset, the kind's default
-    applies."""
+    applies, which [may follow the block time](concepts/health-checks.md#limits-that-follow-the-block-time)."""
     min_peers: int | None = Field(None, ge=0)
     """Number of peers that a node must have. If unset, the kind's default applies."""
     min_version: str | None = None

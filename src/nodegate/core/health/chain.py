@@ -7,16 +7,13 @@ be undone. docs/concepts/health-checks.md has the rules for operators.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from nodegate.common.model import Criteria, Intent, Node, NodeHealth, Observation, Reading
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.formats import listed, quoted
+from nodegate.core.health.formats import format_chain, listed
 from nodegate.core.health.rules import CHAIN, Finding, down
-
-MAX_SHOWN_CHARS = 100
-"""Operators copy a chain's name from a reason into the settings, and IRI's have 81 characters."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,16 +25,17 @@ class PoolChain:
     pending: bool = False
     tied: tuple[str, ...] = ()
 
-    def mismatch(self, chain: str | None) -> Finding | None:
-        """The finding against a node on `chain`; None if it may serve in this pool."""
+    def mismatch(self, chain: str | None, names: Mapping[str, str]) -> Finding | None:
+        """The finding against a node on `chain`; None if it may serve in this pool. `names` are for display."""
         if chain is None or chain == self.name or (self.name is None and not self.tied):
             return None
         if self.name is None:
-            conflict = f"the pool's nodes are evenly split between {listed(map(format_chain, self.tied))}"
+            tied = listed(format_chain(each, names) for each in self.tied)
+            conflict = f"the pool's nodes are evenly split between {tied}"
         else:
-            conflict = f"the pool is on {format_chain(self.name)}"
+            conflict = f"the pool is on {format_chain(self.name, names)}"
         remedy = f"move the node to another pool, or set chain = {format_chain(chain)} in [pools.{self.pool}] and reload"
-        return down(CHAIN, f"on chain {format_chain(chain)}, but {conflict}: {remedy}")
+        return down(CHAIN, f"on chain {format_chain(chain, names)}, but {conflict}: {remedy}")
 
 
 def reported_chain(observation: Observation | None, old: NodeHealth | None) -> str | None:
@@ -74,8 +72,3 @@ def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolCha
     if len(leaders) > 1:
         return PoolChain(pool=pool, tied=tuple(leaders))
     return PoolChain(pool=pool, name=leaders[0])
-
-
-def format_chain(chain: str) -> str:
-    """Quote a chain's name so that it is valid in TOML."""
-    return quoted(chain, max_chars=MAX_SHOWN_CHARS)

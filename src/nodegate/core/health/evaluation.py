@@ -136,7 +136,8 @@ def _after_failure(
     """Health after a failed probe; the values of the last reading are kept."""
     findings = [down(str(failure.kind), plain(failure.text) or str(failure.kind))]
     # A failed probe does not clear a wrong chain: in panic mode the node would serve as soon as it is back.
-    if (wrong_chain := context.quorum.chain.mismatch(reported_chain(observation, old))) is not None:
+    chain = reported_chain(observation, old)
+    if (wrong_chain := context.quorum.chain.mismatch(chain, context.quorum.criteria.chain_names)) is not None:
         findings.append(wrong_chain)
     immediate = observation.hangs or wrong_chain is not None
     count = _count(old, Status.DOWN, context.settings, first=first, immediate=immediate)
@@ -169,7 +170,7 @@ def _after_reading(
     if may_override_flag and sample is not None and is_level_with_pool(sample, quorum):
         findings = [finding for finding in findings if finding.rule != SYNCING]
     chain = reported_chain(observation, old)
-    if (wrong_chain := quorum.chain.mismatch(chain)) is not None:
+    if (wrong_chain := quorum.chain.mismatch(chain, quorum.criteria.chain_names)) is not None:
         findings = [wrong_chain, *(finding for finding in findings if finding.rule != CHAIN)]
     elif from_pool := pool_findings(sample, quorum):
         findings = sorted((*from_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 
 _MAX_CHARS = 80
 _MAX_NUMBER = 10**18
+
+MAX_CHAIN_CHARS = 100
+"""Operators copy a chain's identity from a reason into the settings, and IRI's have 81 characters."""
 
 
 def format_number(value: int) -> str:
@@ -30,6 +33,12 @@ def format_seconds(value: float) -> str:
 def quoted(text: str, *, max_chars: int = _MAX_CHARS) -> str:
     """Quote and truncate a string from a node, escaping control characters."""
     return repr(text if len(text) <= max_chars else text[:max_chars] + "…")
+
+
+def format_chain(chain: str, names: Mapping[str, str] | None = None) -> str:
+    """A chain's identity, quoted so that it is valid in TOML, and its name if `names` has one: `'10' (OP Mainnet)`."""
+    text = quoted(chain, max_chars=MAX_CHAIN_CHARS)
+    return f"{text} ({names[chain]})" if names and chain in names else text
 
 
 def short(text: str) -> str:

@@ -28,6 +28,7 @@ from nodegate.common.model import (
 )
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import PoolChain, chain_of
+from nodegate.core.health.lag_limit import with_lag_limit
 from nodegate.core.health.rules import MAX_CLOCK_SKEW, plausible_height
 
 BLOCK_TIMESTAMP_TOLERANCE = Seconds(300.0)
@@ -90,9 +91,6 @@ STALL_STEPS = 5
 STALL_HEIGHTS = 2
 """How far the pool must have advanced for a stall: one height may be a block that is still propagating."""
 
-MIN_STALL_LIMIT = Seconds(10.0)
-"""Minimum stall limit, however fast the chain: a few probes must have a chance to see progress."""
-
 MIN_TIMED_ADVANCES = 4
 """Timed advances needed to trust the block time, plus two per height of allowed spread: a lying node can speed up the
 quorum over that range by siding first with the slowest node and then with the fastest."""
@@ -148,7 +146,7 @@ class Quorum:
         """Seconds that a height may stay unchanged; None while unknown."""
         if self.criteria.max_stall is not None:
             return Seconds(self.criteria.max_stall)
-        return None if self.step is None else Seconds(max(MIN_STALL_LIMIT, steps * self.step))
+        return None if self.step is None else Seconds(max(self.criteria.min_stall, steps * self.step))
 
 
 def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum:
@@ -177,9 +175,14 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
         quorum = replace(quorum, votes=votes)
     quorum = replace(quorum, view=replace(quorum.view, voters=len(quorum.votes)))
     quorum = replace(quorum, leader=_leader(quorum, len(electors)))
+    if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
+        spread = min(spread, view.criteria.max_lag)
     counted = _count_votes(quorum, len(electors), missing, spread)
-    stood_at, stall_after = _stalled_at(counted.view, samples), counted.stall_limit(STALL_STEPS)
-    return replace(counted, view=replace(counted.view, stood_at=stood_at, stall_after=stall_after))
+    view = with_lag_limit(counted.view, criteria, counted.votes.values())
+    stood_at, stall_after = _stalled_at(view, samples), counted.stall_limit(STALL_STEPS)
+    return replace(
+        counted, criteria=view.criteria, view=replace(view, stood_at=stood_at, stall_after=stall_after)
+    )
 
 
 def _has_vote(sample: Sample, quorum: Quorum) -> bool:

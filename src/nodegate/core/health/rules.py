@@ -15,6 +15,7 @@ from typing import NamedTuple
 from nodegate.common.model import Criteria, Instant, Reading, Seconds, Status
 from nodegate.common.settings import PoolSettings
 from nodegate.core.health.formats import (
+    format_chain,
     format_heights,
     format_number,
     format_seconds,
@@ -92,8 +93,10 @@ def assess(
 
 
 def criteria_of(defaults: Criteria, pool: PoolSettings) -> Criteria:
-    """The kind's default criteria, overridden field by field with the pool's settings."""
+    """The kind's default criteria, overridden field by field with the pool's settings. Its `max_lag` is fixed."""
     overrides = {name: value for name in _SETTABLE if (value := getattr(pool, name)) is not None}
+    if pool.max_lag is not None:
+        overrides["lag_seconds"] = None
     return replace(defaults, **overrides) if overrides else defaults
 
 
@@ -215,7 +218,8 @@ def _chain(facts: RuleInput) -> Finding | None:
         return None
     if chain is None:
         return _unreported(CHAIN, "its chain", "chain")
-    return down(CHAIN, f"on the wrong chain: {quoted(chain)}, not {quoted(wanted)}")
+    names = facts.criteria.chain_names
+    return down(CHAIN, f"on the wrong chain: {format_chain(chain, names)}, not {format_chain(wanted, names)}")
 
 
 def _head_age(facts: RuleInput) -> Finding | None:

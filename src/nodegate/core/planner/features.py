@@ -7,6 +7,7 @@ histories become equal.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
@@ -46,6 +47,9 @@ PRUNING_TOLERANCE_HEIGHTS = 20
 
 MAX_LEAD_BLOCKS = 8
 """Blocks that a node may be ahead of the quorum height, having pruned accordingly."""
+
+MAX_LEAD_SECONDS = 5.0
+"""The same in seconds, for fast chains: the height that HAProxy has is a probe interval and an update old."""
 
 _PARAMETER_RANKS = {BlockParameter.HONOURED: 0, BlockParameter.RECENT_ONLY: 1, BlockParameter.IGNORED: 2}
 
@@ -138,7 +142,19 @@ def _retention(
         _block_parameter(node, facts) is BlockParameter.IGNORED for node in nodes if node.id not in pruned
     ):
         return Retention(old=ALL_BLOCKS, first=first)
+    if feature == OLD_STATE and in_all:
+        in_all += _extra_lead(pool, facts)
     return Retention(old=in_all, first=first)
+
+
+def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
+    """Blocks beyond `MAX_LEAD_BLOCKS` whose state the nodes of a fast chain may have pruned already. Calls for them
+    prefer archive nodes, but are never refused."""
+    block_time = facts.judgement.pools[pool].step
+    if block_time is None:
+        return 0
+    lead = min(math.ceil(MAX_LEAD_SECONDS / block_time), facts.settings.pool(pool).recent_state // 2)
+    return max(0, lead - MAX_LEAD_BLOCKS)
 
 
 def _finalized_height(head: int, observations: Iterable[Observation | None]) -> int | None:

@@ -39,6 +39,11 @@ def span(seconds: float) -> str:
     return f"{seconds / 86_400:.0f} d"
 
 
+def named_chain(chain: str | None, name: str | None) -> str | None:
+    """A chain's identity with its name, if it has one: `10 (OP Mainnet)`."""
+    return chain if name is None else f"{chain} ({name})"
+
+
 def money(amount: str | None, currency: str) -> str:
     """Format an amount, such as `1.24 EUR`; small ones keep two significant digits. Empty for None."""
     if amount is None:

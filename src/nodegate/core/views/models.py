@@ -168,6 +168,7 @@ class ObservationView(View):
     claimed_tip: int | None = None
     syncing: bool | None = None
     chain: str | None = None
+    chain_name: str | None = Field(None, description="the name of a well-known chain")
     app: str | None = None
     head_time: str | None = None
     features: tuple[str, ...] | None = None
@@ -300,6 +301,9 @@ class PoolRow(View):
     step_seconds: float | None = Field(description="block time (seconds per height), once learned")
     voters: int
     chain: str | None
+    chain_name: str | None = Field(None, description="the name of a well-known chain")
+    max_lag: int | None = Field(None, description="the lag limit in effect, in heights")
+    max_stall_seconds: float | None = Field(None, description="the stall limit in effect, once known")
 
 
 class ClusterView(View):

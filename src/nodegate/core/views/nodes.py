@@ -118,9 +118,10 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
     by_node = servers_by_node(snapshot, only=node.id)
     observation = snapshot.observations.get(node.id)
     registrations = snapshot.validator_registrations.get(node.id)
+    view = snapshot.judgement.pools.get(node.pool, PoolView(pool=node.pool))
     return NodeDetail(
         **_fields(node, snapshot, by_node),
-        observed=None if observation is None else _observation_view(observation),
+        observed=None if observation is None else _observation_view(observation, view.criteria.chain_names),
         servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
         methods=method_errors(snapshot.calls.get(node.id, {})),
         validator_registrations=None
@@ -247,7 +248,7 @@ def gets_requests(servers: Collection[Server], status: Status) -> bool:
     return any(server.is_up and server.weight > 0 for server in servers)
 
 
-def _observation_view(observation: Observation) -> ObservationView:
+def _observation_view(observation: Observation, chain_names: Mapping[str, str]) -> ObservationView:
     outcome, reading = observation.outcome, _reading(observation)
     return ObservationView(
         at=iso(observation.at),
@@ -258,6 +259,7 @@ def _observation_view(observation: Observation) -> ObservationView:
         claimed_tip=reading.claimed_tip,
         syncing=reading.syncing,
         chain=readable(reading.chain),
+        chain_name=chain_names.get(reading.chain or ""),
         app=readable(reading.app),
         head_time=iso(reading.head_time),
         features=_features(reading),

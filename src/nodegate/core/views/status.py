@@ -99,6 +99,9 @@ def _pool_row(
         step_seconds=None if view.step is None else round(view.step, 3),
         voters=view.voters,
         chain=readable(view.chain),
+        chain_name=view.criteria.chain_names.get(view.chain or ""),
+        max_lag=view.criteria.max_lag,
+        max_stall_seconds=None if view.stall_after is None else round(view.stall_after, 1),
     )
 
 

@@ -19,7 +19,7 @@ from nodegate.common.model import (
     Snapshot,
     Status,
 )
-from nodegate.core.health.formats import listed, quoted
+from nodegate.core.health.formats import format_chain, listed
 from nodegate.core.health.rules import CHAIN
 from nodegate.core.views.formats import iso, plural, span
 from nodegate.monitoring.alerting.facts import DAY, AlertFacts, is_new, nodes_with_health, serving
@@ -159,9 +159,10 @@ def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
         if node.intent is Intent.SERVE and CHAIN in health.rules and health.chain is not None:
             found.setdefault(node.pool, []).append(health)
     for pool, healths in found.items():
-        own = snapshot.judgement.pools.get(pool, PoolView(pool=pool)).chain
-        others = listed(sorted({quoted(health.chain or "") for health in healths}))
-        state = "has no chain" if own is None else f"is on chain {quoted(own)}"
+        view = snapshot.judgement.pools.get(pool, PoolView(pool=pool))
+        names = view.criteria.chain_names
+        others = listed(sorted({format_chain(health.chain or "", names) for health in healths}))
+        state = "has no chain" if view.chain is None else f"is on chain {format_chain(view.chain, names)}"
         text = f"pool {pool} {state}, and keeps out {plural(len(healths), 'node')} on {others}"
         summary = f"pool {pool} has nodes of different chains"
         yield State("pool-chain", f"pool/{pool}", text, len(healths), summary=summary)
@@ -209,6 +210,8 @@ def _stalled_for(view: PoolView, still_after: float | None) -> float | None:
         limit = still_after
     elif view.step is not None:
         limit = min(MAX_STALL_SECONDS, max(MIN_STALL_SECONDS, STALL_BLOCK_TIMES * view.step))
+    if still_after is None:
+        limit = max(limit, view.criteria.min_stall)
     stalled_for = view.stood_at - view.height_at
     return stalled_for if stalled_for > limit else None
 

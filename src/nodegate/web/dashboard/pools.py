@@ -59,12 +59,17 @@ def pool_text(pool: PoolRow, hits: float | None) -> str:
     nodes = plural(pool.nodes, "node")
     parts = [
         *pool.kinds,
+        *([pool.chain_name] if pool.chain_name else []),
         nodes if pool.serving is None or not pool.nodes else f"{pool.serving:,} of {nodes} serving",
     ]
     if pool.height is not None:
         # In steps of 10 seconds, so that the text does not change at each update.
         age = (pool.height_age_seconds or 0) // 10 * 10
         parts.append(f"height {pool.height:,}" + (f" ({span(age)} ago)" if age else ""))
+    if pool.step_seconds is not None:
+        parts.append(f"block time {span(pool.step_seconds)}")
+        if pool.max_lag is not None:
+            parts.append(f"lag limit {pool.max_lag:,}")
     if hits is not None:
         parts.append(f"cache hit rate {percent(hits)}")
     return " · ".join(parts)

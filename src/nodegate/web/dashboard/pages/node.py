@@ -11,6 +11,7 @@ from nicegui import ui
 
 from nodegate.common.model import Instant, Intent
 from nodegate.common.settings.labels import format_labels
+from nodegate.core.views.formats import named_chain
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
 from nodegate.monitoring.history import HEIGHT, LATENCY, Point
@@ -148,7 +149,7 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Lag": number(detail.lag),
         "Peers": number(detail.peers),
         "Software": detail.software_version or "-",
-        "Chain": (observed.chain if observed is not None else None) or "-",
+        "Chain": (None if observed is None else named_chain(observed.chain, observed.chain_name)) or "-",
         "Pruned up to": "nothing" if detail.pruned == 0 else number(detail.pruned),
         "Earliest block": number(detail.first_block or None),
         "Earliest receipt": number(detail.first_receipt or None),
