@@ -51,6 +51,7 @@ def compile_policy(
         suspect=bannable_rules(policy),
         maps=_maps(policy, name, program),
         buffer=request_buffer_bytes(policy) + BUFFER_RESERVE_BYTES,
+        paths=tuple(policy.head.paths),
         is_rest=policy.form == "rest",
         proxied=bool(policy.client.trusted_proxies),
         cached=frozenset(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -138,7 +139,8 @@ class Traffic:
     `method_key` is the JSON field with the method name (`command`, `method`), None for plain HTTP. `idempotent` methods
     may be retried on another node. `affinity`: nodes may differ in state, so clients need sticky sessions.
     `api_path` is where some nodes of the kind serve the API, and clients may use it with any node; such nodes accept
-    WebSockets at `socket_path`. `upstream_path` is the path common to a pool's nodes. `http2`: nodes speak only
+    WebSockets at `socket_path`. `native_paths` are further such pairs, in which `*` is any one segment; clients may
+    use one only in a pool whose nodes have it. `upstream_path` is the path common to a pool's nodes. `http2`: nodes speak only
     HTTP/2; `grpc`: gRPC on top of it. `lasting` are the paths of long-lived streams, `historic` those of calls for data
     that may be pruned. `counts_hops`: nodes identify the client by counting X-Forwarded-For entries, so they get exactly
     one, whatever proxies are in front. `headers` names the per-node headers used in the pool. `tells_server`: a header
@@ -151,6 +153,7 @@ class Traffic:
     affinity: bool = False
     api_path: str = ""
     socket_path: str = ""
+    native_paths: tuple[tuple[str, str], ...] = ()
     upstream_path: str = ""
     http2: bool = False
     grpc: bool = False
@@ -161,3 +164,17 @@ class Traffic:
     tells_server: bool = False
     metered: bool = False
     beacon_errors: bool = False
+
+    @property
+    def api_paths(self) -> tuple[str, ...]:
+        """The paths at which a node of the kind may serve the API, without patterns."""
+        paths = (self.api_path, *(api for api, _ in self.native_paths))
+        return tuple(path for path in paths if path and "*" not in path)
+
+    def socket_path_of(self, path: str) -> str:
+        """The path at which a node accepts WebSockets if it serves the API at `path`, which may have a proxy's prefix."""
+        for api, socket in ((self.api_path, self.socket_path), *self.native_paths):
+            pattern = re.escape(api).replace(r"\*", "([^/]+)")
+            if api and (match := re.search(f"{pattern}$", path)):
+                return path[: match.start()] + socket.replace("*", "".join(match.groups()))
+        return path

@@ -132,7 +132,9 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
     )
     server = replace(server, address=found[0], port=found[1])
     return {
-        header_key(node.id, WEBSOCKET_ENTRY): _map_entry(moved, server, facts, replace(traffic, api_path=""))
+        header_key(node.id, WEBSOCKET_ENTRY): _map_entry(
+            moved, server, facts, replace(traffic, api_path="", native_paths=())
+        )
     }
 
 
@@ -143,8 +145,8 @@ def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traff
     path, socket = upstream.path.replace("|", "%7C"), ""
     cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
     if traffic.method_key is not None:
-        api, cut = traffic.api_path, WHOLE_PATH
-        socket = path.removesuffix(api) + traffic.socket_path if api and path.endswith(api) else path or "/"
+        cut = WHOLE_PATH
+        socket = traffic.socket_path_of(path) or "/"
         path = path or "/"
     fields = (
         server.address,

@@ -36,7 +36,7 @@ def candidates(
     options: Options = lambda kind: {},
 ) -> tuple[Node, ...]:
     """The nodes that `typed` may mean, the likeliest (the literal address) first. Without a scheme both are tried,
-    without a port also each kind's default port, and without a path also the kind's API path. Of the `kinds` (None: all
+    without a port also each kind's default port, and without a path also the kind's API paths. Of the `kinds` (None: all
     installed ones), those that reject their options are skipped. Raises ValueError for an invalid address, or if no
     kind is left."""
     if suggestion := suggest_url(typed.strip()):
@@ -67,14 +67,17 @@ def candidates(
                     options=options_without_key(options(kind), given.key),
                 )
                 for kind in port_kinds
-                for endpoint in dict.fromkeys(
-                    (url, url if path or query else url + adapter_of(kind).traffic.api_path)
-                )
+                for endpoint in _endpoints(url, kind, is_complete=bool(path or query))
             ]
     nodes = tuple(node for node in found if _accepts_options(adapter_of(node.kind), node))
     if not nodes:
         raise ValueError("no kind of node accepts these options")
     return nodes
+
+
+def _endpoints(url: str, kind: str, *, is_complete: bool) -> list[str]:
+    paths = () if is_complete else adapter_of(kind).traffic.api_paths
+    return [url, *(url + path for path in paths)]
 
 
 def typed_node(typed: str) -> Node:

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import json
 import re
+import tomllib
 from collections.abc import Mapping
 from dataclasses import replace
+from importlib import resources
 from itertools import takewhile
 from typing import Any
 from urllib.parse import urlsplit
@@ -63,13 +65,27 @@ confirmed (packages/webapi/api.go)."""
 WASP_MAX_IDLE_AGE = Seconds(300.0)
 """Age of the latest block at which a wasp node is deprioritised, not marked down: the chain may be idle."""
 
+_CHAINS = tomllib.loads((resources.files(__package__) / "data/evm_chains.toml").read_text(encoding="utf-8"))
+
 
 class Evm(KindAdapter):
     kind = "evm"
-    traffic = Traffic(affinity=True, api_path=WASP_API, socket_path=f"{WASP_API}/ws", method_key="method")
-    # max_lag: proxyd's default; peers and block age have no default because chains differ too much (wasp and
-    # anvil have no peers, some chains make blocks only when there is something to put in).
-    criteria = Criteria(unit="block", max_lag=8, max_latency=Seconds(2.0))
+    traffic = Traffic(
+        affinity=True,
+        api_path=WASP_API,
+        socket_path=f"{WASP_API}/ws",
+        native_paths=tuple(_CHAINS["paths"].items()),
+        method_key="method",
+    )
+    # Peers and block age have no default because chains differ too much (wasp and anvil have no peers, some chains
+    # make blocks only when there is something to put in).
+    criteria = Criteria(
+        unit="block",
+        max_lag=8,
+        lag_seconds=Seconds(10.0),
+        max_latency=Seconds(2.0),
+        chain_names=_CHAINS["names"],
+    )
 
     conventions = Conventions(
         port=8545,

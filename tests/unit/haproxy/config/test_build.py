@@ -131,7 +131,7 @@ def test_an_api_with_one_path_is_found_under_each_name_that_clients_know_it_by()
     lines = block(text_of(traffic=at_path), "backend pool_main")
     own = at_path.upstream_path
     assert [line for line in lines if "set-path" in line] == [
-        f"http-request set-path / if {{ path -m len 2: }} {{ path {own} {own}/ {names} }}",
+        f"http-request set-path / if {{ path -m len 2: }} {{ path {own} {own}/ {own}/ws {own}/ws/ {names} }}",
         f"http-request set-path {own}%[path] unless {{ path / }}",
         f"http-request set-path {own} if {{ path / }}",
         f"http-request set-path {own}/ws if {{ req.hdr(upgrade) -m found }}",

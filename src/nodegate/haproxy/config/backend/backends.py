@@ -221,7 +221,8 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
     body have a single path, which clients may also write as they would for a node."""
     lines: list[Words] = []
     path = pool.upstream_path or traffic.upstream_path
-    known = (path, traffic.api_path, traffic.socket_path) if traffic.method_key is not None else ()
+    socket = traffic.socket_path_of(path)
+    known = (path, socket, traffic.api_path, traffic.socket_path) if traffic.method_key is not None else ()
     if aliases := [each + slash for each in dict.fromkeys(known) if each for slash in ("", "/")]:
         lines.append(
             words(
@@ -237,10 +238,9 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
         base = literal(path)
         lines.append(words("http-request", "set-path", f"{base}%[path]", "unless", *cond("path", "/")))
         lines.append(words("http-request", "set-path", base, "if", *cond("path", "/")))
-    if traffic.api_path and path.endswith(traffic.api_path):
-        socket = literal(path.removesuffix(traffic.api_path) + traffic.socket_path)
+    if socket != path:
         lines.append(
-            words("http-request", "set-path", socket, "if", *cond("req.hdr(upgrade)", "-m", "found"))
+            words("http-request", "set-path", literal(socket), "if", *cond("req.hdr(upgrade)", "-m", "found"))
         )
     if pool.upstream_host:
         lines.append(words("http-request", "set-header", "Host", literal(pool.upstream_host)))

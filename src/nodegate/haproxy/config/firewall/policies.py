@@ -64,6 +64,8 @@ class EnforcedPolicy:
     suspect: tuple[str, ...]
     maps: Mapping[str, Mapping[str, str]]
     buffer: int
+    paths: tuple[str, ...] = ()
+    """The policy's `head.paths`."""
     is_rest: bool = False
     proxied: bool = False
     cached: frozenset[str] = frozenset()

@@ -8,7 +8,7 @@ from nodegate.common.settings import routes_of
 from nodegate.haproxy.config.firewall.policies import is_pool_policy
 from nodegate.haproxy.config.frontend import proxy_headers
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import if_equals, set_var, unless_found
+from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.config.service_routes import rules
 from nodegate.haproxy.contract.variables import Var
@@ -33,6 +33,8 @@ def lookup_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         yield from _strip_lines(gateway)
     if services is not None and not returned:
         yield from rules.treatment_lines(services, settings)
+    if not returned:
+        yield from _native_path_lines(gateway)
 
 
 def _route_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -43,6 +45,24 @@ def _route_lines(gateway: GatewaySpec) -> Iterator[Words]:
     else:
         yield from rules.declared_lookups("path")
         yield words("http-request", "deny", "deny_status", 404, "if", *unless_found(Var.ROUTE))
+
+
+def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Let clients use the path of the nodes' own API, such as `/ext/bc/C/rpc`, wherever the policy allows `/`. Only that
+    exact path is accepted, so the nodes' other APIs stay closed. Pools whose nodes have no path need no rule."""
+    for name in gateway.pools:
+        enforced = gateway.guarded.of(name)
+        traffic = gateway.traffic_of(name)
+        path = gateway.pool(name).upstream_path or traffic.upstream_path
+        if enforced is None or traffic.method_key is None or not path:
+            continue
+        native = [
+            each for each in dict.fromkeys((path, traffic.socket_path_of(path))) if each not in enforced.paths
+        ]
+        if native and "/" in enforced.paths:
+            in_pool = () if gateway.sole_pool else if_equals(Var.POOL, name)
+            aliases = [each + slash for each in native for slash in ("", "/")]
+            yield words("http-request", "set-path", "/", "if", *in_pool, *cond("path", *aliases))
 
 
 def _policy_lines(gateway: GatewaySpec) -> Iterator[Words]:
