@@ -175,6 +175,6 @@ class Traffic:
         """The path at which a node accepts WebSockets if it serves the API at `path`, which may have a proxy's prefix."""
         for api, socket in ((self.api_path, self.socket_path), *self.native_paths):
             pattern = re.escape(api).replace(r"\*", "([^/]+)")
-            if api and (match := re.search(f"{pattern}$", path)):
+            if socket and (match := re.search(f"{pattern}$", path)):
                 return path[: match.start()] + socket.replace("*", "".join(match.groups()))
         return path

@@ -133,7 +133,7 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
     server = replace(server, address=found[0], port=found[1])
     return {
         header_key(node.id, WEBSOCKET_ENTRY): _map_entry(
-            moved, server, facts, replace(traffic, api_path="", native_paths=())
+            moved, server, facts, replace(traffic, socket_path="", native_paths=())
         )
     }
 
