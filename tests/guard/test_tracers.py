@@ -61,6 +61,13 @@ def test_all_methods_that_take_a_tracer_have_the_same_rules() -> None:
         ({"t\N{LATIN SMALL LETTER DOTLESS I}meout": "1h"}, "json-name"),
         ({"Timeout": "1h"}, "arg-case"),
         ({"tracer": "stylusTracer", "timeout": "1h"}, ""),
+        ({"tracer": "stateGasTracer", "reexec": 0}, ""),
+        ({"tracer": "muxTracer", "tracerConfig": {"4byteTracerLegacy": {}, "noopTracerLegacy": {}, "stateGasTracer": {}}}, ""),
+        ({"reexec": 4096}, ""),
+        ({"reexec": None}, ""),
+        ({"reexec": 4097}, "arg-value"),
+        ({"reexec": 2**64 - 1}, "arg-value"),
+        ({"Reexec": 10_000_000}, "arg-case"),
     ],
 )  # fmt: skip
 def test_only_built_in_tracers_pass(method: str, options: dict[str, Any], rule: str) -> None:
