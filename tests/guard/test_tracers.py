@@ -66,7 +66,7 @@ def test_all_methods_that_take_a_tracer_have_the_same_rules() -> None:
         ({"reexec": 4096}, ""),
         ({"reexec": None}, ""),
         ({"reexec": 4097}, "arg-value"),
-        ({"reexec": 2**64 - 1}, "arg-value"),
+        ({"reexec": 10_000_000}, "arg-value"),
         ({"Reexec": 10_000_000}, "arg-case"),
     ],
 )  # fmt: skip

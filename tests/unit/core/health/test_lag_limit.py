@@ -76,7 +76,7 @@ def test_a_frozen_node_is_out_within_ten_seconds_or_three_blocks(
 ) -> None:
     pool = pool_with(fleet, STRICT)
     first_missed = (30 // block_time + 1) * block_time
-    deadline = first_missed + max(10, 2 * block_time)
+    deadline = first_missed + max(10, block_time + 8)  # the second block, then four probes
 
     def reading(name: str, now: float) -> Reading:
         return head(min(now, 30) if name == frozen else now, block_time)
@@ -88,7 +88,7 @@ def test_a_frozen_node_is_out_within_ten_seconds_or_three_blocks(
 
 def test_a_burst_of_blocks_ejects_no_node_and_does_not_hide_a_later_lag(fleet: Build) -> None:
     pool = pool_with(fleet, replace(STRICT, min_stall=Seconds(7200)))
-    for now in probe(pool, lambda _, now: FIRST + int(50 * min(now, 20)), 600):
+    for now in probe(pool, lambda _, now: FIRST + int(50 * min(max(0, now - 4), 20)), 600):
         assert now < 2 or pool.statuses() == "up up up"
     list(probe(pool, lambda name, _: 2 * FIRST + 3 * (name != "c"), 610, start=600))
     assert pool.statuses() == "up up down"
