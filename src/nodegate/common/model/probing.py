@@ -174,7 +174,17 @@ class Traffic:
     def socket_path_of(self, path: str) -> str:
         """The path at which a node accepts WebSockets if it serves the API at `path`, which may have a proxy's prefix."""
         for api, socket in ((self.api_path, self.socket_path), *self.native_paths):
-            pattern = re.escape(api).replace(r"\*", "([^/]+)")
-            if socket and (match := re.search(f"{pattern}$", path)):
+            if socket and (match := _match_end(api, path)):
                 return path[: match.start()] + socket.replace("*", "".join(match.groups()))
         return path
+
+    def client_paths(self, path: str) -> tuple[str, ...]:
+        """The paths that clients may know for a node at `path`: its own and its WebSocket's, also without a proxy's prefix."""
+        patterns = (self.api_path, *(api for api, _ in self.native_paths))
+        native = [match[0] for api in patterns if api and (match := _match_end(api, path))]
+        apis = (path, *native[:1])
+        return tuple(dict.fromkeys((*apis, *map(self.socket_path_of, apis))))
+
+
+def _match_end(pattern: str, path: str) -> re.Match[str] | None:
+    return re.search(re.escape(pattern).replace(r"\*", "([^/]+)") + "$", path)

@@ -48,17 +48,15 @@ def _route_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _native_path_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Let clients use the path of the nodes' own API, such as `/ext/bc/C/rpc`, wherever the policy allows `/`. Only that
-    exact path is accepted, so the nodes' other APIs stay closed. Pools whose nodes have no path need no rule."""
+    """Let clients use the paths of the nodes' own API, such as `/ext/bc/C/rpc`, wherever the policy allows `/`. Only these
+    exact paths are accepted, so the nodes' other APIs stay closed. Pools whose nodes have no path need no rule."""
     for name in gateway.pools:
         enforced = gateway.guarded.of(name)
         traffic = gateway.traffic_of(name)
         path = gateway.pool(name).upstream_path or traffic.upstream_path
         if enforced is None or traffic.method_key is None or not path:
             continue
-        native = [
-            each for each in dict.fromkeys((path, traffic.socket_path_of(path))) if each not in enforced.paths
-        ]
+        native = [each for each in traffic.client_paths(path) if each not in enforced.paths]
         if native and "/" in enforced.paths:
             in_pool = () if gateway.sole_pool else if_equals(Var.POOL, name)
             aliases = [each + slash for each in native for slash in ("", "/")]
