@@ -19,6 +19,9 @@ config: ""
 # Policies by pool, as TOML strings.
 policies: {}
 
+# Kind files by name, as TOML strings: see docs/reference/kind-files.md.
+kinds: {}
+
 # API keys: see docs/guides/api-keys.md.
 # Refuses requests without a key in every pool.
 keyRequired: false

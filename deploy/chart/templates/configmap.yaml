@@ -22,6 +22,10 @@ data:
     {{- end }}
     {{ end }}
     {{- .Values.config | nindent 4 }}
+  {{- range $kind, $text := .Values.kinds }}
+  kind-{{ $kind }}.toml: |
+    {{- $text | nindent 4 }}
+  {{- end }}
   {{- range $pool, $text := .Values.policies }}
   policy-{{ $pool }}.toml: |
     {{- $text | nindent 4 }}

@@ -162,7 +162,19 @@ spec:
         {{- with .Values.extraContainers }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
         - name: config
-          configMap: {name: {{ $name }}}
+          configMap:
+            name: {{ $name }}
+            {{- if .Values.kinds }}
+            # A key cannot name a folder.
+            items:
+              - {key: nodegate.toml, path: nodegate.toml}
+              {{- range $pool, $_ := .Values.policies }}
+              - {key: policy-{{ $pool }}.toml, path: policy-{{ $pool }}.toml}
+              {{- end }}
+              {{- range $kind, $_ := .Values.kinds }}
+              - {key: kind-{{ $kind }}.toml, path: kinds/{{ $kind }}.toml}
+              {{- end }}
+            {{- end }}
         - name: secret
           {{- with .Values.existingSecret }}
           secret:
