@@ -27,7 +27,13 @@ from nodegate.common.model import (
 )
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.consensus import spot_checks, votes
-from nodegate.core.health.consensus.disputes import RECHECK_DELAY, Disputes, Progress
+from nodegate.core.health.consensus.disputes import (
+    FORK_DEPTH,
+    MAX_PROPAGATION,
+    RECHECK_DELAY,
+    Disputes,
+    Progress,
+)
 from nodegate.core.health.consensus.doubts import Doubts
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.schedule import (
@@ -151,6 +157,9 @@ class PoolState:
         ]
         again = list(dict.fromkeys((*(each.height for each in forks), *sorted(heads))))[:MAX_DISPUTED_HEIGHTS]
         heights = {head, low, *again, *self.history.heights, *self._spot_heights(low)}
+        if not self.has_finality and (view.step or 0.0) > MAX_PROPAGATION:
+            # With slow blocks, a fork that is already deep must not wait for further ones.
+            heights.update(range(max(0, low - FORK_DEPTH + 1), low))
         return Round(
             at=now, view=view, unit=unit, members=tuple(members), head=head, low=low, depth=depth, conflicts=conflicts,
             heights=tuple(sorted(heights if self.has_finality else heights | {depth})),
