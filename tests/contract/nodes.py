@@ -74,9 +74,10 @@ def installed(*kinds: Adapter) -> Iterator[None]:
     }  # fmt: skip
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(protocols, "installed_plugins", lambda: points)
-        protocols.adapters.cache_clear()
+        patch.setattr(protocols, "built_in_kind_files", dict)
+        protocols.adapters_with.cache_clear()
         yield
-    protocols.adapters.cache_clear()
+    protocols.adapters_with.cache_clear()
 
 
 names = st.from_regex(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", fullmatch=True)

@@ -41,7 +41,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> str:
     return os.pathsep.join(filter(None, [str(target), os.environ.get("PYTHONPATH", "")]))
 
 
-async def counter(heights: list[int]) -> tuple[web.AppRunner, str]:
+async def counter(heights: list[int], branch: str = "a") -> tuple[web.AppRunner, str]:
     """A node of the kind, at the last of `heights`. It is also the service that lists it."""
 
     async def status(_: web.Request) -> web.Response:
@@ -50,6 +50,9 @@ async def counter(heights: list[int]) -> tuple[web.AppRunner, str]:
     async def number(request: web.Request) -> web.Response:
         return web.json_response(int(request.match_info["number"]))
 
+    async def block_hash(request: web.Request) -> web.Response:
+        return web.Response(text=f"{branch}{request.match_info['height']}")
+
     async def inventory(_: web.Request) -> web.Response:
         return web.json_response({"hosts": [{"name": "listed", "ip": "127.0.0.1"}]})
 
@@ -57,7 +60,7 @@ async def counter(heights: list[int]) -> tuple[web.AppRunner, str]:
     app.add_routes(
         [
             web.get("/status", status), web.get("/numbers/{number}", number), web.get("/reset", status),
-            web.get("/inventory", inventory),
+            web.get("/inventory", inventory), web.get("/hashes/{height}", block_hash),
         ]
     )  # fmt: skip
     runner = web.AppRunner(app)
@@ -72,6 +75,8 @@ async def test_ones_own_kind_is_checked_served_and_guarded_with_a_source_that_li
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", installed)
     runner, url = await counter([7])
+    second_runner, second_url = await counter([7])
+    forked_runner, forked_url = await counter([7], branch="b")
     shown = []
 
     async def display(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -91,8 +96,9 @@ async def test_ones_own_kind_is_checked_served_and_guarded_with_a_source_that_li
         place = url.removeprefix("http://")
         source = f'url = "inventory://{place}/inventory"\nport = {place.partition(":")[2]}\nkind = "counter"\npool = "found"\n'
         toml = f"{QUICK}\n[[sources]]\n{source}"
+        nodes = [Declared("one", url), Declared("two", second_url), Declared("forked", forked_url)]
         async with (
-            Gateway([Declared("one", url)], toml=toml + wall) as gateway,
+            Gateway(nodes, toml=toml + wall) as gateway,
             ClientSession(gateway.url) as client,
         ):
             await gateway.until_serving("one", "listed")
@@ -102,8 +108,10 @@ async def test_ones_own_kind_is_checked_served_and_guarded_with_a_source_that_li
             async with client.get("/reset") as response:
                 assert (response.status, response.headers["X-Nodegate-Rule"]) == (404, "path-unknown")
             assert (await gateway.cli("alerts", "test", "wall")).code == 0
-            await until(lambda: shown, what="the display shows it")
-            assert shown == ["info: Test of the channel wall: nothing is wrong\n"]
+            text = "info: Test of the channel wall: nothing is wrong\n"
+            await until(lambda: text in shown, what="the display shows it")
+            await gateway.until_out("forked", "on a minority fork")
     finally:
         screen.close()
-        await runner.cleanup()
+        for each in (runner, second_runner, forked_runner):
+            await each.cleanup()

@@ -16,12 +16,13 @@ import tomlkit
 from typer.main import get_command
 
 from nodegate.cli import COMMANDS, application, load
-from nodegate.common.documents import parse
+from nodegate.common.documents import parse, validate
 from nodegate.common.errors import Malformed
 from nodegate.common.settings import Settings, load_settings
 from nodegate.core.policy.check import require_valid
 from nodegate.core.policy.document import merge
 from nodegate.core.policy.values import Policy
+from nodegate.nodes.kinds.files.adapter import file_kind
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.registry.records.lists.read import read_list
 from nodegate.tools.host.doctor.document import DoctorDocument
@@ -67,8 +68,12 @@ def tables() -> dict[str, list[dict[str, Any]]]:
     return {name: documents for name, documents in found.items() if documents}
 
 
+def is_kind_file(document: dict[str, Any]) -> bool:
+    return "height" in document.get("probe", {})
+
+
 def is_settings(document: dict[str, Any]) -> bool:
-    return document.keys() <= Settings.model_fields.keys()
+    return not is_kind_file(document) and document.keys() <= Settings.model_fields.keys()
 
 
 def is_policy(document: dict[str, Any]) -> bool:
@@ -91,13 +96,22 @@ def test_the_policies_on_a_page_are_valid(page: str) -> None:
             require_valid(load_policy(document.data["kind"], document))
 
 
+@pytest.mark.parametrize("page", [page for page, each in tables().items() if any(map(is_kind_file, each))])
+def test_the_kind_files_on_a_page_are_valid(page: str) -> None:
+    for text in TEXTS[page].blocks("toml"):
+        if is_kind_file(tomllib.loads(text)):
+            validate(Policy, file_kind("example", parse(text, file=page)).policy)
+
+
 def test_no_toml_block_escapes_validation() -> None:
     """A mistyped table name would otherwise exempt its block. Host tools, node lists and plug-ins have other formats."""
     unknown = [
         (page, list(document))
         for page, documents in tables().items()
         for document in documents
-        if not (is_settings(document) or is_policy(document) or "project" in document)
+        if not (
+            is_settings(document) or is_policy(document) or is_kind_file(document) or "project" in document
+        )
         and not page.startswith(("docs/tools/", "docs/reference/node-lists.md"))
     ]
     assert unknown == []

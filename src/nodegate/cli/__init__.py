@@ -16,6 +16,7 @@ from dataclasses import is_dataclass
 from functools import wraps
 from importlib import import_module
 from itertools import chain
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -118,10 +119,17 @@ COMMAND_SYNONYMS = {
 
 
 class Command(TyperCommand):
-    """A command with our help layout."""
+    """A command with our help layout, which knows the gateway's kind files."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         write_help(self, ctx, formatter)
+
+    def invoke(self, ctx: Any) -> Any:
+        from nodegate.cli.common.kinds import use_gateway_kinds
+
+        state = ctx.params.get("state")
+        use_gateway_kinds(Path(state) if state else None)
+        return super().invoke(ctx)
 
 
 class Group(TyperGroup):

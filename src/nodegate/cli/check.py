@@ -9,13 +9,18 @@ import asyncio
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime
 from enum import IntEnum
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 from typer import Argument, Option
 
+from nodegate.cli.common.kinds import use_checked_kinds
+from nodegate.common.documents import load
 from nodegate.common.errors import Malformed, NodegateError
+from nodegate.common.kind_files import KindFiles
 from nodegate.common.kind_names import package_of, unknown_kind_message
 from nodegate.common.model import Criteria, Failure, Node, Observation, Reading, Scalar, Seconds, Status
 from nodegate.common.settings import ProbeSettings
@@ -25,8 +30,11 @@ from nodegate.core.health import assess, format_reasons
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
+from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
 from nodegate.nodes.probe.detect import detect
+from nodegate.nodes.probe.inspection import inspect_node
 from nodegate.nodes.probe.once import probe_once
+from nodegate.nodes.probe.target import Target
 
 # Consul keeps 4 KB of a check's output, Nagios one line of it.
 MAX_LINE_CHARS = 1000
@@ -47,6 +55,7 @@ class CheckReport:
     result: Result
     reasons: tuple[str, ...]
     observation: Observation
+    values: tuple[InspectedValue, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +100,13 @@ def check(
     url: Annotated[str, Argument(help="URL of the node's API, such as http://192.0.2.1:8545.")],
     *,
     kind: Annotated[str | None, Option(help="Kind of node, such as evm (default: detected).")] = None,
+    kind_file: Annotated[
+        Path | None,
+        Option(metavar="FILE", help="Kind file to validate and try, instead of --kind. Implies --verbose."),
+    ] = None,
+    verbose: Annotated[
+        bool, Option("--verbose", "-v", help="Try every read of the node's kind file, and show its value.")
+    ] = False,
     timeout: Annotated[
         float, Option("-t", "--timeout", min=0.05, max=300, help="Timeout for the whole probe.")
     ] = 5.0,
@@ -114,12 +130,21 @@ def check(
 
     The exit codes suit Nagios and Consul: 0 passing, 1 warning, 2 critical, 3 usage error.
     """
+    if kind_file is not None:
+        if kind is not None:
+            raise typer.BadParameter(
+                "the file's name is the kind; leave out --kind", param_hint="--kind-file"
+            )
+        kind = kind_file.stem
+        use_checked_kinds(KindFiles(documents={kind: load(kind_file)}))
     given = _parse_options(option or ())
     nodes = _candidate_nodes(
         url, kind, given, insecure=insecure, pow_=wanted.require_pow, limits=not ignore_limits
     )
     try:
         report = asyncio.run(_check(nodes, wanted, timeout, detect_kind=kind is None))
+        if verbose or kind_file is not None:
+            report = asyncio.run(_with_values(report, timeout))
     except Exception as error:  # exit code 1, Python's own for a crash, would be read as a warning
         message = str(error)
         if not isinstance(error, NodegateError):
@@ -133,6 +158,8 @@ def check(
     if not report.node.kind:  # no candidate URL responded as a node
         report = replace(report, node=replace(report.node, url=typed_node(url).url))
     typer.echo(json.dumps(_document(report)) if as_json else _line(_format_report(report) + found))
+    for value in () if as_json else report.values:
+        typer.echo(_line(_format_value(value)))
     raise typer.Exit(report.result)
 
 
@@ -160,6 +187,18 @@ async def _check(
         result = Result.CRITICAL if is_down else Result.WARNING if findings else Result.PASSING
         reasons = format_reasons(findings)
     return CheckReport(node=node, result=result, reasons=reasons, observation=observation)
+
+
+async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
+    """Add what the node's kind file reads, if it has one. A read that only fork detection needs must work too."""
+    adapter = adapters().get(report.node.kind)
+    if not isinstance(adapter, FileKind) or report.observation.latency is None:  # no response
+        return report
+    values = await inspect_node(adapter, report.node, Target.of(report.node), ProbeSettings(timeout=timeout))
+    faults = tuple(str(each.fault) for each in values if each.fault is not None and not each.optional)
+    if faults and report.result is not Result.CRITICAL:
+        report = replace(report, result=Result.CRITICAL, reasons=(*faults, *report.reasons))
+    return replace(report, values=values)
 
 
 def _candidate_nodes(
@@ -232,6 +271,16 @@ def _format_report(report: CheckReport) -> str:
     return f"{label} - {reasons} ({facts})" if facts else f"{label} - {report.node.url}: {reasons}"
 
 
+def _format_value(read: InspectedValue) -> str:
+    if read.fault is not None:
+        text = f"not reported: {read.fault.message}" if read.optional else f"ERROR {read.fault}"
+    elif read.key == "time":
+        text = datetime.fromtimestamp(read.value, UTC).isoformat(timespec="seconds")
+    else:
+        text = json.dumps(read.value, ensure_ascii=False).strip('"')
+    return f"  {read.key:<15} {text}"
+
+
 def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
     facts = [" ".join(part for part in (reading.app, reading.version) if part)]
     if reading.height is not None:
@@ -273,4 +322,5 @@ def _document(report: CheckReport) -> dict[str, Any]:
             "version"
         ],  # as in other node documents, where `version` is the record's
         "lag": None if height is None or tip is None else tip - height,
+        **({"reads": list(map(asdict, report.values))} if report.values else {}),
     }

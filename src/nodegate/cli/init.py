@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import urlsplit
@@ -11,6 +12,7 @@ from pydantic import AfterValidator
 from typer import Argument, Option
 
 from nodegate.cli.common.detection import NamedNode, mixed_chains, mixed_chains_text, with_kinds
+from nodegate.cli.common.kinds import use_config_kinds
 from nodegate.cli.common.output import ask, note
 from nodegate.cli.common.settings import settings_for
 from nodegate.common.errors import BadDocument, Conflict
@@ -44,6 +46,7 @@ def init(
     """
     if file.exists() and not force:
         raise Conflict(f"{file} already exists; use --force to overwrite it, or give another file name")
+    use_config_kinds(file, os.environ)
     if node:
         nodes = with_kinds(node)
         if alerts and (fault := url_fault(alerts)):

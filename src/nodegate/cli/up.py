@@ -83,6 +83,7 @@ def up(
         signal.SIGHUP, lambda *_: None
     )  # the daemon's handler is installed only after the slow imports
     from nodegate.cli.common.detection import mixed_chains, mixed_chains_text, with_kinds
+    from nodegate.cli.common.kinds import use_config_kinds
     from nodegate.cli.common.settings import settings_for
     from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
@@ -92,6 +93,7 @@ def up(
             "a key in --node was briefly visible in the list of processes, which all users of this machine can read. Keep it in "
             'a file instead: in nodegate.toml, set url = "https://HOST/{key}" and key = "file:/etc/nodegate/keys/NAME"'
         )
+    use_config_kinds(config, os.environ)
     found = with_kinds(node or [])
     if chains := mixed_chains(found):
         note(

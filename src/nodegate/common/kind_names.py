@@ -8,6 +8,7 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import Any
 
 from nodegate.common.errors import Malformed
+from nodegate.common.kind_files import active_kind_files, built_in_kind_files
 from nodegate.common.suggestions import did_you_mean
 
 GROUP = "nodegate.protocols"
@@ -43,13 +44,19 @@ def package_name(point: EntryPoint) -> str:
 
 
 def package_of(kind: str) -> str:
-    """The package that provides `kind`, "" if unknown."""
-    return next(map(package_name, installed_plugins().get(kind, ())), "")
+    """The package that provides `kind`; "" for an operator's kind file, and if unknown."""
+    is_built_in = kind in built_in_kind_files() and kind not in active_kind_files().documents
+    return next(map(package_name, installed_plugins().get(kind, ())), "nodegate" if is_built_in else "")
+
+
+def installed_kinds() -> set[str]:
+    """The names of all node kinds: those in Python, and the built-in and active kind files."""
+    return {*installed_plugins(), *built_in_kind_files(), *active_kind_files().documents}
 
 
 def installed_name(typed: str) -> str:
     """Match a kind case-insensitively: `IRI` → `iri`. An unknown name is returned unchanged."""
-    known = installed_plugins()
+    known = installed_kinds()
     return typed if typed in known else next((kind for kind in known if kind.lower() == typed.lower()), typed)
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 
 from nodegate.common.model import (
     Answer,
+    BlockReport,
     Criteria,
     Instant,
     Inventory,
@@ -34,6 +35,8 @@ class Conventions:
 
     `label` is the kind's name for owners (empty: the kind itself). `peers` shows operators where to manage peers if
     the node's API cannot. `closed` explains what it may mean when a node closes connections without a response.
+
+    `finality_depth` is the kind's default for the pool setting of that name.
     """
 
     port: int | None = None
@@ -46,6 +49,7 @@ class Conventions:
     label: str = ""
     peers: str = ""
     closed: str = ""
+    finality_depth: int | None = None
 
 
 class Adapter(Protocol):
@@ -84,6 +88,22 @@ class Learner(Protocol):
     def learned(self, node: Node, answers: tuple[Answer, ...]) -> Mapping[str, Scalar]:
         """Options that spare this node useless requests, after a successful probe; may be empty. They apply for an
         hour, and options in the node's record take precedence."""
+        ...
+
+
+@runtime_checkable
+class BlockReader(Protocol):
+    """Optional adapter capability: read block hashes, for fork detection and finality."""
+
+    def blocks(
+        self, node: Node, heights: Sequence[int]
+    ) -> Generator[tuple[Question, ...], tuple[Answer, ...], BlockReport]:
+        """A generator that yields requests, receives one response for each, and returns the node's hashes at `heights`.
+
+        A failed request has a response with status 0. Leave out the heights that the node lacks: an error is no
+        evidence of a fork. On a chain with finality, set `finalized`, and include that block and the node's head in
+        `hashes`. The node's options include the learned ones. An exception is logged, and leaves the node uncompared.
+        """
         ...
 
 

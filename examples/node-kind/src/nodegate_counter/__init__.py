@@ -1,13 +1,15 @@
-"""Kind `counter`: a node whose chain is a number. `GET /status` returns `{"height": 7, "network": "test"}`.
+"""Kind `counter`: a node whose chain is a number. `GET /status` returns `{"height": 7, "network": "test"}`, and
+`GET /hashes/7` the hash of that block.
 
 An adapter does no I/O: it builds probe requests and parses their responses."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Generator, Sequence
 
 from nodegate.errors import Malformed
-from nodegate.model import Answer, Criteria, Node, Question, Reading, Traffic
+from nodegate.model import Answer, BlockReport, Criteria, Node, Question, Reading, Traffic
 from nodegate.ports import Conventions
 
 
@@ -44,3 +46,15 @@ class Counter:
         if not isinstance(height, int) or not isinstance(network, str):
             raise Malformed("/status: height must be a number and network a string")
         return Reading(height=height, chain=network)
+
+    def blocks(
+        self, node: Node, heights: Sequence[int]
+    ) -> Generator[tuple[Question, ...], tuple[Answer, ...], BlockReport]:
+        """Optional, for fork detection: yield requests, and return the hashes that the node has at `heights`."""
+        responses = yield tuple(Question(method="GET", path=f"/hashes/{height}") for height in heights)
+        hashes = {
+            height: response.body.decode()
+            for height, response in zip(heights, responses, strict=True)
+            if response.status == 200 and response.body.isalnum()
+        }
+        return BlockReport(hashes=hashes)

@@ -6,7 +6,6 @@ import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from importlib.metadata import entry_points
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
@@ -137,8 +136,11 @@ def pools(context: typer.Context, incomplete: str) -> list[str]:
 
 def kinds(incomplete: str) -> list[str]:
     """Complete the names of installed kinds."""
-    names = {entry.name for entry in entry_points(group="nodegate.protocols")}
-    return sorted(name for name in names if name.startswith(incomplete))
+    from nodegate.cli.common.kinds import use_gateway_kinds
+    from nodegate.common.kind_names import installed_kinds
+
+    use_gateway_kinds(None)
+    return sorted(name for name in installed_kinds() if name.startswith(incomplete))
 
 
 def _complete(field: str, context: typer.Context, incomplete: str) -> list[str]:

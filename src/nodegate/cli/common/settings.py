@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from pydantic import BaseModel, ValidationError
 
+from nodegate.cli.common.kinds import use_config_kinds
 from nodegate.common.documents import Document, faults_of, load
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_names import unknown_kind_message
@@ -25,7 +26,9 @@ M = TypeVar("M", bound=BaseModel)
 
 def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[Settings, Sequence[Node]]:
     """Load and validate the settings and their nodes. Raises BadDocument with all errors: the daemon validates them
-    again at startup, but only here are the line numbers known."""
+    again at startup, but only here are the line numbers known. The kind files of `config` become the active ones."""
+    if config is not None:
+        use_config_kinds(config, environ)
     settings = load_settings(config, environ)
     document = load(config) if config is not None else None
     nodes = declared_nodes(settings, document)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
 
 from nodegate.common.addresses import split_host_port
 from nodegate.common.documents import Document, KeyPath
 from nodegate.common.errors import Fault
-from nodegate.common.kind_names import installed_plugins, unknown_kind_message
+from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.settings.alerts import channel_class
 from nodegate.common.settings.fabio import read_htpasswd
 from nodegate.common.settings.pools import PoolSettings, routes_of
@@ -23,11 +23,11 @@ Found = Iterator[tuple[KeyPath, str]]
 """Errors as (key, message)."""
 
 
-def cross_faults(settings: Settings, document: Document) -> list[Fault]:
-    """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds."""
-    checks = (
-        _kinds,
-        _nodes,
+def cross_faults(settings: Settings, document: Document, kinds: Collection[str]) -> list[Fault]:
+    """Errors that involve several fields: duplicate names, conflicting routes, mixed kinds. `kinds` are the known ones."""
+    checks: tuple[Callable[[Settings, Document], Found], ...] = (
+        partial(_kinds, known=kinds),
+        partial(_nodes, known=kinds),
         _routes,
         _policies,
         _keyless_pools,
@@ -41,7 +41,7 @@ def cross_faults(settings: Settings, document: Document) -> list[Fault]:
     return [document.fault(key, message) for check in checks for key, message in check(settings, document)]
 
 
-def _kinds(settings: Settings, _: Document) -> Found:
+def _kinds(settings: Settings, _: Document, known: Collection[str]) -> Found:
     """Kinds of node that are not installed."""
     named: list[tuple[KeyPath, str | None]] = [
         *((("pools", name, "kind"), pool.kind) for name, pool in settings.pools.items()),
@@ -53,11 +53,7 @@ def _kinds(settings: Settings, _: Document) -> Found:
             for number, kind in enumerate(rule.node_kinds)
         ),
     ]
-    yield from (
-        (key, unknown_kind_message(kind, installed_plugins()))
-        for key, kind in named
-        if kind and kind not in installed_plugins()
-    )
+    yield from ((key, unknown_kind_message(kind, known)) for key, kind in named if kind and kind not in known)
 
 
 def _portal(settings: Settings, _: Document) -> Found:
@@ -151,7 +147,7 @@ def _ages(settings: Settings, _: Document) -> Found:
         yield ("probe", "backoff_max"), message
 
 
-def _nodes(settings: Settings, document: Document) -> Found:
+def _nodes(settings: Settings, document: Document, known: Collection[str]) -> Found:
     seen: dict[str, int] = {}
     kinds: dict[str, str] = {name: pool.kind for name, pool in settings.pools.items() if pool.kind}
     for number, node in enumerate(settings.nodes):
@@ -160,7 +156,7 @@ def _nodes(settings: Settings, document: Document) -> Found:
             line = document.line_of(("nodes", other))
             yield ("nodes", number, "id"), f"the id {node.node_id!r} is taken by the node in line {line}"
         kind = kinds.setdefault(node.pool, node.kind)
-        if kind != node.kind and {kind, node.kind} <= installed_plugins().keys():
+        if kind != node.kind and kind in known and node.kind in known:
             yield ("nodes", number, "kind"), f"pool {node.pool!r} holds {kind} nodes, this one is {node.kind}"
 
 

@@ -15,6 +15,8 @@ from pydantic.fields import FieldInfo
 from nodegate.common import documents
 from nodegate.common.documents import Document, dotted, faults_of
 from nodegate.common.errors import BadDocument, Fault
+from nodegate.common.kind_files import FOLDER, kind_folder, kind_paths
+from nodegate.common.kind_names import installed_kinds
 from nodegate.common.settings.checks import Section, section_in
 from nodegate.common.settings.faults import cross_faults, file_faults
 from nodegate.common.settings.nodes import FILE_KEY_PREFIX, NodeSettings
@@ -38,19 +40,24 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
     except ValidationError as error:
         faults = faults_of(error, merged, Settings)
         raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults]) from error
-    if faults := [*cross_faults(settings, merged), *(file_faults(settings, merged) if try_files else [])]:
+    kinds = installed_kinds() | kind_paths(kind_folder(path, environ)).keys()
+    if faults := [
+        *cross_faults(settings, merged, kinds),
+        *(file_faults(settings, merged) if try_files else []),
+    ]:
         raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
     return settings
 
 
 def relative_files(document: Document) -> list[str]:
-    """The files that a nodegate.toml references by relative path, which must be copied along with it."""
+    """The files that a nodegate.toml references by relative path, and its kind files, which must be copied along with it."""
     mark = Path("/\0")
     names = [
         text.rpartition(f"{mark}/")[2]
         for text in _strings(_resolved(document.data, mark))
         if str(mark) in text
     ]
+    names += [f"{FOLDER}/{path.name}" for path in kind_paths(kind_folder(Path(document.file), {})).values()]
     return [name for name in names if ".." not in Path(name).parts]
 
 

@@ -108,7 +108,7 @@ class PoolSettings(Section):
     logs, receipts and state, `forks` omits the spot checks, and `none` disables both."""
     finality_depth: int = Field(128, ge=1, le=1_000_000)
     """Number of blocks below the head from which a block counts as finalized, on chains whose nodes have no
-    `finalized` tag."""
+    `finalized` tag. A [kind file](reference/kind-files.md#finality) may have another default."""
     maxconn: int | None = Field(None, ge=1)
     """Maximum number of concurrent requests per node, for nodes without a `maxconn` of their own. If unset, there is
     no limit."""

@@ -8,8 +8,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from nodegate.common.documents import load
+from nodegate.common.errors import BadDocument
+from nodegate.common.kind_files import KindFiles, active_kind_files, kind_files_on_trial, kind_paths
 from nodegate.common.settings import Settings
 from nodegate.core.policy.check import require_valid
+from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 
 Digests = Mapping[Path, bytes]
@@ -22,11 +25,13 @@ class LoadedConfig:
 
     settings: Settings
     digests: Digests
+    kind_files: KindFiles = field(default_factory=active_kind_files)
 
 
 @dataclass(eq=False)
 class ConfigSource:
-    """`read` returns the settings of the file at `path`, with the variables and options of `nodegate up` applied."""
+    """`read` returns the settings of the file at `path`, with the variables and options of `nodegate up` applied.
+    It also activates the kind files that belong to it."""
 
     path: Path
     read: Callable[[], Settings]
@@ -35,25 +40,34 @@ class ConfigSource:
     def loaded(self, settings: Settings) -> LoadedConfig:
         """Record the current state of the files from which `settings` were just read. Blocks."""
         files = [self.path, *_policy_files(settings).values(), *haproxy_files(settings)]
+        files += kind_paths(active_kind_files().folder).values()
         return LoadedConfig(settings=settings, digests=self._digests(files))
 
     def load(self, kinds: Mapping[str, str]) -> LoadedConfig:
         """Read and validate the files again; `kinds` are those of the running pools. Blocks. Raises BadDocument, also for
-        an invalid policy, which a start would replace by the shipped one."""
+        an invalid policy, which a start would replace by the shipped one. The active kind files stay the same."""
+        with kind_files_on_trial():
+            return self._load(kinds)
+
+    def _load(self, kinds: Mapping[str, str]) -> LoadedConfig:
+        known = adapters()
         before = self._digests([self.path])  # first, so that an edit during the read is not missed
         loaded = self.loaded(self.read())
         settings = loaded.settings
+        for pool, kind in kinds.items():
+            if kind in known and kind not in adapters():
+                message = f"is gone, but the pool {pool!r} has {kind} nodes; remove them first"
+                raise BadDocument.at(f"{loaded.kind_files.folder}/{kind}.toml", message)
         kinds = {**kinds, **{node.pool: node.kind for node in settings.nodes}}
         for pool, file in _policy_files(settings).items():
-            if kind := settings.pool(pool).kind or kinds.get(pool):
-                require_valid(load_policy(kind, load(file)))
+            if pool_kind := settings.pool(pool).kind or kinds.get(pool):
+                require_valid(load_policy(pool_kind, load(file)))
         return LoadedConfig(settings=settings, digests={**loaded.digests, **before})
 
     def changed(self, loaded: LoadedConfig) -> list[Path]:
         """The files whose content differs from what was `loaded`. Only those with a new timestamp are read."""
-        return [
-            path for path, digest in self._digests(loaded.digests).items() if digest != loaded.digests[path]
-        ]
+        paths = [*loaded.digests, *kind_paths(loaded.kind_files.folder).values()]
+        return [path for path, digest in self._digests(paths).items() if digest != loaded.digests.get(path)]
 
     def _digests(self, paths: Iterable[Path]) -> Digests:
         return {path: self._digest(path) for path in paths}

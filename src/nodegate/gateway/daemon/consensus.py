@@ -9,14 +9,15 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Literal, TypeVar
+from typing import Literal, TypeVar, cast
 
 from pydantic import BaseModel, ValidationError
 
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model import (
     BlockParameter,
     BlockRef,
+    BlockReport,
     Check,
     Evidence,
     Intent,
@@ -26,6 +27,7 @@ from nodegate.common.model import (
     PoolView,
     by_pool,
 )
+from nodegate.common.ports import BlockReader
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
@@ -37,8 +39,9 @@ from nodegate.core.health.consensus.log_retention import LogLimit
 from nodegate.core.health.consensus.pool import PoolState, Round, candidates_of
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.gateway.daemon.chains import MAX_FORMER_POOLS
+from nodegate.nodes.kinds import adapter_of, adapters, conventions_of
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks import BLOCK_CHECKS, evm, evm_capabilities
+from nodegate.nodes.kinds.checks import evm, evm_capabilities
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import converse
 from nodegate.nodes.probe.target import Subject
@@ -120,6 +123,10 @@ class ConsensusChecker:
         self._saved: dict[str, _PoolRecord] = {}
         self._addresses: dict[str, str | None] = {}
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_NODES)
+        self._block_reading_kinds = {
+            kind for kind, each in adapters().items() if isinstance(each, BlockReader)
+        }
+        self._failing_kinds: set[str] = set()
         self.faults: tuple[str, ...] = ()
 
     def load(self) -> None:
@@ -151,7 +158,7 @@ class ConsensusChecker:
         """Add each pool's consensus to `facts`, whose health must be that from probes alone."""
         views, pools = dict(facts.judgement.pools), {}
         for name, nodes in by_pool(
-            node for node in facts.inventory.nodes if node.kind in BLOCK_CHECKS
+            node for node in facts.inventory.nodes if node.kind in self._block_reading_kinds
         ).items():
             if name not in facts.criteria or self._settings.pool(name).checks == "none":
                 continue
@@ -202,14 +209,17 @@ class ConsensusChecker:
     def _next_round(self, name: str, pool: _Pool) -> Round | None:
         if not pool.is_probed:
             return None
-        depth = self._settings.pool(name).finality_depth
+        settings = self._settings.pool(name)
+        depth = conventions_of(pool.nodes[0].kind).finality_depth
+        if depth is None or "finality_depth" in settings.model_fields_set:
+            depth = settings.finality_depth
         return pool.state.next_round(
             pool.candidates, pool.view, unit=pool.unit, finality_depth=depth, now=self._clock.now()
         )
 
     async def _run_round(self, pool: _Pool, planned: Round, exchanger: Exchanger) -> None:
         found = await self._ask_all(
-            exchanger, planned.members, lambda each, node: BLOCK_CHECKS[node.kind](node, planned.heights)
+            exchanger, planned.members, lambda each, node: _read_blocks(node, planned.heights)
         )
         reports = {name: report for name, report in found.items() if report.hashes}
         spot, responses = None, dict[str, dict[Check, Evidence]]()
@@ -296,6 +306,12 @@ class ConsensusChecker:
                 result, calls = await converse(conversation(node), node, exchanger, target, deadline)
             except Unavailable:  # a local failure, which the probes log
                 return None
+            except Exception as error:  # a plug-in or a kind file must not stop the checks of other pools
+                if node.kind not in self._failing_kinds:
+                    self._failing_kinds.add(node.kind)
+                    trace = None if isinstance(error, Malformed) else error
+                    log.error("node %s cannot be compared with its pool: %s", node_id, error, exc_info=trace)
+                return None
         self._count_calls(node_id, calls)
         return result
 
@@ -337,6 +353,15 @@ class ConsensusChecker:
             self.faults = (str(error),)
         else:
             self._saved, self.faults = records, ()
+
+
+def _read_blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+    report: object = yield from cast(BlockReader, adapter_of(node.kind)).blocks(node, heights)
+    if not isinstance(report, BlockReport) or not all(
+        type(height) is int and isinstance(each, str) for height, each in report.hashes.items()
+    ):
+        raise Malformed(f"the kind {node.kind} has not returned a BlockReport with hashes by height")
+    return report
 
 
 def _record(pool: _Pool) -> _PoolRecord:

@@ -18,6 +18,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NodegateError, Refused, Unavailable, Unsafe
+from nodegate.common.kind_files import use_kind_files
 from nodegate.common.model.actor import AUTOMATIC, Actor, ActorType
 from nodegate.common.settings import Settings
 from nodegate.common.settings.changes import reloadable, setting_changes
@@ -30,7 +31,10 @@ from nodegate.gateway.wiring.jobs import Run, banner, run_all
 from nodegate.haproxy.runtime.alive import until
 from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.monitoring.telemetry.events import Kind, event
+from nodegate.nodes.kinds import adapters, adapters_with
 from nodegate.nodes.kinds import faults as kind_faults
+from nodegate.nodes.kinds.files.adapter import FileKind
+from nodegate.nodes.probe.inspection import require_readable
 from nodegate.web.api.app import create_app
 from nodegate.web.api.listen import bind_listener, serve
 from nodegate.web.dashboard.mount import Dashboard
@@ -100,6 +104,7 @@ class Supervisor(Reloader):
             kinds = {node.pool: node.kind for node in self._context.snapshot().nodes}
             try:
                 loaded = await asyncio.to_thread(self._source.load, kinds)
+                await self._try_changed_probes(loaded)
                 result = asyncio.get_running_loop().create_future()
                 self._pending = (loaded, result)
                 self._interrupt.set()
@@ -112,6 +117,20 @@ class Supervisor(Reloader):
                 raise Unsafe(f"{error}\nnot reloaded: the previous configuration stays active") from error
             self._last_error = ""
             return document
+
+    async def _try_changed_probes(self, loaded: LoadedConfig) -> None:
+        """Raise BadDocument if a kind file's new `[probe]` fails on healthy nodes, which it would all mark as down."""
+        snapshot = self._context.snapshot()
+        healthy = [
+            subject
+            for name, health in snapshot.judgement.verdicts.items()
+            if health.status.is_healthy and (subject := self._daemon.reconciler.prober.subject(name))
+        ]
+        for kind, new in adapters_with(loaded.kind_files).items():
+            old = adapters().get(kind)
+            if isinstance(new, FileKind) and isinstance(old, FileKind) and new.probe != old.probe:
+                of_kind = [each for each in healthy if each.node.kind == kind]
+                await require_readable(new, of_kind, self._daemon.settings.probe)
 
     def notes(self) -> tuple[str, ...]:
         """Where the running configuration differs from the files."""
@@ -222,11 +241,14 @@ class Supervisor(Reloader):
             for path, digest in loaded.digests.items()
             if self._loaded.digests.get(path, digest) != digest
         ]
+        kind_changes = _added_and_removed_kind_files(self._loaded, loaded)
         await old.alerting.end()
         await self._resources.aclose()
+        use_kind_files(loaded.kind_files)
         try:
             await self._succeed(old, settings, force_reload=bool({*files} & {*haproxy_files(settings)}))
         except Exception as error:
+            use_kind_files(self._loaded.kind_files)
             await self._roll_back(old)
             if isinstance(error, NodegateError):
                 raise
@@ -238,6 +260,7 @@ class Supervisor(Reloader):
         changes = [
             *map(str, setting_changes(old.settings, settings)),
             *(f"{path}: changed" for path in files if path != self._source.path),
+            *kind_changes,
         ]
         document = ReloadDocument(
             file=str(self._source.path),
@@ -285,6 +308,15 @@ class Supervisor(Reloader):
         log.log(logging.INFO if kind is Kind.RELOADED else logging.ERROR, "%s", text)
         with acting(self._reloaded_by):
             self._context.audit(kind, "gateway", text, **data)
+
+
+def _added_and_removed_kind_files(old: LoadedConfig, new: LoadedConfig) -> list[str]:
+    before = old.kind_files.documents.keys()
+    after = new.kind_files.documents.keys()
+    return [
+        f"{new.kind_files.folder}/{kind}.toml: {'added' if kind in after else 'removed'}"
+        for kind in sorted(before ^ after)
+    ]
 
 
 @contextmanager

@@ -1,20 +1,24 @@
 """Adapters for the kinds of node: which probe requests to send, and how to parse the responses. Pure.
 
-They are loaded from the entry point group `nodegate.protocols` (the name is the kind), so plug-ins can add kinds."""
+They are loaded from the entry point group `nodegate.protocols` (the name is the kind), so plug-ins can add kinds, and
+from kind files (`nodegate.common.kind_files`)."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import cache
+from functools import cache, lru_cache
 from importlib.metadata import EntryPoint
 from types import MappingProxyType
 from typing import cast
 
-from nodegate.common.errors import Malformed, NotFound
+from nodegate.common.documents import Document, parse
+from nodegate.common.errors import BadDocument, Malformed, NotFound
+from nodegate.common.kind_files import KindFiles, active_kind_files, built_in_kind_files
 from nodegate.common.kind_names import installed_plugins, package_name, package_of, unknown_kind_message
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Traffic
 from nodegate.common.ports import Adapter, Conventions
+from nodegate.nodes.kinds.files.adapter import FileKind, file_kind
 
 PACKAGE = "nodegate"
 
@@ -25,11 +29,21 @@ _TYPES: Mapping[str, type] = {"traffic": Traffic, "criteria": Criteria, "convent
 """Required types of an adapter's attributes; `conventions` is optional."""
 
 
-@cache
 def adapters() -> Mapping[str, Adapter]:
-    """All installed adapters by kind, sorted by name. A broken plug-in gets a `BrokenKind`, so that its nodes are
-    down with a reason and other kinds keep working."""
-    found: dict[str, Adapter] = {}
+    """All installed adapters by kind, sorted by name. A broken plug-in or kind file gets a `BrokenKind`, so that its
+    nodes are down with a reason and other kinds keep working."""
+    return adapters_with(active_kind_files())
+
+
+@lru_cache(maxsize=2)  # the active files, and those that a reload tries
+def adapters_with(files: KindFiles) -> Mapping[str, Adapter]:
+    """The adapters, given the operator's kind `files`. Those and plug-ins replace a built-in kind file of their name."""
+    found: dict[str, Adapter] = {kind: _built_in_kind(kind) for kind in built_in_kind_files()}
+    for kind, document in files.documents.items():
+        try:
+            found[kind] = load_kind_file(kind, document)
+        except BadDocument as error:
+            found[kind] = BrokenKind(kind, "; ".join(map(str, error.faults)))
     for kind, points in installed_plugins().items():
         own = [point for point in points if package_name(point) == PACKAGE]
         if len(points) > 1 and not own:
@@ -39,7 +53,23 @@ def adapters() -> Mapping[str, Adapter]:
             )
         else:
             found[kind] = _load_adapter(*(own or points)[:1])
-    return MappingProxyType(found)
+    return MappingProxyType(dict(sorted(found.items())))
+
+
+@cache
+def _built_in_kind(kind: str) -> FileKind:
+    path = built_in_kind_files()[kind]
+    return file_kind(kind, parse(path.read_text(encoding="utf-8"), file=f"defaults/{path.name}"))
+
+
+def load_kind_file(kind: str, document: Document | BadDocument) -> FileKind:
+    """The adapter for one of `KindFiles.documents`. Raises BadDocument."""
+    if isinstance(document, BadDocument):
+        raise BadDocument(document.faults)
+    if kind in installed_plugins():
+        message = f"the package {package_of(kind)} provides the node kind {kind!r}; rename the file"
+        raise BadDocument.at(document.file, message)
+    return file_kind(kind, document)
 
 
 def faults() -> tuple[str, ...]:
@@ -115,7 +145,7 @@ def typical_request(kind: str) -> Question:
 
 
 class BrokenKind:
-    """Placeholder for a kind that cannot be loaded; `fault` describes the problem with its package."""
+    """Placeholder for a kind that cannot be loaded; `fault` describes the problem with its package or file."""
 
     traffic = Traffic()
     criteria = Criteria()

@@ -18,6 +18,7 @@ from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Sec
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import beacon_history
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, OptionValidator, ProbeResult, whole_number
+from nodegate.nodes.kinds.checks import beacon as checks
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_quantity, parse_object, part, quantity
 
 SYNCING: Final = "/eth/v1/node/syncing"
@@ -25,7 +26,7 @@ VERSION: Final = "/eth/v1/node/version"
 PEERS: Final = "/eth/v1/node/peer_count"
 CONTRACT: Final = "/eth/v1/config/deposit_contract"
 """The source of the chain id; the full configuration is large."""
-FINALITY: Final = "/eth/v1/beacon/states/head/finality_checkpoints"
+FINALITY: Final = checks.FINALITY
 OPTIONAL_PATHS: Final = (VERSION, PEERS, CONTRACT, FINALITY)
 
 SLOTS_PER_EPOCH: Final = 32
@@ -57,6 +58,8 @@ class Beacon(KindAdapter):
         "max_unfinalized": whole_number,
         beacon_history.FIRST_BLOCK: whole_number,
     }
+
+    blocks = staticmethod(checks.blocks)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Request the sync status, then the optional endpoints, then the node's oldest blocks."""

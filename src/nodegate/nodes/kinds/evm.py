@@ -31,6 +31,7 @@ from nodegate.nodes.kinds.adapter import (
     boolean,
     is_on,
 )
+from nodegate.nodes.kinds.checks import evm as checks
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, optional_hash, optional_quantity, parse, quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
@@ -104,6 +105,8 @@ class Evm(KindAdapter):
         **evm_websocket.OPTIONS,
         **evm_history.OPTIONS,
     }
+
+    blocks = staticmethod(checks.blocks)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Send the calls, then the health check (wasp only), then the history calls unless their results are known.

@@ -10,12 +10,22 @@ list is public; `peer_id` is the node's peer ID, by which the gateway recognises
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Seconds, Traffic
+from nodegate.common.model import (
+    Answer,
+    BlockReport,
+    Criteria,
+    Instant,
+    Node,
+    Question,
+    Reading,
+    Seconds,
+    Traffic,
+)
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import (
@@ -27,6 +37,8 @@ from nodegate.nodes.kinds.adapter import (
     is_on,
     must_be,
 )
+from nodegate.nodes.kinds.checks.documents import dig, document_of, get
+from nodegate.nodes.kinds.checks.iota import final_blocks
 from nodegate.nodes.kinds.iri import REMOTE_POW
 
 INFO: Final[Mapping[int, str]] = {2: "/api/core/v2/info", 1: "/api/v1/info"}
@@ -71,6 +83,19 @@ class Hornet(KindAdapter):
             lambda value: isinstance(value, str) and value.isascii() and value.isalnum(),
         ),
     }
+
+    def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+        """HORNET 2 returns a milestone without its id, which only the next milestone or the node's info has."""
+        if node.options.get("generation") == 1:
+            responses = yield tuple(get(f"/api/v1/milestones/{height}") for height in heights)
+            milestones = (dig(document_of(response), "data") for response in responses)
+            return final_blocks((dig(each, "index"), dig(each, "messageId")) for each in milestones)
+        paths = (f"/api/core/v2/milestones/by-index/{height + 1}" for height in heights)
+        info, *following = yield (get(INFO[2]), *map(get, paths))
+        confirmed = dig(document_of(info), "status", "confirmedMilestone")
+        previous = (dig(document_of(response), "previousMilestoneId") for response in following)
+        latest = dig(confirmed, "index"), dig(confirmed, "milestoneId")
+        return final_blocks((*zip(heights, previous, strict=True), latest))
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Request the info of either generation, then the optional endpoints."""

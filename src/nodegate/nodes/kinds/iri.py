@@ -11,12 +11,22 @@ Options: `check_exposed` (default false) also tries the commands that should be 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Scalar, Seconds, Traffic
+from nodegate.common.model import (
+    Answer,
+    BlockReport,
+    Criteria,
+    Node,
+    Question,
+    Reading,
+    Scalar,
+    Seconds,
+    Traffic,
+)
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import (
@@ -29,6 +39,8 @@ from nodegate.nodes.kinds.adapter import (
     must_be,
     whole_number,
 )
+from nodegate.nodes.kinds.checks.documents import dig, document_of
+from nodegate.nodes.kinds.checks.iota import final_blocks
 
 ATTACH = "attachToTangle"
 INTERRUPT = "interruptAttachingToTangle"
@@ -76,6 +88,13 @@ class Iri(KindAdapter):
         "api_version": must_be('a short string such as "1"', _is_header),
         "maxconn_pow": whole_number,
     }
+
+    def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+        """IRI names only its latest solid milestone, so nodes are compared while they are level."""
+        (response,) = yield (_command(node, "getNodeInfo"),)
+        info = document_of(response)
+        latest = dig(info, "latestSolidSubtangleMilestoneIndex"), dig(info, "latestSolidSubtangleMilestone")
+        return final_blocks([latest])
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Send getNodeInfo, then the commands that may be blocked. Those are optional, and some take seconds."""

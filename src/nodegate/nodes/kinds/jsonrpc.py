@@ -1,4 +1,4 @@
-"""JSON-RPC 2.0 over HTTP: encodes calls and parses responses, batched or single.
+"""JSON-RPC over HTTP: encodes calls and parses responses, batched or single.
 
 A call's id is its position, counted from 1. Unambiguous deviations are tolerated: an id returned as a string, replies
 in any order, `"error": null` next to a result, an error that is a plain string, a missing `jsonrpc`. Ambiguous ones are
@@ -21,7 +21,8 @@ HEADERS = {"Content-Type": "application/json", "Accept": "application/json"}
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Call:
     method: str
-    params: tuple[Any, ...] = ()
+    params: Sequence[Any] | dict[str, Any] = ()
+    version: str = "2.0"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +85,7 @@ def parse_single(call: Call, response: Answer) -> Reply:
 
 
 def _request(call: Call, number: int) -> dict[str, Any]:
-    return {"jsonrpc": "2.0", "id": number, "method": call.method, "params": list(call.params)}
+    return {"jsonrpc": call.version, "id": number, "method": call.method, "params": call.params}
 
 
 def _http_request(body: Any) -> Question:

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import cache
+from functools import lru_cache
 from importlib import resources
 from pathlib import Path
 from typing import Any
 
 from nodegate.common.documents import Document, load, parse, validate
 from nodegate.common.errors import BadDocument
+from nodegate.common.kind_files import KindFiles, active_kind_files
 from nodegate.common.kind_names import package_of
 from nodegate.core.policy.compatibility import adapt_shipped, prefer_own_routes
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
 from nodegate.core.policy.values import Policy
-from nodegate.nodes.kinds import conventions_of
+from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.error_tables import merged_errors, with_shipped_errors
+from nodegate.nodes.kinds.files.adapter import FileKind
 
 FALLBACK_POLICY = ("nodegate.nodes.kinds", "http.toml")
 """The fallback policy for kinds that ship none; it allows almost nothing."""
@@ -29,6 +31,8 @@ DEFAULT_BUDGET = (6000, 18_000)
 
 def default_document(kind: str) -> Document:
     """The shipped document of `kind`, else of `http`. Raises BadDocument, naming the package."""
+    if isinstance(adapter := adapters().get(kind), FileKind):
+        return adapter.policy
     resource = conventions_of(kind).policy
     try:
         return _shipped(kind, *(resource or FALLBACK_POLICY))
@@ -81,14 +85,20 @@ def _with_default_chain(base: Document, own: Document | None) -> Document:
 
 def _layered(kind: str, base: Document, own: Document) -> Layered:
     merged = {**merge(base.data, own.data), **merged_errors(base.data, own.data), "kind": kind}
-    budget = BUDGETS.get(kind if conventions_of(kind).policy else "http", DEFAULT_BUDGET)
+    has_own_policy = conventions_of(kind).policy or isinstance(adapters().get(kind), FileKind)
+    budget = BUDGETS.get(kind if has_own_policy else "http", DEFAULT_BUDGET)
     return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
 
 
-@cache
 def idempotent_methods(kind: str) -> frozenset[str]:
     """Methods that the shipped policy of `kind` allows to be retried on another node, for pools without a policy.
     Methods with a `feature` are excluded: only a policy can route them to suitable nodes."""
+    return _idempotent_methods(kind, active_kind_files())
+
+
+@lru_cache
+def _idempotent_methods(kind: str, files: KindFiles) -> frozenset[str]:
+    """`files` are only part of the cache key: a reload may change a kind's policy."""
     try:
         methods = load_policy(kind).policy.methods
     except BadDocument:

@@ -25,6 +25,7 @@ from nodegate.nodes.kinds.adapter import (
     boolean,
     is_on,
 )
+from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
 
@@ -71,6 +72,8 @@ class Rebased(KindAdapter):
     )
 
     _options: Mapping[str, OptionValidator] = {"history": boolean, "version": boolean}
+
+    blocks = staticmethod(iota.checkpoints)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         """Request the latest checkpoint, under another method name if necessary, then the rest. Of the rest, only a

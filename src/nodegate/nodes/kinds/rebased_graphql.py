@@ -12,6 +12,7 @@ from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Rea
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.rebased import PEERS
 
 _QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} availableRange{first{sequenceNumber}}}"
@@ -31,6 +32,8 @@ class RebasedGraphql(KindAdapter):
         label="IOTA Rebased (GraphQL)",
         peers=PEERS,
     )
+
+    blocks = staticmethod(iota.graphql_checkpoints)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         body = json.dumps({"query": _QUERY}).encode()

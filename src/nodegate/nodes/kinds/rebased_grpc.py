@@ -11,6 +11,7 @@ from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Rea
 from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.nodes.kinds.checks import iota
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, quote
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 from nodegate.nodes.kinds.rebased import PEERS
@@ -49,6 +50,8 @@ class RebasedGrpc(KindAdapter):
         label="IOTA Rebased (gRPC)",
         peers=PEERS,
     )
+
+    blocks = staticmethod(iota.grpc_checkpoints)
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         mask = b"".join(protobuf.field(1, name.encode()) for name in _MASK)

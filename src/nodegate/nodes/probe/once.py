@@ -100,11 +100,11 @@ async def converse(
     conversation: Conversation[Result], node: Node, exchanger: Exchanger, target: Target, deadline: Deadline
 ) -> tuple[Result, int]:
     """Run a conversation whose requests are all optional; return its result, and the calls that a provider counts.
-    Raises Unavailable if this machine cannot probe."""
+    Raises Unavailable if this machine cannot probe, Malformed if the conversation does not end, and its own errors."""
     calls = 0
     try:
         requests = next(conversation)
-        while True:
+        for _ in range(MAX_REQUESTS):
             results = await _send_all(
                 exchanger, target, [replace(each, optional=True) for each in requests], deadline
             )
@@ -119,6 +119,7 @@ async def converse(
             )
     except StopIteration as stop:
         return stop.value, calls
+    raise Malformed(f"the conversation has not ended after {MAX_REQUESTS} steps")
 
 
 def failed_observation(node: Node, clock: Clock, began: Instant, text: str) -> Observation:

@@ -32,7 +32,7 @@ def installed(monkeypatch: pytest.MonkeyPatch) -> Any:
 
 def forget() -> None:
     kinds.installed_plugins.cache_clear()
-    protocols.adapters.cache_clear()
+    protocols.adapters_with.cache_clear()
 
 
 def a_point(name: str, value: str) -> EntryPoint:
@@ -48,7 +48,7 @@ def test_the_kinds_that_come_with_nodegate_are_found() -> None:
 
 def test_an_unknown_kind_names_the_known_ones() -> None:
     with pytest.raises(
-        NotFound, match="'btc' is not a kind of node; known: beacon, evm, hornet, http, iri, rebased"
+        NotFound, match=r"'btc' is not a kind of node; known: beacon, .*evm, hornet, http, iri, rebased"
     ):
         protocols.adapter_of("btc")
 

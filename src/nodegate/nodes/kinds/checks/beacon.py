@@ -7,10 +7,11 @@ from typing import Any, Final
 
 from nodegate.common.model import NO_BLOCK, BlockRef, BlockReport, Node
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.beacon import FINALITY
 from nodegate.nodes.kinds.beacon_history import HEADERS
 from nodegate.nodes.kinds.checks.documents import dig, document_of, get
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
+
+FINALITY: Final = "/eth/v1/beacon/states/head/finality_checkpoints"
 
 MAX_SKIPPED_DEPTH: Final = 32
 """Status 404 means an empty slot only this close to the head: after a checkpoint sync a node lacks older blocks."""

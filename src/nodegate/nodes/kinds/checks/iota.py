@@ -8,11 +8,10 @@ from typing import Any, Final
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, BlockRef, BlockReport, Node, Question
-from nodegate.nodes.kinds import hornet, protobuf
+from nodegate.nodes.kinds import protobuf
 from nodegate.nodes.kinds.adapter import Conversation
-from nodegate.nodes.kinds.checks.documents import dig, document_of, get
+from nodegate.nodes.kinds.checks.documents import dig, document_of
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
-from nodegate.nodes.kinds.iri import Iri
 from nodegate.nodes.kinds.jsonrpc import HEADERS, Call, parse_single, single
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES
 
@@ -20,7 +19,7 @@ _GET_CHECKPOINT: Final = "/iota.grpc.v1.ledger_service.LedgerService/GetCheckpoi
 _GRPC_HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
 
 
-def _report(found: Iterable[tuple[Any, Any]]) -> BlockReport:
+def final_blocks(found: Iterable[tuple[Any, Any]]) -> BlockReport:
     """The report with the valid pairs of height and hash."""
     pairs = ((optional_quantity(height), optional_hash(each)) for height, each in found)
     hashes = {height: each for height, each in pairs if height is not None and each is not None}
@@ -33,7 +32,7 @@ def checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]
     calls = [Call(method="iota_getCheckpoint", params=(str(height),)) for height in heights]
     responses = yield tuple(map(single, calls))
     results = (reply.result for reply in map(parse_single, calls, responses))
-    return _report((dig(each, "sequenceNumber"), dig(each, "digest")) for each in results)
+    return final_blocks((dig(each, "sequenceNumber"), dig(each, "digest")) for each in results)
 
 
 def graphql_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
@@ -41,7 +40,7 @@ def graphql_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[Bloc
     fields = " ".join(f"c{each}:checkpoint(id:{{sequenceNumber:{each}}}){{digest}}" for each in heights)
     (response,) = yield (Question(headers=HEADERS, body=json.dumps({"query": f"{{{fields}}}"}).encode()),)
     document = document_of(response)
-    return _report((height, dig(document, "data", f"c{height}", "digest")) for height in heights)
+    return final_blocks((height, dig(document, "data", f"c{height}", "digest")) for height in heights)
 
 
 def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
@@ -53,7 +52,7 @@ def grpc_checkpoints(node: Node, heights: Sequence[int]) -> Conversation[BlockRe
         Question(path=_GET_CHECKPOINT, headers=_GRPC_HEADERS, body=body, http2=True, parallel=True)
         for body in bodies
     )
-    return _report(zip(heights, map(_grpc_digest, responses), strict=True))
+    return final_blocks(zip(heights, map(_grpc_digest, responses), strict=True))
 
 
 def _grpc_digest(response: Answer) -> str | None:
@@ -66,27 +65,3 @@ def _grpc_digest(response: Answer) -> str | None:
     except Malformed:
         return None
     return f"0x{value.hex()}" if isinstance(value, bytes) else None
-
-
-def hornet_milestones(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-    """HORNET 2 returns a milestone without its id, which only the next milestone or the node's info has."""
-    if node.options.get("generation") == 1:
-        responses = yield tuple(get(f"/api/v1/milestones/{height}") for height in heights)
-        milestones = (dig(document_of(response), "data") for response in responses)
-        return _report((dig(each, "index"), dig(each, "messageId")) for each in milestones)
-    paths = (f"/api/core/v2/milestones/by-index/{height + 1}" for height in heights)
-    info, *following = yield (get(hornet.INFO[2]), *map(get, paths))
-    confirmed = dig(document_of(info), "status", "confirmedMilestone")
-    previous = (dig(document_of(response), "previousMilestoneId") for response in following)
-    latest = dig(confirmed, "index"), dig(confirmed, "milestoneId")
-    return _report((*zip(heights, previous, strict=True), latest))
-
-
-def iri_milestone(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
-    """IRI names only its latest solid milestone, so nodes are compared while they are level."""
-    del heights
-    (response,) = yield Iri().ask(node, ())
-    info = document_of(response)
-    return _report(
-        [(dig(info, "latestSolidSubtangleMilestoneIndex"), dig(info, "latestSolidSubtangleMilestone"))]
-    )

@@ -9,8 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model import NO_BLOCK, Answer, BlockRef, BlockReport, Node, Question, Scalar, Seconds
-from nodegate.nodes.kinds.checks import BLOCK_CHECKS
+from nodegate.common.ports import BlockReader
+from nodegate.nodes.kinds import adapters
 
+READERS = {kind: each for kind, each in adapters().items() if isinstance(each, BlockReader)}
 ROOT, OTHER = "0x" + "ab" * 32, "0x" + "cd" * 32
 
 
@@ -18,7 +20,7 @@ def report_of(
     kind: str, heights: tuple[int, ...], respond: Callable[[Question], Any], **options: Scalar
 ) -> BlockReport:
     """The report of a node that responds with these documents, or with status 404 for None."""
-    conversation = BLOCK_CHECKS[kind](Node(id="a", url="http://a", kind=kind, options=options), heights)
+    conversation = READERS[kind].blocks(Node(id="a", url="http://a", kind=kind, options=options), heights)
     try:
         requests = next(conversation)
         while True:
@@ -68,7 +70,11 @@ DOCUMENTS = st.recursive(
 )
 
 
-@pytest.mark.parametrize("kind", BLOCK_CHECKS)
+def test_every_built_in_kind_with_a_chain_has_fork_detection() -> None:
+    assert adapters().keys() - READERS.keys() == {"http"}
+
+
+@pytest.mark.parametrize("kind", READERS)
 @given(document=DOCUMENTS)
 def test_any_response_gives_a_report_with_printable_hashes(kind: str, document: object) -> None:
     assert all(each.isalnum() for each in report_of(kind, (1,), lambda each: document).hashes.values())

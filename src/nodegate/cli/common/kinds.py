@@ -1,0 +1,53 @@
+"""Selects the operator's kind files for a command."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from nodegate.common.errors import BadDocument, Fault
+from nodegate.common.kind_files import (
+    FOLDER_VARIABLE,
+    KindFiles,
+    kind_folder,
+    read_kind_files,
+    use_kind_files,
+)
+from nodegate.gateway.daemon.state import StateDir, default_state_dir
+
+
+def use_gateway_kinds(state: Path | None) -> None:
+    """Use the kind files of the gateway with the state directory `state` (None: the default one). An invalid file
+    fails only the commands that need its kind."""
+    try:
+        recorded = StateDir(state or default_state_dir(os.environ)).config.read_text(encoding="utf-8").strip()
+    except (OSError, UnicodeDecodeError):
+        recorded = ""
+    use_kind_files(read_kind_files(kind_folder(Path(recorded) if recorded else None, os.environ)))
+
+
+def use_config_kinds(config: Path | None, environ: Mapping[str, str]) -> None:
+    """Use the kind files that belong to the nodegate.toml at `config`. Raises BadDocument with all their errors."""
+    folder = kind_folder(config, environ)
+    if folder is not None and environ.get(FOLDER_VARIABLE) and not os.path.isdir(folder):
+        raise BadDocument.at(FOLDER_VARIABLE, f"{folder} is not a folder")
+    use_checked_kinds(read_kind_files(folder))
+
+
+def use_checked_kinds(files: KindFiles) -> None:
+    """Use `files`. Raises BadDocument with all their errors, including those in their policies."""
+    from nodegate.core.policy.check import require_valid
+    from nodegate.nodes.kinds import load_kind_file
+    from nodegate.nodes.kinds.policies import load_policy
+
+    use_kind_files(files)
+    faults: list[Fault] = []
+    for kind, document in files.documents.items():
+        try:
+            load_kind_file(kind, document)
+            require_valid(load_policy(kind))
+        except BadDocument as error:
+            faults += error.faults
+    if faults:
+        raise BadDocument(faults)

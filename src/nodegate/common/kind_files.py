@@ -1,0 +1,88 @@
+"""Finds kind files, and holds those of the operator that this process uses. `nodegate.nodes.kinds` interprets them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+
+from nodegate.common.documents import Document, load
+from nodegate.common.errors import BadDocument
+
+FOLDER = "kinds"
+"""The folder beside nodegate.toml."""
+FOLDER_VARIABLE = "NODEGATE_KINDS"
+
+_BUILT_IN_FOLDER = Path(__file__).parents[1] / "nodes" / "kinds"
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class KindFiles:
+    """The operator's kind files as they were read from `folder`: by kind, the document or why it is unreadable."""
+
+    folder: Path | None = None
+    documents: Mapping[str, Document | BadDocument] = field(default_factory=dict)
+
+
+def kind_folder(config: Path | None, environ: Mapping[str, str]) -> Path | None:
+    """The folder of the kind files that belong to the nodegate.toml at `config`. It need not exist."""
+    if named := environ.get(FOLDER_VARIABLE):
+        return Path(named).expanduser().absolute()
+    return None if config is None else config.expanduser().absolute().parent / FOLDER
+
+
+def kind_paths(folder: Path | None) -> dict[str, Path]:
+    """The kind files in `folder`, by kind. Hidden files are those of editors."""
+    try:
+        paths = [] if folder is None else sorted(folder.glob("[!.]*.toml"))
+    except OSError:
+        return {}
+    return {path.stem: path for path in paths}
+
+
+def read_kind_files(folder: Path | None) -> KindFiles:
+    documents: dict[str, Document | BadDocument] = {}
+    for kind, path in kind_paths(folder).items():
+        try:
+            documents[kind] = load(path)
+        except BadDocument as error:
+            documents[kind] = error
+    return KindFiles(folder, documents)
+
+
+@cache
+def built_in_kind_files() -> Mapping[str, Path]:
+    """The shipped kind files, by kind. The other files in their folder are the policies of kinds written in Python."""
+    paths = kind_paths(_BUILT_IN_FOLDER)
+    return {kind: path for kind, path in paths.items() if b"\n[probe]" in path.read_bytes()}
+
+
+@dataclass(slots=True)
+class _Slot:
+    files: KindFiles
+
+
+_PROCESS_SLOT = _Slot(KindFiles())
+_slot = ContextVar("kind_files", default=_PROCESS_SLOT)
+
+
+def active_kind_files() -> KindFiles:
+    return _slot.get().files
+
+
+def use_kind_files(files: KindFiles) -> None:
+    """Make `files` the active ones in all threads, or only within the enclosing `kind_files_on_trial`."""
+    _slot.get().files = files
+
+
+@contextmanager
+def kind_files_on_trial() -> Iterator[None]:
+    """Confine `use_kind_files` to this block, so that a reload can validate new files while the old ones serve."""
+    token = _slot.set(_Slot(active_kind_files()))
+    try:
+        yield
+    finally:
+        _slot.reset(token)

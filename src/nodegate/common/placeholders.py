@@ -1,0 +1,57 @@
+"""Request templates and response paths, as kind files and policies write them. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import quote
+
+PLACEHOLDER = re.compile(r"\{[\w:]+\}")
+HEX_HEIGHT = "{height:hex}"
+HEIGHT_PLACEHOLDERS = frozenset({"{height}", "{height:decimal}", HEX_HEIGHT})
+PREVIOUS = "{previous}"
+NULL = "{null}"
+"""JSON's null, which TOML cannot express."""
+
+
+def fill(template: Any, height: int, previous: Any = None) -> Any:
+    """A copy of the JSON value `template`, with a value in place of each string that is a placeholder."""
+    if isinstance(template, list | tuple):
+        return [fill(each, height, previous) for each in template]
+    if isinstance(template, Mapping):
+        return {name: fill(each, height, previous) for name, each in template.items()}
+    values = {
+        "{height}": height,
+        "{height:decimal}": str(height),
+        HEX_HEIGHT: hex(height),
+        PREVIOUS: previous,
+        NULL: None,
+    }
+    return values.get(template, template)
+
+
+def fill_url(template: str, height: int, previous: Any = None) -> str:
+    """A path and query with its placeholders replaced by percent-encoded values."""
+    return PLACEHOLDER.sub(
+        lambda found: quote(str(fill(found[0], height, previous)), safe="", errors="replace"), template
+    )
+
+
+def placeholders_in(template: Any) -> set[str]:
+    """Everything in the strings of a JSON value that looks like a placeholder."""
+    if isinstance(template, Mapping):
+        template = list(template.values())
+    if isinstance(template, list | tuple):
+        return {name for each in template for name in placeholders_in(each)}
+    return set(PLACEHOLDER.findall(template)) if isinstance(template, str) else set()
+
+
+def dig(value: Any, path: str) -> Any:
+    """The value at a path such as `blocks.0.hash`; None if there is none. The empty path is the value itself."""
+    for name in path.split(".") if path else ():
+        if isinstance(value, list) and name.isdecimal():
+            value = value[int(name)] if int(name) < len(value) else None
+        else:
+            value = value.get(name) if isinstance(value, dict) else None
+    return value

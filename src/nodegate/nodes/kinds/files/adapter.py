@@ -1,0 +1,169 @@
+"""The adapter of a kind file."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import PurePath
+from typing import Any
+
+from nodegate.common.documents import Document
+from nodegate.common.errors import Fault, Malformed
+from nodegate.common.model import BlockRef, BlockReport, Criteria, Node, Reading, Traffic
+from nodegate.common.ports import Conventions
+from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
+from nodegate.nodes.kinds.files.reader import Outcome, Reader, Wanted
+from nodegate.nodes.kinds.files.schema import parse_kind_file, policy_of
+
+_HEIGHT = Wanted("height")
+_FORK_DETECTION_KEYS = ("finalized", "hash_at")
+"""The reads that probes leave out."""
+
+_SOFTWARE = re.compile(r"/?(?P<app>.*?)[/: -]?v?(?P<version>\d+\.\d[\w.+-]*)")
+"""`/Satoshi:27.0.0/`, `v0.38.12`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InspectedValue:
+    """What a key of `[probe]` has read from a node: a `value`, or a `fault` with the key's line."""
+
+    key: str
+    value: Any = None
+    fault: Fault | None = None
+    optional: bool = False
+
+
+class FileKind(KindAdapter):
+    """Raises BadDocument for an invalid `document`, except for errors in its policy, which `load_policy` finds."""
+
+    def __init__(self, kind: str, document: Document) -> None:
+        file = parse_kind_file(kind, document)
+        self.kind = kind
+        self.probe = file.probe
+        self.policy = policy_of(kind, file.probe, document)
+        self._document = document
+        is_jsonrpc = self.policy.data["form"] == "jsonrpc"
+        self.traffic = Traffic(
+            affinity=True,
+            method_key="method" if is_jsonrpc else None,
+            api_path=file.node.api_path,
+            socket_path=file.node.socket_path,
+        )
+        self.criteria = Criteria(unit=file.node.unit, chain_names=file.probe.chains, **dict(file.health))
+        self.conventions = Conventions(
+            port=file.node.port,
+            headers={"Content-Type": "application/json"} if is_jsonrpc else {},
+            guarded=True,
+            label=file.node.label or "",
+            peers=f"nodegate cannot manage the peers of {kind} nodes. Use the node's own tools",
+            finality_depth=file.probe.finality_depth,
+        )
+
+    def conversation(self, node: Node) -> Conversation[ProbeResult]:
+        """Request the height alone, so that other software gets only one request, then everything else."""
+        reader = Reader(self.probe)
+        self._require((yield from reader.read([_HEIGHT])))
+        outcomes = yield from reader.read(
+            [Wanted(key) for key in self.probe.reads if key not in _FORK_DETECTION_KEYS]
+        )
+        self._require(outcomes)
+        return ProbeResult(_reading({each.key: outcome.value for each, outcome in outcomes.items()}))
+
+    def _require(self, outcomes: Mapping[Wanted, Outcome]) -> None:
+        """Raise Malformed for the first required read that has failed."""
+        for each, outcome in outcomes.items():
+            if outcome.error and not self.probe.reads[each.key].optional:
+                raise self._error(each.key, outcome)
+
+    def _error(self, key: str, outcome: Outcome) -> Malformed:
+        """Only a path error points to the file, and without its folder: node owners may see the message."""
+        if not outcome.is_path_error:
+            return Malformed(outcome.error)
+        fault = self._document.fault(("probe", key), outcome.error)
+        return Malformed(str(replace(fault, file=PurePath(fault.file).name)))
+
+    def inspect(self) -> Conversation[tuple[InspectedValue, ...]]:
+        """Perform every read of the file, including those of fork detection."""
+        reader = Reader(self.probe)
+        found = yield from reader.read([Wanted(key) for key in self.probe.reads if key != "hash_at"])
+        outcomes = {each.key: outcome for each, outcome in found.items()}
+        if self.probe.hash_at is not None and (height := outcomes["height"].value) is not None:
+            outcomes["hash_at"] = yield from _inspect_hash_at(reader, height, outcomes.get("hash", Outcome()))
+        return tuple(
+            InspectedValue(
+                key=key,
+                value=outcome.value,
+                fault=self._document.fault(("probe", key), outcome.error) if outcome.error else None,
+                optional=self.probe.reads[key].optional,
+            )
+            for key, outcome in outcomes.items()
+        )
+
+
+class BlockReadingFileKind(FileKind):
+    """The adapter of a kind file with `hash_at`: a `nodegate.common.ports.BlockReader`."""
+
+    def blocks(self, node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
+        """Request the node's head and finalized height, then the hashes at those and at `heights`. Raises Malformed
+        if a wrong path keeps it from reading any hash or the finalized height."""
+        reader = Reader(self.probe)
+        found = yield from reader.read(
+            [Wanted(key) for key in ("height", "finalized") if key in self.probe.reads]
+        )
+        head = found[_HEIGHT].value
+        if head is None:
+            return BlockReport(hashes={})
+        final = found.get(Wanted("finalized"), Outcome())
+        if final.is_path_error and not self.probe.reads["finalized"].optional:
+            raise self._error("finalized", final)
+        wanted = {head, *(height for height in heights if height <= head)}
+        if final.value is not None:
+            wanted.add(final.value)
+        outcomes = yield from reader.read([Wanted("hash_at", height) for height in sorted(wanted)])
+        hashes = {each.height: outcome.value for each, outcome in outcomes.items() if not outcome.error}
+        if not hashes and (at_head := outcomes[Wanted("hash_at", head)]).is_path_error:
+            raise self._error("hash_at", at_head)
+        finalized = BlockRef(height=final.value, hash=hashes[final.value]) if final.value in hashes else None
+        return BlockReport(hashes=hashes, finalized=finalized)
+
+
+def file_kind(kind: str, document: Document) -> FileKind:
+    """The adapter for a kind file. Raises BadDocument."""
+    probe = document.data.get("probe")
+    reads_blocks = isinstance(probe, dict) and "hash_at" in probe
+    return (BlockReadingFileKind if reads_blocks else FileKind)(kind, document)
+
+
+def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Conversation[Outcome]:
+    """The hash at `height`, which must be `head_hash` if that is known; else at the height before it."""
+    at_head = Wanted("hash_at", height)
+    below = Wanted("hash_at", max(0, height - 1))
+    outcomes = yield from reader.read([at_head, below])
+    if outcomes[at_head].error:  # some nodes serve a block a moment after they announce it
+        return outcomes[at_head] if outcomes[below].error else outcomes[below]
+    found = outcomes[at_head].value
+    if head_hash.value not in {None, found}:
+        return Outcome(error=f"reads {found} at height {height}, but probe.hash reads {head_hash.value}")
+    return outcomes[at_head]
+
+
+def _reading(values: Mapping[str, Any]) -> Reading:
+    """`values` are by key of `[probe]`, and None for an optional read that has failed."""
+    software = _SOFTWARE.match(values.get("version") or "")
+    pruned = None
+    if "earliest" in values:  # a node that does not report it has pruned nothing
+        pruned = max(0, (values["earliest"] or 0) - 1)
+    return Reading(
+        height=values["height"],
+        hashes=(values["hash"],) if values.get("hash") else (),
+        head_time=values.get("time"),
+        chain=values.get("chain"),
+        syncing=values.get("syncing"),
+        claimed_tip=values.get("network_height"),
+        first_block=values.get("earliest"),
+        pruned=pruned,
+        peers=values.get("peers"),
+        app=(software["app"] or None) if software else None,
+        version=software["version"] if software else values.get("version"),
+    )

@@ -1,0 +1,106 @@
+"""Performs a kind file's reads on one node, and sends each distinct request only once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model import Answer, Question
+from nodegate.common.placeholders import fill, fill_url
+from nodegate.nodes.kinds.adapter import Conversation
+from nodegate.nodes.kinds.fields import explain, parse, parse_truncated
+from nodegate.nodes.kinds.files.schema import ProbeTable, Step
+from nodegate.nodes.kinds.files.values import ARGUMENT, VALUE_TYPES, value_at
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+
+_CREDENTIALS_HINT = "the node needs valid credentials, as in http://USER:PASSWORD@HOST:PORT"
+
+
+class Wanted(NamedTuple):
+    """A read by its key in `[probe]`, and the height for its placeholders."""
+
+    key: str
+    height: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The `value` of a read, or None and the `error`. `is_path_error`: the node has returned a result without it."""
+
+    value: Any = None
+    error: str = ""
+    is_path_error: bool = False
+
+
+class Reader:
+    """The reads of one conversation."""
+
+    def __init__(self, probe: ProbeTable) -> None:
+        self._version = probe.jsonrpc
+        self._reads = probe.reads
+        self._results: dict[tuple[str, bytes], Outcome] = {}
+
+    def read(self, wanted: Sequence[Wanted]) -> Conversation[dict[Wanted, Outcome]]:
+        """Send the requests of all first steps together, then those of the second steps."""
+        outcomes = yield from self._take({each: self._reads[each.key] for each in wanted}, {})
+        second_steps = {
+            each: step for each in wanted if (step := self._reads[each.key].then) and not outcomes[each].error
+        }
+        return outcomes | (yield from self._take(second_steps, outcomes))
+
+    def _take(
+        self, steps: Mapping[Wanted, Step], previous: Mapping[Wanted, Outcome]
+    ) -> Conversation[dict[Wanted, Outcome]]:
+        identities = {}
+        unsent: dict[tuple[str, bytes], tuple[Step, Question]] = {}
+        for each, step in steps.items():
+            request = self._request(step, each.height, previous.get(each, Outcome()).value)
+            identities[each] = identity = (request.path, request.body)
+            is_optional = self._reads[each.key].optional
+            if identity not in self._results and (identity not in unsent or not is_optional):
+                unsent[identity] = (step, replace(request, optional=is_optional))
+        if unsent:
+            responses = yield tuple(request for _, request in unsent.values())
+            for (identity, (step, _)), response in zip(unsent.items(), responses, strict=True):
+                self._results[identity] = _result_of(step, response)
+        return {
+            each: self._extract(each.key, step, self._results[identities[each]])
+            for each, step in steps.items()
+        }
+
+    def _request(self, step: Step, height: int, previous: Any) -> Question:
+        if step.get is None:
+            params = fill(step.params, height, previous)
+            return single(Call(method=step.name, params=params, version=self._version))
+        path = fill_url(step.get, height, previous)
+        headers = {"Accept": "application/json"}
+        return Question(method="GET", path=path, headers=headers, partial=True, parallel=True)
+
+    def _extract(self, key: str, step: Step, result: Outcome) -> Outcome:
+        if result.error:
+            return result
+        read = self._reads[key]
+        is_last_step = step is (read.then or read)
+        try:
+            return Outcome(value_at(result.value, step.path, VALUE_TYPES[key] if is_last_step else ARGUMENT))
+        except Malformed as error:
+            return Outcome(error=f"{step.name}: {error}", is_path_error=result.value is not None)
+
+
+def _result_of(step: Step, response: Answer) -> Outcome:
+    """The result of a call, or the body of the response to a GET."""
+    if response.status == 0:
+        return Outcome(error=f"{step.name}: no response")
+    if response.status == 401:
+        return Outcome(error=f"{explain(response)}: {_CREDENTIALS_HINT}")
+    if step.get is None:
+        reply = parse_single(Call(method=step.name), response)
+        return Outcome(reply.result) if reply.error is None else Outcome(error=f"{step.name}: {reply.error}")
+    if not 200 <= response.status < 300:
+        return Outcome(error=f"{step.name}: {explain(response)}")
+    try:
+        return Outcome(parse_truncated(response.body) if response.partial else parse(response.body))
+    except Malformed as error:
+        return Outcome(error=f"{step.name}: {error}")

@@ -1,0 +1,203 @@
+"""The tables `[node]`, `[probe]` and `[health]` of a kind file, and the policy in the rest of it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import AfterValidator, Field, JsonValue, model_validator
+
+from nodegate.common.documents import Document, KeyPath, validate
+from nodegate.common.errors import BadDocument
+from nodegate.common.placeholders import HEIGHT_PLACEHOLDERS, HEX_HEIGHT, NULL, PREVIOUS, placeholders_in
+from nodegate.common.settings.checks import PathPrefix, Section
+
+_KIND_NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")
+
+
+def _matching(pattern: str, expected: str) -> AfterValidator:
+    def check(text: str) -> str:
+        if not re.fullmatch(pattern, text, re.ASCII):
+            raise ValueError(f"{text[:80]!r} is not {expected}")
+        return text
+
+    return AfterValidator(check)
+
+
+MethodName = Annotated[str, _matching(r"\w[\w.:-]{0,63}", "a method's name")]
+UrlTemplate = Annotated[str, _matching(r'/[!"$-~]*', "a URL path such as /status?full=true")]
+ResponsePath = Annotated[
+    str, _matching(r"([\w-]{1,64}(\.[\w-]{1,64})*)?", "a path such as sync_info.height or blocks.0.hash")
+]
+Label = Annotated[str, Field(min_length=1, max_length=60, pattern=r"^[^\x00-\x1f\x7f]*$")]
+
+
+class Step(Section):
+    """One request, and the path of a value in its response."""
+
+    call: MethodName | None = None
+    params: list[JsonValue] | dict[str, JsonValue] = Field(default_factory=list)
+    get: UrlTemplate | None = None
+    path: ResponsePath = ""
+
+    @model_validator(mode="after")
+    def _has_one_request(self) -> Self:
+        if (self.call is None) == (self.get is None):
+            raise ValueError("set either call or get")
+        if self.get is not None and self.params:
+            raise ValueError("params belong to a call; write the arguments of get into its query")
+        return self
+
+    @property
+    def name(self) -> str:
+        return self.call or f"GET {self.get}"
+
+    @property
+    def placeholders(self) -> set[str]:
+        return placeholders_in([self.params, self.get])
+
+    def has_request_of(self, other: Step) -> bool:
+        return (self.call, self.params, self.get) == (other.call, other.params, other.get)
+
+
+class Read(Step):
+    """How one value is read: with this step, or with `then`, whose request contains this step's value."""
+
+    then: Step | None = None
+    optional: bool = False
+
+
+class NodeTable(Section):
+    label: Label | None = None
+    port: int | None = Field(None, ge=1, le=65535)
+    unit: Annotated[str, _matching(r"[a-z]{1,20}", "a word such as block or checkpoint")] = "block"
+    api_path: PathPrefix = ""
+    socket_path: PathPrefix = ""
+
+
+class ProbeTable(Section):
+    jsonrpc: Literal["1.0", "2.0"] = "2.0"
+    finality_depth: int | None = Field(None, ge=0, le=1_000_000)
+    chains: Mapping[str, Label] = Field(default_factory=dict)
+    height: Read
+    hash: Read | None = None
+    time: Read | None = None
+    chain: Read | None = None
+    syncing: Read | None = None
+    network_height: Read | None = None
+    earliest: Read | None = None
+    peers: Read | None = None
+    version: Read | None = None
+    finalized: Read | None = None
+    hash_at: Read | None = None
+
+    @property
+    def reads(self) -> dict[str, Read]:
+        """The reads that the file has, by key."""
+        return {key: value for key, value in self if isinstance(value, Read)}
+
+
+class HealthTable(Section):
+    """Fields of `Criteria`."""
+
+    max_lag: int = Field(1, ge=0)
+    lag_seconds: float = Field(2.0, gt=0)
+    min_stall: float = Field(10.0, gt=0)
+    max_stall: float | None = Field(None, gt=0)
+    max_head_age: float | None = Field(None, gt=0)
+    max_latency: float = Field(2.0, gt=0)
+    min_peers: int | None = Field(None, ge=0)
+
+
+class KindFile(Section):
+    node: NodeTable = Field(default_factory=NodeTable)
+    probe: ProbeTable
+    health: HealthTable = Field(default_factory=HealthTable)
+
+
+def parse_kind_file(kind: str, document: Document) -> KindFile:
+    """The tables that are not part of the policy. Raises BadDocument with all their errors."""
+    if not _KIND_NAME.fullmatch(kind):
+        message = (
+            "the file's name is the kind: use up to 32 lower-case letters, digits, _ and -, a letter first"
+        )
+        raise BadDocument.at(document.file, message)
+    tables = {key: value for key, value in document.data.items() if key in KindFile.model_fields}
+    parsed = validate(KindFile, replace(document, data=tables))
+    faults = [*_placeholder_faults(parsed.probe), *_dependency_faults(parsed)]
+    if document.data.get("kind", kind) != kind:
+        faults.append((("kind",), f"the file's name makes this the kind {kind!r}; remove the key"))
+    if faults:
+        raise BadDocument(document.fault(key, message) for key, message in faults)
+    return parsed
+
+
+def _placeholder_faults(probe: ProbeTable) -> Iterator[tuple[KeyPath, str]]:
+    for key, read in probe.reads.items():
+        allowed = {NULL, *(HEIGHT_PLACEHOLDERS if key == "hash_at" else ())}
+        unknown = read.placeholders - allowed
+        if read.then is not None:
+            unknown |= read.then.placeholders - allowed - {PREVIOUS}
+        if unknown:
+            known = f"{', '.join(sorted(allowed))}, and {PREVIOUS} in `then`"
+            yield ("probe", key), f"{min(unknown)} is not a placeholder here; known: {known}"
+        elif key == "hash_at" and not read.placeholders & HEIGHT_PLACEHOLDERS:
+            yield ("probe", key), f"the request needs one of {', '.join(sorted(HEIGHT_PLACEHOLDERS))}"
+        elif read.then is not None and PREVIOUS not in read.then.placeholders:
+            yield ("probe", key, "then"), f"the request needs {PREVIOUS}"
+
+
+def _dependency_faults(file: KindFile) -> Iterator[tuple[KeyPath, str]]:
+    """Keys that contradict each other, or that have no effect without another one."""
+    probe = file.probe
+    for key in ("height", "hash_at"):
+        if key in probe.reads and probe.reads[key].optional:
+            yield ("probe", key, "optional"), f"{key} cannot be optional"
+    if probe.hash is not None and not probe.hash.has_request_of(probe.height):
+        message = "must have the request of probe.height, or the two may belong to different blocks"
+        yield ("probe", "hash"), message
+    for key in ("finalized", "finality_depth"):
+        if getattr(probe, key) is not None and probe.hash_at is None:
+            yield ("probe", key), "needs probe.hash_at"
+    for criterion, key in (("min_peers", "peers"), ("max_head_age", "time")):
+        if getattr(file.health, criterion) is not None and key not in probe.reads:
+            yield ("health", criterion), f"needs probe.{key}"
+
+
+def policy_of(kind: str, probe: ProbeTable, document: Document) -> Document:
+    """The kind's default policy: the rest of the file, plus the keys that follow from the probe."""
+    data = {key: value for key, value in document.data.items() if key not in KindFile.model_fields}
+    data = {"form": "jsonrpc", **data, "kind": kind}
+    if data["form"] == "jsonrpc":
+        for name, derived in (("chain", _chain_rules(probe)), ("monotonic", _monotonic_rules(probe))):
+            own = data.get(name, {})
+            if derived and isinstance(own, dict):
+                data[name] = derived | own
+    return replace(document, data=data)
+
+
+def _chain_rules(probe: ProbeTable) -> dict[str, Any]:
+    read = probe.hash_at
+    is_hex = read is not None and HEX_HEIGHT in read.placeholders
+    rules: dict[str, Any] = {"heights": "hex" if is_hex else "decimal"}
+    if read is not None and read.call is not None and read.then is None:
+        rules["block_request"] = {"method": read.call, "params": read.params, "hash": read.path}
+    return rules
+
+
+def _monotonic_rules(probe: ProbeTable) -> dict[str, Any]:
+    """Empty unless the height is the result of one call without arguments, which is all that HAProxy can send."""
+    read = probe.height
+    if read.call is None or read.params or read.then is not None:
+        return {}
+    rules: dict[str, Any] = {"ask": [read.call], "height": _scanned_fields(read.path)}
+    if probe.hash is not None and probe.hash.then is None:
+        rules["hash"] = _scanned_fields(probe.hash.path)
+    return rules
+
+
+def _scanned_fields(path: str) -> str:
+    """A path as the guard needs it, which scans a response for one field name after the other."""
+    return ".".join(name for name in path.split(".") if not name.isdecimal()) or "result"
