@@ -22,8 +22,15 @@ from nodegate.relay.server import serve
 LOG_REPEAT_INTERVAL = 3600.0
 """Seconds before the same message is logged again."""
 
-M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 262_144
-"""A parameter of glibc's `mallopt`, and the size from which a buffer gets a mapping of its own."""
+M_TRIM_THRESHOLD = -1
+M_MMAP_THRESHOLD = -3
+"""Parameters of glibc's `mallopt`."""
+
+MMAP_THRESHOLD_BYTES = 262_144
+"""The size from which a buffer gets a mapping of its own."""
+
+TRIM_THRESHOLD_BYTES = 8 * 2**20
+"""Free memory that the heap may keep until the next trim. By default, each large response would fault its pages in again."""
 
 TRIM_INTERVAL = 0.5
 """Seconds."""
@@ -54,6 +61,7 @@ async def _return_freed_memory() -> None:
     libc = ctypes.CDLL(None)
     if hasattr(libc, "malloc_trim"):
         libc.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        libc.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
         while True:
             await asyncio.sleep(TRIM_INTERVAL)
             libc.malloc_trim(0)
