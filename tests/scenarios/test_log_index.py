@@ -103,6 +103,29 @@ async def test_a_batch_is_checked_even_if_another_of_its_calls_is_heavier(
         await until(is_refused, what="the batch is refused while all nodes are late")
 
 
+async def test_logs_by_hash_avoid_a_node_that_lacked_the_block_at_the_check() -> None:
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
+    behind = node_with(4)
+
+    def importing(request: Request) -> bytes | None:
+        """The block arrives just before the client's call, and is not indexed yet."""
+        if b"blockHash" in request.body:
+            return node_with(0)(request)
+        if hash_of(HEAD + 1).encode() in request.body:
+            return responding({"result": None})(request)
+        return behind(request)
+
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+        pool.reset(importing, importing, node_with(4, head=HEAD + 1))
+
+        async def all_are_complete() -> bool:  # a check that times out on a busy machine lets a call pass
+            responses = [await call_as_new_client(pool, by_hash) for _ in range(20)]
+            return all(response.get("result") == LOGS for response in responses)
+
+        await until(all_are_complete, what="only the node with the block responds")
+
+
 async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
     by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
     indexed = node_with(4)

@@ -111,6 +111,12 @@ do
     txn:set_var(Var.AHEAD, indexed[math.random(#indexed)])
   end
 
+  -- True if the block is the head of some nodes in the relay's lines. The others may import it before they get the request.
+  local function is_head_of_some(lines, hash)
+    local having = count_in(lines, " " .. string.lower(hash) .. " ")
+    return having > 0 and having < count_in(lines, "\n")
+  end
+
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
   local function route(txn, reads, pool, block, range_end)
     local nodes = lane_nodes(txn, pool, 0)
@@ -120,8 +126,8 @@ do
       local has_late, was_checked = guard.log_checks(pool)
       return not (has_late or was_checked), block
     end
-    local hash = block == "latest" and has_late_nodes(pool) and block_hash(txn)
-    if hash then return route(txn, reads, pool, hash, range_end) end
+    local hash = block == "latest" and block_hash(txn)
+    if hash and (has_late_nodes(pool) or is_head_of_some(lines, hash)) then return route(txn, reads, pool, hash, range_end) end
     if lines ~= "" then txn:set_var(Var.INDEXED, block .. " " .. range_end .. "\n" .. lines) end
     local states = parse_states(txn, lines)
     if #states.others == 0 then return true end
