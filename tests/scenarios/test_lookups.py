@@ -209,6 +209,21 @@ async def test_a_lookup_that_two_branches_answer_differently_fails_until_one_of_
         assert (await pool.call(receipt(1)))["result"] == (found if winner == "other" else None)
 
 
+async def test_a_rewind_to_an_undecided_fork_does_not_decide_it() -> None:
+    found = {"blockHash": "0x" + "b" * 64, "blockNumber": hex(HEAD), "cumulativeGasUsed": "0x1"}
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        own = on_branch("a", None)
+        pool.reset(own, own, own)
+        await pool.call(LATEST)
+        for other in (on_branch("d", None, HEAD + 2), on_branch("e", None, HEAD + 2), on_branch("b", found)):
+            pool.reset(own, other, own)
+            await pool.call(LATEST, by=other_client, Cache_Control="no-cache")
+        assert (await pool.call(receipt(1), by=other_client))["result"] == found
+        assert (await pool.call(receipt(1))).get("result", found) == found
+
+
 async def test_what_only_a_node_that_is_behind_finds_in_a_recent_block_is_an_orphan() -> None:
     orphan = {"blockHash": "0x" + "b" * 64, "blockNumber": hex(HEAD), "cumulativeGasUsed": "0x1"}
     async with rpc_pool() as pool:

@@ -20,6 +20,10 @@ const Rivals = struct {
         return hash != 0 and std.mem.findScalar(u64, &self.orphans, hash) != null;
     }
 
+    fn isFork(self: *const Rivals) bool {
+        return self.winner != 0 and !std.mem.allEqual(u64, &self.orphans, 0);
+    }
+
     fn setWinner(self: *Rivals, hash: u64) void {
         for (&self.orphans) |*orphan| {
             if (orphan.* == hash) orphan.* = 0;
@@ -48,20 +52,24 @@ pub const Branches = struct {
             if (rivals.hasOrphan(previous)) rivals.is_decided = true;
             return;
         }
+        if (rivals.winner != 0) self.fork_height = @max(self.fork_height, block.height);
         const is_node_behind = rivals.hasOrphan(block.hash) and rivals.winner != 0 and rivals.winner != previous;
         if (is_node_behind) return;
-        if (rivals.winner != 0) self.fork_height = @max(self.fork_height, block.height);
         rivals.is_decided = rivals.winner == 0 or rivals.winner == previous;
         rivals.setWinner(block.hash);
     }
 
-    /// The chain has gone back to `height`.
+    /// The chain has gone back to `height`. A fork up to that height remains.
     pub fn rewind(self: *Branches, height: u64) void {
-        for (&self.slots) |*rivals| if (rivals.height > height) {
-            rivals.setWinner(0);
-            rivals.is_decided = true;
-        };
-        if (self.fork_height > height) self.fork_height = 0;
+        self.fork_height = 0;
+        for (&self.slots) |*rivals| {
+            if (rivals.height > height) {
+                rivals.setWinner(0);
+                rivals.is_decided = true;
+            } else if (rivals.isFork()) {
+                self.fork_height = @max(self.fork_height, rivals.height);
+            }
+        }
     }
 
     /// Its hash is 0 if no block of this height is known.
