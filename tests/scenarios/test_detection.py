@@ -20,7 +20,9 @@ async def test_the_kinds_of_nodes_are_found_by_asking_them() -> None:
         await gateway.until_serving(*ids)
         found = await gateway.nodes()
         assert [found[name]["kind"] for name in ids] == list(KINDS)
-        assert all(f"http://{node.host}:{node.port} is a node of kind {node.kind}" in gateway.log for node in nodes)
+        assert all(
+            f"http://{node.host}:{node.port} is a node of kind {node.kind}" in gateway.log for node in nodes
+        )
         shown = await gateway.cli("nodes", "list")
         assert {line.split()[2] for line in shown.out.splitlines()[1:]} == set(KINDS)
         (wasp,) = await lab.start(1, "evm", habits=("wasp",))

@@ -283,6 +283,23 @@ async def test_after_its_node_has_died_a_client_gets_no_other_block_of_the_heigh
         assert rule(response) == "block-unavailable" or has_floor_expired
 
 
+async def test_a_receipt_from_a_competing_block_holds_its_client_after_the_node_has_died() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.other.height = 6
+        await pool.probe()
+        pool.own.height = 6
+        pool.own.branch = "b"
+        before = time.monotonic()
+        assert (await pool.read(*RECEIPT))["blockHash"] == pool.own.hash(6)
+        await pool.own_node.stop()
+        response = await pool.send(*NONCE)
+        has_floor_expired = time.monotonic() - before > 4.9
+        assert rule(response) == "block-unavailable" or has_floor_expired
+        pool.other.height = 7
+        assert await pool.read(*NONCE) == "7a"
+
+
 async def test_a_client_that_has_seen_both_blocks_of_an_undecided_fork_reads_from_the_winner() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 6

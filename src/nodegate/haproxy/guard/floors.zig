@@ -101,6 +101,8 @@ pub const Floor = struct {
             const block = other.history.highest(at);
             if (other.listed and block.height > self.block.height) self.* = .{ .block = block, .node = other.id, .at = at };
         }
+        // The lost node may have been alone on a newer branch, which only the next block settles.
+        if (pool.branches.isNewRival(node.unproven)) self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
         return true;
     }
 

@@ -44,6 +44,8 @@ pub const Node = struct {
     /// The newest block that a receipt or the like has named, which may be preconfirmed.
     claimed: u64 = 0,
     claimed_at: i64 = 0,
+    /// The last such block with its hash, until the node proves a block of that height.
+    unproven: Block = .{},
     history: block_history.History = .{},
     /// Its blocks have been seen with their hashes.
     has_hashes: bool = false,
@@ -183,8 +185,10 @@ pub const Pool = struct {
             if (claimed < node.mayHave(now) or self.branches.isOrphan(block)) return;
             node.claimed = claimed;
             node.claimed_at = now;
+            if (block.hash != 0) node.unproven = block;
             return;
         }
+        if (block.hash != 0 and block.height >= node.unproven.height) node.unproven = .{};
         if (shown.evidence == .head) node.no_head_until = 0;
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
