@@ -36,7 +36,7 @@ def rule_of(data: bytes) -> str:
 
 def same(value: Value, wanted: Any) -> bool:
     if isinstance(value, Opaque):
-        return isinstance(wanted, str if value is ESCAPED else float)
+        return isinstance(wanted, str if value == ESCAPED else float)
     if isinstance(value, dict):
         return value.keys() == wanted.keys() and all(same(value[name], wanted[name]) for name in value)
     if isinstance(value, list):

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field, fields, replace
 from functools import lru_cache
 from typing import Any
 
 from nodegate.common.addresses import limit_key_of
+from nodegate.common.errors import Malformed
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import CLASS_ORDER, Class, Policy, Rate
-from nodegate.enforcement.program import program_parts
-from nodegate.haproxy.contract.decision import AllowedCall, CachedFor, Decision, Outcome
+from nodegate.enforcement.program import program_parts, url_arguments
+from nodegate.haproxy.contract import url_calls
+from nodegate.haproxy.contract.decision import AllowedCall, CachedFor, Decision, Outcome, Route
 from nodegate.haproxy.guard.library import Guard
 
 
@@ -110,6 +112,8 @@ def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:
     decision = native.validate(
         request.method, request.target, request.headers, request.body, heights=heights, peer=peer
     )
+    if decision.route is Route.URL_CALL:
+        return _validate_url_call(policy, request, decision)
     is_split = decision.outcome in {Outcome.SPLIT, Outcome.SINGLE}
     if not is_split and not (decision.allowed and decision.is_batch):
         return _result(policy, decision)
@@ -121,6 +125,16 @@ def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:
         return _result(policy, decision, tuple(each.call.method for each in calls))
     results = tuple(_result(policy, each) for each in calls)
     return DryRunResult(outcome=Outcome.SPLIT, calls=results, client=_client(decision))
+
+
+def _validate_url_call(policy: Policy, request: GuardRequest, decision: Decision) -> DryRunResult:
+    """Validate the JSON-RPC call that the relay would send for `request`."""
+    target = request.target.decode(errors="surrogateescape")
+    try:
+        call = url_calls.to_json_rpc(target, url_arguments(policy.method(url_calls.method_of(target))))
+    except Malformed as error:
+        return _result(policy, decision.refused(url_calls.refusal_for(error)))
+    return validate_request(policy, replace(request, method="POST", target=b"/", body=call))
 
 
 def validate_body(policy: Policy, body: bytes) -> tuple[str | None, str | None, int]:

@@ -37,6 +37,7 @@ from nodegate.core.policy.values import (
     Policy,
 )
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, MAX_HISTORY_BYTES, MAX_TRANSACTIONS
+from nodegate.haproxy.contract.url_calls import Encoding
 
 SMALL_BODY_BYTES = 6144
 """A body of this size fits into the buffer beside the largest head."""
@@ -87,6 +88,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "head_bytes": head.max_bytes,
         "url_bytes": head.max_url_bytes,
         "websocket": head.websocket,
+        "url_calls": head.url_calls,
         "agents": [_glob(pattern) for pattern in head.user_agents_denied],
         "body_bytes": body.max_bytes,
         "unsized_bytes": MAX_UNSIZED_BODY_BYTES,
@@ -193,6 +195,15 @@ def _account_limits(policy: Policy, key: str | None) -> dict[str, int]:
     }
 
 
+_ENCODINGS = {
+    "base64": Encoding.BASE64,
+    "hex": Encoding.HEX,
+    "decimal": Encoding.DECIMAL,
+    "string": Encoding.TEXT,
+    "text": Encoding.TEXT,
+}
+"""By an argument's `encoding`, or else its `type`."""
+
 _COPIED_FIELDS = {
     "deny",
     "restricted",
@@ -266,9 +277,21 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
             "units": method.cost.per_blocks,
             "say": _hex(describe_range(name, method.range.max)),
         }
+    if policy.head.url_calls:
+        part["url_arguments"] = url_arguments(method)  # for the relay
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
     return part
+
+
+def url_arguments(method: Method) -> dict[str, Encoding]:
+    """The names that the method's arguments have in a URL, each with its encoding in JSON-RPC."""
+    encodings = {name: Encoding.JSON for names in method.params for name in names.split("|")}
+    for path, rule in method.args.items():
+        if "." not in path:
+            names = method.spellings(path)[1:] or (path,)
+            encodings |= dict.fromkeys(names, _ENCODINGS.get(rule.encoding or rule.type, Encoding.JSON))
+    return encodings
 
 
 def _argument(method: Method, path: str | None) -> list[str] | None:
@@ -289,7 +312,9 @@ def lists_with_gaps(policy: Policy, method: Method) -> list[str]:
 def _arg(method: str, path: str, rule: ArgRule) -> dict[str, Any]:
     return {
         "say": _hex(describe_arg(f"{method}: {format_arg_path(path)}", rule)),
-        **rule.model_dump(exclude={"type", "min_length", "max_length", "pattern", "one_of", "items"}),
+        **rule.model_dump(
+            exclude={"type", "min_length", "max_length", "pattern", "one_of", "items", "encoding"}
+        ),
         "one_of": None if rule.one_of is None else [_hex(option) for option in rule.one_of],
         "items": None if rule.items is None else _item(rule.items),
         **_item(rule),

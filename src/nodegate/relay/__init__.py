@@ -18,6 +18,6 @@ The daemon supervises it with `nodegate.gateway.relay`. What it shares with HAPr
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
-REVISION = 4
+REVISION = 5
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
 of another revision is replaced, even if it has the same version."""

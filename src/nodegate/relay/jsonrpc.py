@@ -105,6 +105,14 @@ def result_of(response: Buffer, call_id: str) -> Raw | None:
     return members.successful_result if is_own else None
 
 
+def is_error(response: Buffer) -> bool:
+    """Whether this is a well-formed response with an error."""
+    try:
+        return _RESPONSE.decode(response).error != NULL
+    except (ValueError, RecursionError):
+        return False
+
+
 def items_of(response: Buffer, call_id: str) -> memoryview | None:
     """The comma-separated items of the `result_of` a response; None unless that is an array."""
     result = result_of(response, call_id)

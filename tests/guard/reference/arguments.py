@@ -10,7 +10,7 @@ from fractions import Fraction
 
 from guard.reference.patterns import fits
 from guard.reference.refusal import Refusal
-from guard.reference.strictjson import ESCAPED, Value
+from guard.reference.strictjson import ESCAPED, Opaque, Value
 from nodegate.common.model import ALL_BLOCKS, Heights
 from nodegate.common.model.lanes import ARCHIVE_LANE, BLOCKS_LANE, RECEIPTS_LANE
 from nodegate.core.policy.patterns import parse_pattern
@@ -205,7 +205,7 @@ def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
         return
     if rule.forbidden:
         raise Refusal("arg-forbidden", about)
-    if value is ESCAPED and rule.one_of is None and _looks_into_text(rule):
+    if value == ESCAPED and rule.one_of is None and _looks_into_text(rule):
         raise Refusal("arg-escape", argument)
     if rule.one_of is not None and not (
         isinstance(value, bytes) and value in {option.encode() for option in rule.one_of}
@@ -220,7 +220,7 @@ def _check(name: str, path: str, rule: ArgRule, value: Value) -> None:
 
 
 def _looks_into_text(rule: ArgRule) -> bool:
-    return rule.type in {"string", "quantity", "block", "duration"} or rule.single
+    return rule.type in {"string", "quantity", "decimal", "block", "duration"} or rule.single
 
 
 def _value_fits(rule: ItemRule, value: Value) -> bool:
@@ -228,6 +228,8 @@ def _value_fits(rule: ItemRule, value: Value) -> bool:
         return False
     if rule.min_length is None and rule.max_length is None and rule.pattern is None:
         return True
+    if isinstance(value, Opaque) and rule.type == "text" and rule.pattern is None:
+        value = bytes(value.length)
     if not isinstance(value, bytes):
         return False
     if rule.min_length is not None and len(value) < rule.min_length:
@@ -242,6 +244,10 @@ def _type_fits(wanted: str, value: Value) -> bool:
         return isinstance(value, bytes) and quantity(value) is not None
     if wanted == "block":
         return isinstance(value, bytes) and (value in TAGS or quantity(value) is not None)
+    if wanted == "text":
+        return isinstance(value, bytes) or value == ESCAPED
+    if wanted == "decimal":
+        return decimal(value) is not None
     if wanted == "duration":
         return duration(value) is not None
     if wanted == "integer":
@@ -253,7 +259,7 @@ def _type_fits(wanted: str, value: Value) -> bool:
 def _number_fits(rule: ArgRule, value: Value) -> bool:
     if rule.min is None and rule.max is None:
         return True
-    number = duration(value) if rule.type == "duration" else _number(value)
+    number = {"duration": duration, "decimal": decimal}.get(rule.type, _number)(value)
     if number is None:
         return rule.type == "block" and isinstance(value, bytes) and value in TAGS
     return (rule.min is None or number >= rule.min) and (rule.max is None or number <= rule.max)
@@ -283,6 +289,13 @@ def quantity(text: bytes) -> int | None:
         return None
     number = int(digits, 16)
     return number if number <= MAX_INTEGER else None
+
+
+def decimal(value: Value) -> int | None:
+    """`26` or `"26"` → 26; None for anything else, and for what does not fit into 63 bits."""
+    if isinstance(value, bytes) and value.isdigit():
+        value = int(value)
+    return value if type(value) is int and 0 <= value < 2**63 else None
 
 
 def duration(value: Value) -> int | None:

@@ -65,7 +65,10 @@ def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
         outcome, rest_method = check_head(policy, request.method, request.target, request.headers)
         if outcome is Outcome.UPGRADE and not policy.has_subscriptions:
             _check_key(policy, client, ())
-        if outcome in {Outcome.PREFLIGHT, Outcome.UPGRADE}:
+        is_chunked = any(name.lower() == "transfer-encoding" for name, _ in request.headers)
+        if outcome is Outcome.LARGE and (request.body or is_chunked):
+            raise Refusal("http-method", method=rest_method)
+        if outcome in {Outcome.PREFLIGHT, Outcome.UPGRADE, Outcome.LARGE}:
             return DryRunResult(outcome=outcome, client=client)
         if rest_method is not None:
             _check_size(policy, request.body)

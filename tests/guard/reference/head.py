@@ -23,19 +23,21 @@ Headers = Sequence[tuple[str, bytes]]
 
 
 def check_head(policy: Policy, method: str, target: bytes, headers: Headers) -> tuple[Outcome, str | None]:
-    """What comes next, and the name of the method for REST. Raises Refusal."""
+    """What comes next, and the name of the method for REST or a call in a URL. Raises Refusal."""
     fields: dict[str, list[bytes]] = {}
     for name, value in headers:
         fields.setdefault(name.lower(), []).append(value)
-    if sum(len(name) + len(value) + 4 for name, value in headers) > policy.head.max_bytes:
-        raise Refusal("head-size", str(policy.head.max_bytes))
-    if policy.head.max_url_bytes is not None and len(target) > policy.head.max_url_bytes:
-        raise Refusal("url-size", str(policy.head.max_url_bytes))
+    _check_sizes(policy, target, headers)
     verb = method.lower()
     # HAProxy takes all other protocols out that a client offers.
     offers = (name for value in fields.get("upgrade", []) for name in value.split(b","))
     upgrade = any(name.strip(b" \t").lower() == b"websocket" for name in offers)
-    if verb not in policy.head.http and not (upgrade and policy.head.websocket and verb == "get"):
+    is_url_call = policy.head.url_calls and method == "GET" and not upgrade
+    if (
+        verb not in policy.head.http
+        and not (upgrade and policy.head.websocket and verb == "get")
+        and not is_url_call
+    ):
         raise Refusal("http-method")
     segments, query = read_target(target)
     _check_headers(policy, verb, fields)
@@ -43,6 +45,8 @@ def check_head(policy: Policy, method: str, target: bytes, headers: Headers) -> 
         if policy.cors is None:
             raise Refusal("http-method")
         return Outcome.PREFLIGHT, None
+    if is_url_call:
+        return Outcome.LARGE, _url_method(policy, b"/".join(segments).decode())
     rest = _path_method(policy, verb, segments, query, fields)
     if upgrade:
         own = policy.methods[rest].websocket if rest is not None else None
@@ -52,6 +56,22 @@ def check_head(policy: Policy, method: str, target: bytes, headers: Headers) -> 
         if not own:
             return Outcome.UPGRADE, None
     return Outcome.ALLOWED, rest
+
+
+def _check_sizes(policy: Policy, target: bytes, headers: Headers) -> None:
+    if sum(len(name) + len(value) + 4 for name, value in headers) > policy.head.max_bytes:
+        raise Refusal("head-size", str(policy.head.max_bytes))
+    if policy.head.max_url_bytes is not None and len(target) > policy.head.max_url_bytes:
+        raise Refusal("url-size", str(policy.head.max_url_bytes))
+
+
+def _url_method(policy: Policy, name: str) -> str:
+    method = policy.methods.get(name)
+    if method is None:
+        raise Refusal("path-unknown")
+    if method.deny or method.restricted or method.subscription:
+        raise Refusal("path-unknown", method=name)
+    return name
 
 
 def read_target(target: bytes) -> tuple[tuple[bytes, ...], bool]:

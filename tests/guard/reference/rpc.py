@@ -140,7 +140,7 @@ def refuse_large(items: Sequence[Value], large: int) -> None:
 def find_method(policy: Policy, value: Value) -> tuple[str, Method, str | None]:
     """The method that `value` names: its name in the policy, its rules, and the name as it was asked for, None for
     one that could mean something to a log or a page. Raises Refusal for one that is not open."""
-    if value is ESCAPED:
+    if value == ESCAPED:
         raise Refusal("json-escape")
     if not isinstance(value, bytes):
         raise Refusal("method-missing")

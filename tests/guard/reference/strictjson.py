@@ -8,7 +8,7 @@ alike (Go matches names so), integers beyond 2**53 are counted, all numbers are 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
 MAX_INTEGER = 2**53
@@ -27,6 +27,7 @@ class Opaque:
     """A value that no rule may look into: a string with escapes, or a number that is no plain integer."""
 
     type: str
+    length: int = field(default=0, compare=False)  # of a string, as it is written
 
 
 ESCAPED = Opaque("string")
@@ -148,7 +149,7 @@ def _string(data: bytes, at: int) -> tuple[Value, int]:
     found = _STRING.match(data, at)
     if found is None or not _paired(found.group()):
         raise JsonFault("json-string")
-    return ESCAPED, found.end()
+    return Opaque("string", len(found.group()) - 2), found.end()
 
 
 def _paired(text: bytes) -> bool:

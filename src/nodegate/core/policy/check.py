@@ -78,11 +78,12 @@ def _argument(key: KeyPath, rule: ArgRule) -> Iterable[RawFinding]:
     if (rule.min is not None or rule.max is not None) and rule.type not in _NUMBERS | {
         "any",
         "block",
+        "decimal",
         "duration",
     }:
         yield _error(
             (*key, "type"),
-            f"min and max need type integer, quantity, duration, block or any, not {rule.type}",
+            f"min and max need type integer, decimal, quantity, duration, block or any, not {rule.type}",
         )
     yield from _bounds(key, rule, "min_items", "max_items")
     lists = rule.min_items is not None or rule.max_items is not None or rule.items is not None
@@ -284,6 +285,10 @@ def _headers(policy: Policy) -> Iterable[RawFinding]:
     for name, rule in policy.head.headers.items():
         if rule.required and rule.forbidden:
             yield _error(("head", "headers", name), "is both required and forbidden: no request could pass")
+    if policy.head.url_calls and not _takes_named_calls_at_root(policy):
+        yield _error(
+            ("head", "url_calls"), 'needs the form jsonrpc, body.named_params, and "/" in head.paths'
+        )
     if "*" in policy.head.user_agents_denied:
         yield _error(("head", "user_agents_denied"), "* denies everybody")
     if any(not pattern.strip("*") for pattern in policy.body.denied):
@@ -300,6 +305,10 @@ def _headers(policy: Policy) -> Iterable[RawFinding]:
     for origin in policy.cors.origins if policy.cors is not None else ():
         if " " in origin:
             yield _error(("cors", "origins"), f"{origin!r} has a space: list each origin separately")
+
+
+def _takes_named_calls_at_root(policy: Policy) -> bool:
+    return policy.form == "jsonrpc" and policy.body.named_params and "/" in policy.head.paths
 
 
 def _shadows(policy: Policy) -> Iterable[RawFinding]:

@@ -183,7 +183,9 @@ GATEWAY_RESPONSES = {
 _TYPES = {
     "any": "given",
     "string": "a string",
+    "text": "a string",
     "integer": "an integer",
+    "decimal": "a decimal number",
     "boolean": "true or false",
     "array": "a list",
     "object": "an object",

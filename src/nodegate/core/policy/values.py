@@ -28,7 +28,19 @@ from nodegate.core.policy.patterns import parse_path, parse_pattern
 
 Form = Literal["command", "jsonrpc", "rest"]
 Class = Literal["read", "heavy", "write", "pow", "admin"]
-ArgType = Literal["any", "string", "integer", "boolean", "array", "object", "quantity", "block", "duration"]
+ArgType = Literal[
+    "any",
+    "string",
+    "text",
+    "integer",
+    "decimal",
+    "boolean",
+    "array",
+    "object",
+    "quantity",
+    "block",
+    "duration",
+]
 
 CLASS_ORDER: tuple[Class, ...] = ("read", "heavy", "write", "pow", "admin")
 """From harmless to dangerous: a batch has the class of its worst element."""
@@ -135,7 +147,8 @@ class ItemRule(Section):
 
     type: ArgType = "any"
     """Type of the value. A `quantity` is a hex number such as `"0x1a"`, a `block` is a quantity or a tag such as
-    `"latest"`, and a `duration` is written as in Go, such as `"1m30s"`."""
+    `"latest"`, and a `duration` is written as in Go, such as `"1m30s"`. A `decimal` is a number that is not negative, such
+    as `"26"` or `26`. A `text` is a string that may have JSON escapes, which count towards its length as written."""
     min_length: int | None = Field(None, ge=0)
     """Minimum length of a string in bytes."""
     max_length: int | None = Field(None, ge=0)
@@ -172,6 +185,9 @@ class ArgRule(ItemRule):
     items: ItemRule | None = None
     single: bool = False
     """Accept a single item in place of a list of one."""
+    encoding: Literal["base64", "hex"] | None = None
+    """How JSON-RPC writes the argument, if it consists of bytes. With `head.url_calls`, a value from the URL is
+    converted to this."""
     hint: Annotated[str, Field(max_length=200), _matching(_PRINTABLE, "printable ASCII")] | None = None
     """Text to append to the error message when the argument is refused."""
 
@@ -348,8 +364,8 @@ class Method(Section):
     """The gateway stores the method's [validator registrations](reference/validator-registrations.md) and sends them
     to all nodes, or to the node that is asked for a block. Beacon API only."""
     subscription: bool = False
-    """The gateway serves the method itself, from its own [subscriptions and filters](concepts/subscriptions.md). EVM
-    JSON-RPC only."""
+    """The gateway serves the method itself, from its own [subscriptions and filters](concepts/subscriptions.md). Only
+    for the subscription methods of EVM and CometBFT."""
 
     @property
     def history_lanes(self) -> tuple[str, ...]:
@@ -435,6 +451,9 @@ class HeadRules(Section):
     websocket: bool = False
     """Allow WebSockets; in a REST policy, on all paths. Their messages are validated only if the policy has
     [subscriptions](concepts/subscriptions.md)."""
+    url_calls: bool = False
+    """Also accept JSON-RPC calls as `GET /METHOD?NAME=VALUE`, [as CometBFT does](guides/cometbft.md#calls-in-a-url).
+    The gateway translates them, by the methods' `params` and `args`, and sends them to `/`."""
     basic_auth: bool = False
     """The nodes require Basic authentication, as Bitcoin's do, so their clients always send a
     password. The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and

@@ -44,7 +44,9 @@ class Outcome(StrEnum):
     UPGRADE = "up"  # a WebSocket that the policy allows
     SPLIT = "sp"  # a batch whose calls cannot all go to a node together
     SINGLE = "s1"  # a batch whose calls go one by one, because the client's key is limited to some methods
-    LARGE = "lg"  # the body is incomplete, or a batch of over 100 calls: the relay has to read it first
+    LARGE = (
+        "lg"  # an incomplete body, a batch of over 100 calls, or a URL call: the relay has to read it first
+    )
 
 
 class Route(StrEnum):
@@ -62,6 +64,7 @@ class Route(StrEnum):
     NOTIFICATION = auto()  # a call that expects no response
     FINALITY = auto()  # a call for the `safe` or `finalized` block, which must not go back
     BLOCK_RANGE = auto()  # a range of blocks that some nodes refuse for its length
+    URL_CALL = auto()  # a GET that has to be translated to JSON-RPC (`url_calls`); only with `Outcome.LARGE`
 
 
 class Span(NamedTuple):

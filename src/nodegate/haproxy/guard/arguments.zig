@@ -17,7 +17,7 @@ fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, 
     const value = found orelse return if (rule.required) self.refuse("arg-missing", rule.say) else {};
     if (rule.forbidden) return self.refuse("arg-forbidden", rule.say);
     const inspects_string = switch (rule.item.type) {
-        .string, .quantity, .block, .duration => true,
+        .string, .quantity, .decimal, .block, .duration => true,
         else => rule.single,
     };
     // An escaped string matches no option, and the rule's own message says more.

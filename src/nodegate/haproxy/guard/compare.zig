@@ -97,6 +97,15 @@ pub fn decimal(text: []const u8) ?i64 {
     return std.fmt.parseUnsigned(u63, text, 10) catch null;
 }
 
+/// A number that is written as a string of decimal digits, or as a JSON integer.
+fn decimalOf(value: *const Value) ?i64 {
+    return if (value.kind == .string or value.kind == .integer) decimal(value.text) else null;
+}
+
+fn isText(value: *const Value) bool {
+    return value.kind == .string or value.kind == .escaped;
+}
+
 /// In nanoseconds. `ms` must precede its prefix `m`.
 const time_units = [_]struct { []const u8, u64 }{
     .{ "ns", 1 },                .{ "us", std.time.ns_per_us }, .{ "ms", std.time.ns_per_ms },
@@ -141,6 +150,8 @@ pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
     const has_type = switch (rule.type) {
         .any => true,
         .string => value.kind == .string,
+        .text => isText(value),
+        .decimal => decimalOf(value) != null,
         .integer => value.kind == .integer,
         .boolean => value.kind == .true or value.kind == .false,
         .array => value.kind == .array,
@@ -151,15 +162,20 @@ pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
     };
     if (!has_type) return false;
     if (rule.shortest == null and rule.longest == null and rule.atoms == null) return true;
-    if (value.kind != .string) return false;
-    if (rule.shortest) |min| if (value.text.len < min) return false;
-    if (rule.longest) |max| if (value.text.len > max) return false;
-    return rule.atoms == null or matchesAtoms(rule.atoms.?, value.text);
+    if (value.kind != .string and rule.type != .text) return false;
+    const length = rawText(value).len - 2;
+    if (rule.shortest) |min| if (length < min) return false;
+    if (rule.longest) |max| if (length > max) return false;
+    return rule.atoms == null or (value.kind == .string and matchesAtoms(rule.atoms.?, value.text));
 }
 
 pub fn isInRange(rule: *const policies.Arg, value: *const Value) bool {
     if (rule.min == null and rule.max == null) return true;
-    const found = if (rule.item.type == .duration) duration(value) else numberOf(value);
+    const found = switch (rule.item.type) {
+        .duration => duration(value),
+        .decimal => decimalOf(value),
+        else => numberOf(value),
+    };
     const number = found orelse return rule.item.type == .block and isTag(value);
     return number >= (rule.min orelse number) and number <= (rule.max orelse number);
 }

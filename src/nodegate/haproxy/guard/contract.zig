@@ -37,6 +37,7 @@ pub const Route = enum {
     notification,
     finality,
     block_range,
+    url_call,
 };
 
 pub const CachedFor = enum(u8) {

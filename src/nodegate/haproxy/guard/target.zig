@@ -22,7 +22,8 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
     if (policy.url_bytes) |max| if (request.target.len > max) return self.refuseWithLimit("url-size", max);
     const upgrades = wantsWebsocket(self);
     var websocket = policy.websocket and json.eqlIgnoreCase(verb, "get");
-    if (!compare.containsIgnoreCase(policy.http, verb) and !(upgrades and websocket)) return self.refuse("http-method", "");
+    const is_url_call = policy.url_calls and !upgrades and eql(u8, verb, "GET");
+    if (!compare.containsIgnoreCase(policy.http, verb) and !(upgrades and websocket) and !is_url_call) return self.refuse("http-method", "");
     const target = try parseTarget(self, request.target, &self.scratch.path);
     try checkHeaders(self, verb);
     if (json.eqlIgnoreCase(verb, "options")) {
@@ -30,6 +31,7 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         self.writeOutcome(.preflight);
         return .decided;
     }
+    if (is_url_call) return acceptUrlCall(self, request, target.path);
     const rest = if (policy.form == .rest) try matchRest(self, verb, target) else fixed: {
         for (policy.paths) |path| {
             if (compare.matchesPath(path, target.path)) break;
@@ -48,6 +50,17 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         }
     }
     return if (rest) |method| .{ .method = method } else .body;
+}
+
+/// `GET /METHOD`. Restricted methods are excluded, because a web page can send a GET that does not look like a browser's.
+fn acceptUrlCall(self: *Validator, request: Request, name: []const u8) Error!Next {
+    const method = self.policy.by_name.get(name) orelse return self.refuse("path-unknown", "");
+    self.method_name = method.name;
+    if (method.deny or method.restricted or eql(u8, method.lane, "subscriptions")) return self.refuse("path-unknown", "");
+    const has_body = request.body.len > 0 or (request.size orelse 0) > 0 or self.headers.has("transfer-encoding");
+    if (has_body) return self.refuse("http-method", "");
+    self.writeUrlCall();
+    return .decided;
 }
 
 /// True if the relay terminates WebSockets, so that each of their calls is validated.

@@ -260,6 +260,12 @@ pub const Validator = struct {
         self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node);
     }
 
+    /// Hand a call in a URL to the relay. Its translation comes back, and is validated and charged then.
+    pub fn writeUrlCall(self: *Validator) void {
+        self.writePrefix(.large);
+        self.writeTail("-", "-", "-", 0, .url_call);
+    }
+
     // ---- Access to parsed values
 
     pub fn firstChild(self: *const Validator, container: *const Value) usize {

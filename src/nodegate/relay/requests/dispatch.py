@@ -31,6 +31,7 @@ from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.rest_broadcasts import RestBroadcasts
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.url_calls import handle_url_call
 from nodegate.relay.requests.validation import Validator
 from nodegate.relay.requests.validators.handler import ValidatorRequests
 from nodegate.relay.requests.validators.lane import RelayRefusal
@@ -71,6 +72,7 @@ class Dispatcher:
             Route.BROADCAST: self._broadcasts.handle,
             Route.NOTIFICATION: _notify,
             Route.IRI_TRANSACTIONS: handle_get_trytes,
+            Route.URL_CALL: partial(handle_url_call, self._validator),
             Route.REST_BROADCAST: partial(_at_chosen_nodes, self._rest_broadcasts.handle),
             Route.VALIDATOR: partial(_at_chosen_nodes, self._validators.handle),
         }

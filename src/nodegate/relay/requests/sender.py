@@ -119,12 +119,14 @@ def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 class Sender:
-    """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`."""
+    """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`.
+    They go to `target`, at first the request's path and query."""
 
     def __init__(self, gateway: Client, request: Request, reservation: Reservation) -> None:
         self.request = request
         self.reservation = reservation
         self.pool = request.headers[ROUTE].partition("/")[0]
+        self.target = request.raw_path
         self._gateway = gateway
 
     def send(
@@ -220,7 +222,7 @@ class Sender:
             reuse = attempt == 1 and not is_last
             has_yielded = False
             try:
-                reply = await self._gateway.request(method, self.request.raw_path, headers, body, reuse=reuse)
+                reply = await self._gateway.request(method, self.target, headers, body, reuse=reuse)
                 async with receive(reply, self.reservation, read) as response:
                     node = avoiding(response.headers.get(TRIED, ""))
                     if is_last or not (node or _needs_retry(response, body)):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -30,6 +32,7 @@ class Guards:
         self._read_at = 0
         self._entries: dict[str, str] = {}
         self._guards: dict[str, tuple[str, Guard]] = {}
+        self._url_arguments: dict[str, dict[str, Mapping[str, str]]] = {}  # by policy and method
 
     def for_policy(self, policy: str) -> Guard:
         """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
@@ -41,10 +44,17 @@ class Guards:
         loaded, guard = self._guards.get(policy, ("", None))
         if guard is None or loaded != pointer:
             version, count = pointer.split(" ")
-            parts = (self._entries[f"{policy}/{version}/{number}"] for number in range(int(count)))
+            parts = [self._entries[f"{policy}/{version}/{number}"] for number in range(int(count))]
             guard = Guard(policy, parts)
             self._guards[policy] = pointer, guard
+            methods = (json.loads(part) for part in parts if '"url_arguments"' in part)
+            self._url_arguments[policy] = {each["name"]: each["url_arguments"] for each in methods}
         return guard
+
+    def url_arguments(self, policy: str, method: str) -> Mapping[str, str]:
+        """The encodings of a method's arguments. Raises as `for_policy`."""
+        self.for_policy(policy)
+        return self._url_arguments[policy].get(method, {})
 
 
 class Validator:
@@ -73,14 +83,22 @@ class Validator:
         guard, arguments = self._guard_for(sender.request)
         return await offload(len(body), guard.validate_calls, body=body, **arguments)
 
+    def url_arguments(self, request: Request, method: str) -> Mapping[str, str]:
+        """What `url_calls.to_json_rpc` needs to know about the method that `request` calls."""
+        return self._guards.url_arguments(_policy_of(request), method)
+
     def _guard_for(self, request: Request) -> tuple[Guard, dict[str, Any]]:
         """The guard for a request, and its keyword arguments."""
         if "x-api-key" in request.headers:
             refresh_keys(self._api_keys)
-        guard = self._guards.for_policy(request.headers[ROUTE].rpartition("/")[2])
+        guard = self._guards.for_policy(_policy_of(request))
         headers = [
             (name, encode(value))
             for name, value in client_headers(request)
             if not _OWN_FORWARDING_HEADERS.match(name)
         ]
         return guard, {"headers": headers, "heights": heights_of(request), "peer": request.headers[CLIENT]}
+
+
+def _policy_of(request: Request) -> str:
+    return request.headers[ROUTE].rpartition("/")[2]
