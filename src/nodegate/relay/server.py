@@ -106,7 +106,7 @@ class Server:
         self._connections: dict[str, Connection] = {}
         self._names = count(1)
         self._budget = MemoryBudget()
-        self._calls = SubscriptionCalls(self._follower, self._budget)
+        self._calls = SubscriptionCalls(self._follower, self._budget, paths.reads_socket)
         self._gateway = CompatibleClient(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
@@ -193,6 +193,7 @@ class Server:
         await asyncio.gather(self.http.shutdown(within), self._streams.shutdown(max(within, 0.01)))
         for follower in self._followers.values():
             await follower.close()
+        await self._calls.close()
         await self._admission.close()
         await self._dispatcher.close()
         self._gateway.close()

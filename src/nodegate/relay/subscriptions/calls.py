@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
+from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
@@ -39,6 +40,7 @@ from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge, Filter, Subscriber, Subscription
 from nodegate.relay.subscriptions.follower import Follower
+from nodegate.relay.subscriptions.queries import QuerySubscriptions
 from nodegate.relay.subscriptions.topics import (
     HEADS,
     LOGS,
@@ -82,14 +84,19 @@ class Caller:
 
 
 class SubscriptionCalls:
-    """All subscriptions and filters. `follower` returns a pool's follower."""
+    """All subscriptions and filters. `follower` returns a pool's follower. `reads` is HAProxy's socket for the relay's own
+    calls."""
 
-    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget) -> None:
+    def __init__(self, follower: Callable[[str], Follower], budget: MemoryBudget, reads: Path) -> None:
         self._follower = follower
         self._filters: dict[str, Filter] = {}
         self._count: Counter[str] = Counter()  # subscriptions and filters by client
         self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
+        self._queries = QuerySubscriptions(reads, self._new_charge)
         self._methods = {
+            "subscribe": self._subscribe_query,
+            "unsubscribe": self._unsubscribe_query,
+            "unsubscribe_all": self._unsubscribe_queries,
             "eth_subscribe": self._subscribe,
             "eth_unsubscribe": self._unsubscribe,
             **dict.fromkeys(_FILTER_TOPICS, self._new_filter),
@@ -121,8 +128,12 @@ class SubscriptionCalls:
 
     def forget(self, connection: Connection) -> None:
         connection.dropped = True
+        self._queries.forget(connection)
         for name in list(connection.subscriptions):
             self._remove(connection, name)
+
+    async def close(self) -> None:
+        await self._queries.close()
 
     async def expire(self) -> None:
         """Periodically remove filters that are no longer polled, or have overflowed."""
@@ -165,6 +176,20 @@ class SubscriptionCalls:
         connection.held.pop(name, None)
         self._forget(connection, removed)
         return True
+
+    # Subscriptions to queries
+
+    async def _subscribe_query(self, call: Call, caller: Caller) -> object:
+        await self._queries.subscribe(await _connection(caller), call, caller.max_subscriptions)
+        return {}
+
+    async def _unsubscribe_query(self, call: Call, caller: Caller) -> object:
+        self._queries.unsubscribe(await _connection(caller), call)
+        return {}
+
+    async def _unsubscribe_queries(self, call: Call, caller: Caller) -> object:
+        self._queries.unsubscribe_all(await _connection(caller))
+        return {}
 
     # Filters
 
@@ -226,10 +251,13 @@ class SubscriptionCalls:
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
         return follower
 
+    def _new_charge(self, network: str) -> Charge:
+        return Charge(*(budget.reserve(network) for budget in self._budgets))
+
     @contextmanager
     def _charged_topic(self, caller: Caller, params: object) -> Iterator[tuple[Topic, Charge]]:
         """Parse a topic, and reserve its memory until `_forget` or until the block fails. Raises CallFailed, Malformed."""
-        charge = Charge(*(budget.reserve(caller.network) for budget in self._budgets))
+        charge = self._new_charge(caller.network)
         if not charge.try_resize(memory_of(params)):
             raise CallFailed(OVER_BUDGET)
         try:
@@ -290,6 +318,7 @@ def count_open(
         counts = groups[key(connection)]
         counts["websockets"] += 1
         counts["subscriptions"].update(each.topic.name for each in connection.subscriptions.values())
+        counts["subscriptions"].update("events" for _ in connection.queries)
     for each in filters:
         groups[key(each)]["filters"] += 1
     return dict(groups)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -29,7 +30,7 @@ BYTES_PER_ID = 256
 """Reserved for matching a response to its call."""
 
 MAX_HELD_NOTIFICATIONS = 1000
-"""Notifications held back until the response to their eth_subscribe has been sent."""
+"""Notifications held back until the response to their subscription has been sent."""
 
 IDLE_TIMEOUT = 600.0
 """Seconds without a message after which a connection without subscriptions is closed."""
@@ -37,12 +38,16 @@ IDLE_TIMEOUT = 600.0
 CLOSE_TIMEOUT = 4.0
 """Seconds for a dropped client to read the reason."""
 
+_CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
+"""Calls that later ones must not overtake. CometBFT's clients send the next one without waiting for a response."""
+
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
     """`network` is what the client's limits apply to, `worker` the HAProxy process that carries the connection.
     Its calls have the path `target`, and `headers`: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
-    id. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
+    id; `queries` are those of `queries.py`. `held` has the notifications that wait until a response with their key has been
+    sent. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
 
     socket: web.WebSocketResponse
     transport: asyncio.Transport
@@ -55,6 +60,7 @@ class Connection:
     headers: Mapping[str, str]
     policy_version: str = ""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
+    queries: set[str] = field(default_factory=set)
     held: dict[str, list[bytes]] = field(default_factory=dict)
     dropped: bool = False
     _channel: Channel = field(init=False)
@@ -73,11 +79,17 @@ class Connection:
         if self.held and (waiting := self.held.get(subscription)) is not None:
             waiting.append(frame)
             if len(waiting) > MAX_HELD_NOTIFICATIONS:
-                self.drop("the response to eth_subscribe was not read")
+                self.drop("the response to a subscription was not read")
             elif not self._held_memory.try_grow(len(frame)):
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
         else:
             self._channel.notify(frame)
+
+    def release_held(self, subscription: str) -> None:
+        """Send the notifications that were held back, and hold no further ones."""
+        for frame in self.held.pop(subscription, ()):
+            self._held_memory.release(len(frame))
+            self.notify(subscription, frame)
 
     def drop(self, reason: str, code: int = WSCloseCode.POLICY_VIOLATION) -> None:
         """Close the connection, and send the reason in case the client still reads."""
@@ -114,7 +126,7 @@ class Connection:
                         if message.type is WSMsgType.PING:
                             await self.socket.pong(message.data)
             except TimeoutError:
-                if self.subscriptions:
+                if self.subscriptions or self.queries:
                     continue
                 await self.socket.close(code=WSCloseCode.GOING_AWAY, message=b"idle for ten minutes")
                 return None
@@ -139,6 +151,8 @@ class Connection:
         self._calls[task] = reservation.size
         task.add_done_callback(self._calls.pop)
         task.add_done_callback(lambda _: reservation.release())
+        if _CHANGES_QUERIES.search(body, 0, REQUEST_BYTES):
+            await asyncio.wait([task])
 
     async def _call(self, gateway: Client, body: bytes, ids: list[str], reservation: Reservation) -> None:
         """Send a message through the gateway, and the response to the client."""
@@ -170,9 +184,7 @@ class Connection:
         except BrokenResponse:
             self.drop("a node failed in the middle of a large response", WSCloseCode.INTERNAL_ERROR)
         for subscription in confirmed:
-            for frame in self.held.pop(subscription, ()):
-                self._held_memory.release(len(frame))
-                self.notify(subscription, frame)
+            self.release_held(subscription)
         if not self.held:  # with the frames of subscriptions that ended before they were confirmed
             self._held_memory.release()
 

@@ -7,6 +7,7 @@ import gc
 import json
 import tracemalloc
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
@@ -47,6 +48,7 @@ class Socket:
         self.network, self.pool, self.dropped = "x", "main", False
         self.held: dict[str, list[bytes]] = {}
         self.subscriptions: dict[str, Subscription] = {}
+        self.queries: set[str] = set()
 
     def notify(self, subscription: str, frame: bytes) -> None:
         """Nothing comes."""
@@ -82,7 +84,7 @@ def budget() -> MemoryBudget:
 
 @pytest.fixture
 def calls(pools: dict[str, Pool], budget: MemoryBudget) -> SubscriptionCalls:
-    return SubscriptionCalls(lambda name: cast(Follower, pools[name]), budget)
+    return SubscriptionCalls(lambda name: cast(Follower, pools[name]), budget, Path("unused"))
 
 
 async def answer(calls: SubscriptionCalls, method: str, *params: object, caller: Caller = CALLER) -> Any:

@@ -1,0 +1,266 @@
+"""Subscriptions to an event query, as CometBFT has them: each event is another response to the call `subscribe`.
+
+The subscribers of one query share one WebSocket to one node. Missed events cannot be fetched later, so when that WebSocket
+ends, theirs are closed too. The daemon ends it when the node leaves service (`nodegate.haproxy.runtime.release`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+from aiohttp import WSCloseCode
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED, SERVER_ERROR
+from nodegate.relay.jsonrpc import (
+    OVER_BUDGET,
+    Call,
+    CallFailed,
+    encode_call,
+    error_object,
+    json_field,
+    result_of,
+    result_response,
+    text_frame,
+)
+from nodegate.relay.reads import MAX_ATTEMPTS, URL, NodeClient
+from nodegate.relay.subscriptions.channel import NO_MEMORY
+from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.tasks import BackgroundTasks
+
+MAX_QUERIES = 500
+"""Distinct queries of all pools. Each takes one of the 1,000 connections that HAProxy allows for the relay's own calls."""
+
+MAX_EVENT_BYTES = 32 * 2**20
+"""A larger event ends its subscriptions."""
+
+SUBSCRIPTION_BYTES = 2048
+"""Reserved for a subscription, with its query."""
+
+SOCKET_BYTES = 32_768
+"""Reserved for a WebSocket to a node, besides its latest event."""
+
+SUBSCRIBE_TIMEOUT = 4.0
+"""Seconds for one node to confirm a subscription."""
+
+HEARTBEAT_INTERVAL = 10.0
+"""Seconds of silence after which the node is pinged."""
+
+INTERRUPTED = "events may have been missed: reconnect, and search for them"
+
+_CONFIRMED = b"{}"
+"""The result of `subscribe`."""
+
+_NO_NODE = error_object(INTERNAL_ERROR, "no node of this pool accepts subscriptions now")
+
+
+@dataclass(eq=False, slots=True)
+class _Subscription:
+    """`call_id` is JSON. `confirmation` is the response to `subscribe`, for which `Connection` holds events back."""
+
+    call_id: str
+    confirmation: str
+    charge: Charge
+
+
+@dataclass(eq=False, slots=True)
+class _Upstream:
+    """The subscription at a node. `error` is final once `decided` is set: None if a node has confirmed it."""
+
+    query: str
+    subscriptions: dict[Connection, _Subscription] = field(default_factory=dict)
+    decided: asyncio.Event = field(default_factory=asyncio.Event)
+    error: object = field(default_factory=_NO_NODE.copy)
+    task: asyncio.Task[None] = field(init=False)
+
+
+class QuerySubscriptions:
+    """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
+    for a client. The methods that serve a call raise CallFailed and Malformed."""
+
+    def __init__(self, reads: Path, new_charge: Callable[[str], Charge]) -> None:
+        self._reads = reads
+        self._new_charge = new_charge
+        self._upstreams: dict[tuple[str, str], _Upstream] = {}  # by pool and query
+        self._count: Counter[str] = Counter()  # subscriptions by client
+        self._node_numbers = count()
+        self._tasks = BackgroundTasks()
+
+    async def subscribe(self, connection: Connection, call: Call, max_subscriptions: int) -> None:
+        """Returns once a node has confirmed the query."""
+        query = _query_of(call)
+        self._check_admission(connection, query, max_subscriptions)
+        upstream = self._add(connection, query, call.id)
+        try:
+            await upstream.decided.wait()
+            if upstream.error is not None:
+                raise CallFailed(upstream.error)
+        except BaseException:
+            self._withdraw(connection, upstream)
+            raise
+
+    def unsubscribe(self, connection: Connection, call: Call) -> None:
+        query = _query_of(call)
+        if query not in connection.queries:
+            raise _node_error("subscription not found")
+        self._remove(connection, query)
+
+    def unsubscribe_all(self, connection: Connection) -> None:
+        if not connection.queries:
+            raise _node_error("subscription not found")
+        self.forget(connection)
+
+    def forget(self, connection: Connection) -> None:
+        for query in list(connection.queries):
+            self._remove(connection, query)
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    def _check_admission(self, connection: Connection, query: str, max_subscriptions: int) -> None:
+        if connection.dropped:
+            raise CallFailed(error_object(SERVER_ERROR, "the connection is closed"))
+        if query in connection.queries:
+            raise _node_error("already subscribed")
+        if self._count[connection.network] >= max_subscriptions:
+            text = (
+                f"too many subscriptions: one client may have {max_subscriptions} (client.max_subscriptions)"
+            )
+            raise CallFailed(error_object(LIMIT_EXCEEDED, text))
+        if (connection.pool, query) not in self._upstreams and len(self._upstreams) >= MAX_QUERIES:
+            text = f"too many subscriptions: the gateway serves {MAX_QUERIES} different queries"
+            raise CallFailed(error_object(LIMIT_EXCEEDED, text))
+
+    def _add(self, connection: Connection, query: str, call_id: str) -> _Upstream:
+        upstream = self._upstreams.get((connection.pool, query))
+        charge = self._new_charge(connection.network)
+        if not charge.try_resize(SUBSCRIPTION_BYTES + (0 if upstream else SOCKET_BYTES)):
+            raise CallFailed(OVER_BUDGET)
+        if upstream is None:
+            upstream = self._open(connection.pool, query)
+        confirmation = result_response(call_id, _CONFIRMED).decode()
+        upstream.subscriptions[connection] = _Subscription(call_id, confirmation, charge)
+        connection.held.setdefault(confirmation, [])
+        connection.queries.add(query)
+        self._count[connection.network] += 1
+        return upstream
+
+    def _withdraw(self, connection: Connection, upstream: _Upstream) -> None:
+        """Remove a subscription whose confirmation will never be sent."""
+        if subscription := upstream.subscriptions.get(connection):
+            self._remove(connection, upstream.query)
+            connection.release_held(subscription.confirmation)  # another subscription may have the same id
+
+    def _remove(self, connection: Connection, query: str) -> None:
+        upstream = self._upstreams[connection.pool, query]
+        upstream.subscriptions.pop(connection).charge.try_resize(0)
+        connection.queries.remove(query)
+        self._count[connection.network] -= 1
+        if not self._count[connection.network]:
+            del self._count[connection.network]
+        if not upstream.subscriptions:
+            del self._upstreams[connection.pool, query]
+            upstream.task.cancel()
+
+    def _open(self, pool: str, query: str) -> _Upstream:
+        upstream = _Upstream(query)
+        upstream.task = self._tasks.start(self._follow(pool, upstream))
+        upstream.task.add_done_callback(lambda _: self._end(upstream))
+        self._upstreams[pool, query] = upstream
+        return upstream
+
+    def _end(self, upstream: _Upstream) -> None:
+        """The node's WebSocket has ended, or was never opened."""
+        upstream.decided.set()
+        for connection in list(upstream.subscriptions):
+            if upstream.error is None:
+                connection.drop(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
+            self._withdraw(connection, upstream)
+
+    async def _follow(self, pool: str, upstream: _Upstream) -> None:
+        """Try nodes in turn, since each limits its subscribers, and publish the events of the first that accepts."""
+        nodes = NodeClient(pool, self._reads)
+        async with nodes.session:
+            for _ in range(MAX_ATTEMPTS):
+                with suppress(aiohttp.ClientError, OSError, TimeoutError):
+                    await _receive(nodes, next(self._node_numbers), upstream)
+                if upstream.decided.is_set():
+                    return
+
+
+async def _receive(nodes: NodeClient, number: int, upstream: _Upstream) -> None:
+    """Subscribe at one node, and publish its events until it disconnects or reports an error."""
+    async with (
+        asyncio.timeout(SUBSCRIBE_TIMEOUT) as deadline,
+        nodes.session.ws_connect(
+            URL,
+            headers=nodes.headers(number),
+            heartbeat=HEARTBEAT_INTERVAL,
+            max_msg_size=MAX_EVENT_BYTES,
+            timeout=aiohttp.ClientWSTimeout(ws_close=1),
+        ) as socket,
+    ):
+        await socket.send_str(encode_call("subscribe", {"query": upstream.query}).decode())
+        while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
+            if not _handle(message.data.encode(), upstream):
+                return
+            deadline.reschedule(None)
+            del message  # it may be megabytes, and the next one may take long
+            await asyncio.sleep(0)  # buffered messages are received without yielding
+
+
+def _handle(message: bytes, upstream: _Upstream) -> bool:
+    """Handle a message from the node. Returns whether the subscription is alive."""
+    result = result_of(message, "1")
+    if result is None:
+        if not upstream.decided.is_set():
+            upstream.error = json_field(message, "error") or _NO_NODE
+        return False
+    # The first event may overtake the confirmation.
+    upstream.error = None
+    upstream.decided.set()
+    if memoryview(result) != _CONFIRMED:
+        _publish(memoryview(result), upstream)
+    return True
+
+
+def _publish(event: memoryview, upstream: _Upstream) -> None:
+    """Subscriptions with the same id share a frame. The first of them is charged for it until the next event."""
+    frames: dict[str, bytes] = {}
+    for connection, subscription in upstream.subscriptions.items():
+        size = SUBSCRIPTION_BYTES
+        if not frames:
+            size += SOCKET_BYTES + len(event)
+        if subscription.call_id not in frames:
+            size += len(event)
+        if not subscription.charge.try_resize(size):
+            connection.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
+            continue
+        if subscription.call_id not in frames:
+            frames[subscription.call_id] = text_frame(result_response(subscription.call_id, event))
+        connection.notify(subscription.confirmation, frames[subscription.call_id])
+
+
+def _query_of(call: Call) -> str:
+    query: Any = None
+    if isinstance(call.params, dict):
+        query = call.params.get("query")
+    elif isinstance(call.params, list) and call.params:
+        query = call.params[0]
+    if not isinstance(query, str):
+        raise Malformed("the argument query must be a string")
+    return query
+
+
+def _node_error(cause: str) -> CallFailed:
+    """An error as nodes write it. Their Go client looks for `already subscribed`."""
+    return CallFailed({**error_object(INTERNAL_ERROR, "Internal error"), "data": cause})
