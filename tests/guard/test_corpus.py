@@ -17,7 +17,7 @@ def test_the_reference_says_what_the_corpus_says(case: Case) -> None:
 
 
 @pytest.mark.parametrize("native", [True, False], ids=["native", "by way of Lua"])
-@pytest.mark.parametrize("kind", ["iri", "evm"])
+@pytest.mark.parametrize("kind", ["iri", "evm", "bitcoin"])
 def test_haproxy_says_the_same_lines_as_the_reference(kind: str, native: bool, tmp_path: Path) -> None:
     policy = shipped(kind)
     reference = Reference(policy)

@@ -50,6 +50,10 @@ def opening(name: str) -> str:
     ("kind", "name"),
     [
         *(("evm", name) for name in EVM_CONTROLS),
+        *(
+            ("bitcoin", name)
+            for name in ("stop", "addnode", "invalidateblock", "sendtoaddress", "dumpprivkey")
+        ),
         *(("iri", name) for name in ("addNeighbors", "removeNeighbors", "interruptAttachingToTangle")),
         *(("hornet", name) for name in ("peers", "control", "debug", "v1-peers", "v1-control", "v1-plugins")),
     ],
@@ -105,6 +109,7 @@ def test_a_token_of_the_node_does_not_end_the_warning() -> None:
 
 def test_unlisted_methods_and_unguarded_websockets_are_warned_about() -> None:
     assert warned("evm", 'default = "allow"\n') == ["default"]
+    assert warned("bitcoin", 'default = "allow"\n') == ["default"]
     assert warned("evm", 'default = "allow"\n[unlisted]\ndeny = true\n') == []
     shipped = load_policy("evm").policy.methods
     closed = "".join(f"[methods.{name}]\ndeny = true\n" for name in shipped if shipped[name].subscription)
