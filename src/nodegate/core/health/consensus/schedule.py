@@ -10,8 +10,9 @@ from typing import NamedTuple
 from nodegate.common.model import Instant, Node, Reading, Seconds, probe_interval
 from nodegate.core.health.quorum import FULL_QUORUM
 
-ROUND_INTERVAL = Seconds(4.0)
-"""Seconds between rounds. With the recheck, a node that returns wrong data is out within ten seconds."""
+ROUND_INTERVAL = Seconds(3.0)
+"""Seconds between rounds. With the recheck, a node that returns wrong data is out within ten seconds, even if a reorg
+spoils one round."""
 
 MIN_ROUND_INTERVAL = Seconds(1.0)
 """Seconds between rounds if probes show conflicting hashes."""
