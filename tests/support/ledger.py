@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -106,19 +105,18 @@ class Ledger:
 
 @dataclass
 class LedgerNode:
-    """It has the blocks from `first` on, and all hashes. `calls` counts by method."""
+    """It has the blocks from `first` on, and all hashes. `blocks_read` has the heights that `block` was called for."""
 
     id: str
     chain: Ledger
     first: int = 0
     kind: str = "ledger"
     url: str = ""
-    calls: Counter[str] = field(default_factory=Counter)
+    blocks_read: set[int] = field(default_factory=set)
 
     def respond(self, request: Any) -> Any:
         if isinstance(request, list):
             return [self.respond(each) for each in request]
-        self.calls[request["method"]] += 1
         params = request.get("params") or []
         result = self._result(request["method"], *(params.values() if isinstance(params, dict) else params))
         error = {"code": -1, "message": "unknown or pruned"} if result is None else None
@@ -131,6 +129,8 @@ class LedgerNode:
         if method == "info":
             return {"blocks": chain.height, "best": chain.hash_at(chain.height), "first": self.first}
         height = chain.height_of(block)
+        if method == "block" and height is not None:
+            self.blocks_read.add(height)
         if height is None or (method != "blockhash" and height < self.first):
             return None
         if method == "blockhash":

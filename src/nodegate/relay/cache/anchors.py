@@ -8,13 +8,12 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Collection
-from typing import Any
 
 import msgspec
 
 from nodegate.common.model import BlockRef
+from nodegate.common.placeholders import dig, fill
 from nodegate.nodes.kinds.beacon_history import HEADERS
-from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.cache.evidence import Query, unpack_document
 from nodegate.relay.cache.logs import Span
@@ -104,31 +103,21 @@ class Anchors:
             self._hashes.popitem(last=False)
 
 
-def _hash_query(state: PoolState, height: int) -> tuple[Query, tuple[str, ...]] | None:
+def _hash_query(state: PoolState, height: int) -> tuple[Query, str] | None:
     """The request for the block at `height`, and the path of the hash in its result. None if the pool has none."""
     if state.kind == "beacon":
         query = Query(method="headers", target=f"{HEADERS}{height}", accept="application/json")
-        return query, ("data", "root")
+        return query, "data.root"
     request = state.block_request
     if request is None:
         return None
-    query = Query(method=request.method, params=_with_height(request.params, height))
-    return query, tuple(request.hash.split(".")) if request.hash else ()
+    query = Query(method=request.method, params=fill(request.params, height))
+    return query, request.hash
 
 
-def _with_height(template: Any, height: int) -> Any:
-    if isinstance(template, list):
-        return [_with_height(each, height) for each in template]
-    if isinstance(template, dict):
-        return {name: _with_height(each, height) for name, each in template.items()}
-    return {"{height}": height, "{height:decimal}": str(height), "{height:hex}": hex(height)}.get(
-        template, template
-    )
-
-
-def _hash_in(result: bytes, query: Query, path: tuple[str, ...]) -> str | None:
+def _hash_in(result: bytes, query: Query, path: str) -> str | None:
     try:
         document = msgspec.json.decode(unpack_document(result)[1] if query.target else result)
     except (ValueError, RecursionError):
         return None
-    return optional_hash(dig(document, *path))
+    return optional_hash(dig(document, path))

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+from typing import Any
 
 import pytest
 
+from nodegate.common.model import BlockRef
+from nodegate.relay.cache import anchors
 from nodegate.relay.cache.calls import Finding, MethodRules, decimal_height_of
 from nodegate.relay.cache.envelopes import Envelopes
+from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
-from nodegate.relay.cache.state import PoolState, Source
+from nodegate.relay.cache.state import BlockRequest, PoolState, Source
 from nodegate.relay.jsonrpc import parse_call
 
 HASH = "0" * 63 + "1"
@@ -47,6 +51,30 @@ def test_a_node_is_no_source_for_a_result_that_depends_on_a_block_which_it_lacks
     assert state.has_data("one", "block", Span(10, 10))
     assert state.has_data("one", "seal", Span(9, 9))
     assert not state.has_data("one", "seal", Span(10, 10))
+
+
+async def test_an_anchor_is_checked_with_the_policys_request_for_a_block(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Node:
+        async def fetch(self, pool: str, state: PoolState, node: str, query: Query) -> bytes:
+            assert query == Query(method="block", params={"height": "7"})
+            return b'{"block_id":{"hash":"AB34567890"}}'
+
+    monkeypatch.setattr(anchors, "LOOKUP_WAIT", None)
+    node: Any = Node()
+    state = PoolState(
+        kind="ledger",
+        identity="chain",
+        finalized=BlockRef(height=10, hash=HASH),
+        methods={},
+        sources={"one": Source(label="one", server="one", last_block=10)},
+        block_request=BlockRequest(
+            method="block", params={"height": "{height:decimal}"}, hash="block_id.hash"
+        ),
+    )
+    found = await anchors.Anchors(node).on_chain("main", state, ["7:ab34567890", "7:cd34567890"])
+    assert found == {"7:ab34567890"}
 
 
 def test_an_envelope_is_known_only_from_a_successful_response_to_the_same_version_in_the_same_pool() -> None:
