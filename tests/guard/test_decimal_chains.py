@@ -11,6 +11,7 @@ from guard.engines import Native, Reference
 from guard.policies import shipped
 from nodegate.common.documents import parse
 from nodegate.common.model import Heights, Retention
+from nodegate.core.policy.values import MonotonicRules
 from nodegate.enforcement.program import program_parts
 from nodegate.gateway.relay.cache_sources import cacheable_methods, method_rules
 from nodegate.haproxy.contract.decision import Route
@@ -156,6 +157,20 @@ def test_a_head_with_another_hash_expires_the_entries_although_both_hashes_begin
     assert cache.ask(request).word == "hit"
     show_head(Ledger(5, forked_at=5))
     assert cache.ask(request).word == "first"
+
+
+@pytest.mark.parametrize("heights", ["hex", "decimal"])
+@pytest.mark.parametrize(("head_hash", "fields"), [("best", "blocks;best"), (None, "blocks;")])
+def test_hashes_are_read_from_responses_only_if_a_node_can_be_asked_for_its_own(
+    heights: str, head_hash: str | None, fields: str
+) -> None:
+    changes = {
+        "chain": POLICY.chain.model_copy(update={"heights": heights}),
+        "monotonic": MonotonicRules(ask=("info",), height="blocks", hash=head_hash),
+    }
+    parts = [json.loads(part) for part in program_parts(POLICY.model_copy(update=changes))]
+    assert parts[0]["monotonic"]["height"] == fields
+    assert [part["height"] for part in parts if part.get("name") == "info"] == [fields]
 
 
 def test_a_json_rpc_policy_without_the_table_chain_gets_that_of_evm() -> None:

@@ -106,6 +106,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "blocks_lane": BLOCKS_LANE,
         "receipts_lane": RECEIPTS_LANE,
         "monotonic": _monotonic(policy),
+        "describes_blocks": policy.describes_blocks,
         "decimal": policy.chain.is_decimal,
         "block_call": _block_call(policy.chain.block_request),
         "logs_method": policy.chain.logs_method,
@@ -173,9 +174,12 @@ def _monotonic(policy: Policy) -> dict[str, Any] | None:
 
 def _block_fields(policy: Policy, height: str | None, block_hash: str | None) -> str | None:
     """Where a response names its block, in the format of `shown_block.read`."""
-    if height is None or not policy.chain.is_decimal:
+    if height is None or not policy.describes_blocks:
         return height
-    return f"{height};{block_hash or ''}"
+    # Once a node has shown a hash, the guard needs one whenever it asks that node for its head.
+    if block_hash is None or policy.monotonic is None or policy.monotonic.hash is None:
+        return f"{height};"
+    return f"{height};{block_hash}"
 
 
 def _block_call(request: BlockRequest | None) -> dict[str, str] | None:

@@ -255,8 +255,8 @@ def _chain(policy: Policy) -> Iterable[RawFinding]:
     is_decimal = policy.chain.is_decimal
     for name, method in _open_methods(policy):
         key: KeyPath = ("methods", name)
-        if method.hash and not (method.height and is_decimal):
-            yield _warning((*key, "hash"), 'has no effect without height, and chain.heights = "decimal"')
+        if method.hash and not (method.height and policy.monotonic and policy.monotonic.hash):
+            yield _warning((*key, "hash"), "has no effect without height and monotonic.hash")
         if is_decimal and method.range is not None and method.range.split is not None:
             yield _error((*key, "range", "split"), "only ranges of hexadecimal heights can be split")
         names = [each for parameter in method.params for each in parameter.split("|")]

@@ -289,7 +289,7 @@ class Method(Section):
     field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one from above it expires all older entries."""
     hash: HeightFields | None = None
     """Field of the response that holds the hash of the block at `height`, written in the same way. It reveals a reorg
-    that keeps the height. Only for chains with decimal heights; on others, the field is `blockHash` or `hash`."""
+    that keeps the height. `evm` needs none, because its fields `blockHash` and `hash` are known."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
     the response cache. For REST, it is the number of the path segment, whose latest block is `head`."""
@@ -514,8 +514,8 @@ class MonotonicRules(Section):
     height: HeightFields
     """Field of the response that holds the height, written like a method's `height`."""
     hash: HeightFields | None = None
-    """Field of the response that holds the head's hash, like a method's `hash`. Without it, a chain with decimal heights
-    is tracked by height alone."""
+    """Field of the response that holds the head's hash, like a method's `hash`. Without it, a kind file's
+    blocks are told apart by height alone."""
 
 
 class BlockRequest(Section):
@@ -750,6 +750,16 @@ class Policy(Section):
         return any(
             method.restricted and not method.deny for method in (*self.methods.values(), self.unlisted)
         )
+
+    @property
+    def describes_blocks(self) -> bool:
+        """True if JSON-RPC calls name blocks, and responses have block hashes only where the key `hash` says so."""
+        if self.chain.is_decimal:
+            return True
+        request = self.chain.block_request
+        if self.form != "jsonrpc" or self.monotonic is None or (request and request.height):
+            return False
+        return bool(self.monotonic.hash) or any(method.history_lanes for method in self.methods.values())
 
     @property
     def has_subscriptions(self) -> bool:

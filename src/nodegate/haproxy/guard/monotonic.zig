@@ -166,13 +166,13 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     return options;
 }
 
-/// Like `optionsOf`, for a policy with the table `monotonic`. Unless it has decimal heights, its calls name no recent blocks
+/// Like `optionsOf`, for a policy with the table `monotonic`. Unless it `describes_blocks`, its calls name no recent blocks
 /// and are never batched.
 fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, target: []const u8, now: i64) ?Options {
     const is_rest = policy.form == .rest;
     if (is_rest and method.height == null and method.block == null and !method.lookup) return null;
     if (eql(u8, method.class, "write")) return .{ .is_routed = true, .is_write = true };
-    if (policy.decimal and !is_rest) return optionsOf(policy, method, pool, decision, false, now);
+    if (policy.describes_blocks and !is_rest) return optionsOf(policy, method, pool, decision, false, now);
     if (!method.idem or method.final or isHistoryLane(policy, decisions.extract(decision, .lane))) return null;
     const block = if (is_rest) shown_block.blockOfTarget(method, target) else "head";
     const at_latest = eql(u8, block, "head");
