@@ -90,7 +90,7 @@ async def _misbehaving(
 
 @asynccontextmanager
 async def _lag(network: Network, random: Random) -> AsyncIterator[None]:
-    """A node is a few blocks late, but within the gateway's limit of eight."""
+    """A node is a few blocks late, but within the gateway's lag limit."""
     node = random.choice(network.nodes)
     usual = network.lag[node]
     network.lag[node] = random.uniform(0.5, 3.0)

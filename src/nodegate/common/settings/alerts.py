@@ -196,7 +196,7 @@ class AlertsSettings(Section):
     """Maximum number of queued alerts per channel. The oldest are dropped first."""
     still_after: float | None = Field(None, gt=0, le=86_400)
     """Seconds without a new block after which a pool counts as stalled. If unset, it is 20 times the pool's block
-    time, but between 1 and 30 minutes."""
+    time, but between 1 and 30 minutes, and at least its kind's `min_stall`."""
     channels: Mapping[Name, ChannelSettings] = Field(default_factory=dict)
     rules: Mapping[Name, RuleSettings] = Field(default_factory=dict)
 

@@ -36,10 +36,13 @@ LOST = Failure(kind=FailureKind.TIMEOUT, text="no answer")
 
 
 def told_of(
-    nodes: Iterable[Node], seen: Mapping[str, Observation], outcome: Routing
+    nodes: Iterable[Node],
+    seen: Mapping[str, Observation],
+    outcome: Routing,
+    block_time: Seconds | None = None,
 ) -> Mapping[str, Heights]:
     """What the guard is told of the pools."""
-    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD)})
+    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, step=block_time)})
     lanes = {"main": {"archive": LaneConfig(concurrency=None, queue_timeout=None, feature=OLD_STATE)}}
     return heights_of_pools(facts_of(nodes, judgement=judgement, observations=seen), lanes, outcome)
 
@@ -95,6 +98,14 @@ def test_only_where_nodes_differ_some_get_the_calls(
     pruned: dict[str, int | str | None], able: set[str], old: int, first: int
 ) -> None:
     assert Pool(**pruned).passed() == (able, Heights(head=HEAD, state=Retention(old, first)))
+
+
+@pytest.mark.parametrize(("block_time", "old"), [(12, 9880), (0.25, 9892), (0.001, 9936)])
+def test_on_a_fast_chain_archive_nodes_take_over_earlier(block_time: float, old: int) -> None:
+    pool = Pool(a=0, b=9800)
+    pool.passed()
+    heights = told_of(pool.nodes.values(), pool.observations, pool.running, Seconds(block_time))
+    assert heights["main"].state == Retention(old)
 
 
 def test_an_archive_node_that_does_not_answer_is_not_replaced_by_one_with_less() -> None:

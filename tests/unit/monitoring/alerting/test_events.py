@@ -8,6 +8,7 @@ import pytest
 from nodegate.common.model import (
     Change,
     ChangeKind,
+    Criteria,
     FleetHealth,
     Instant,
     Intent,
@@ -188,6 +189,14 @@ def test_a_pool_whose_height_stands_still_is_told_and_when_it_moves_again() -> N
 
     assert [kinds(view, at) for at in (0, 199, 201, 300)] == [[], [], ["pool-still"], []]
     assert kinds(replace(view, height=11, height_at=Instant(T0 + 300)), 301) == ["pool-moving"]
+
+
+def test_an_ordinary_gap_between_the_blocks_of_a_slow_chain_is_no_stall() -> None:
+    criteria = Criteria(min_stall=Seconds(7200))
+    for gap, is_stalled in ((3600, False), (7300, True)):
+        view = PoolView(pool="main", height=10, height_at=T0, stood_at=Instant(T0 + gap), criteria=criteria)
+        shown = replace(UP, judgement=replace(UP.judgement, pools={"main": view}))
+        assert ("pool-still" in Log().kinds(shown, at=gap)) is is_stalled
 
 
 def test_a_pool_that_nobody_witnesses_does_not_stand_still() -> None:
