@@ -9,7 +9,7 @@ import pytest
 from aiohttp import ClientSession
 
 from support import until
-from support.gateway import Gateway, run
+from support.gateway import QUICK, Gateway, run
 from support.near import KIND_FILE, NearNode
 
 pytestmark = pytest.mark.scenario
@@ -48,7 +48,7 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         NearNode("archive") as archive,
         NearNode("pruned", earliest=900) as pruned,
         NearNode("faulty", earliest=900) as faulty,
-        Gateway() as gateway,
+        Gateway(toml=QUICK.replace("timeout = 5.0", "timeout = 25.0")) as gateway,
     ):
         file = write_kind_file(gateway.home, KIND_FILE)
         assert f"{file}: added" in (await gateway.cli("reload", "--json")).json["changes"]
@@ -56,15 +56,20 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         for node in (pruned, faulty):
             await gateway.api("POST", "/api/v1/nodes", {"id": node.id, "url": node.url, "kind": "near"})
         await gateway.until_serving("archive", "pruned", "faulty")
-        assert "send_tx" in (await gateway.cli("policy", "show", "--file", str(overlay(gateway)))).out
+        overlay = gateway.home / "overlay.toml"
+        overlay.write_text('kind = "near"\n[client]\ntrusted = ["127.0.0.0/8"]\n')
+        assert (await gateway.cli("policy", "apply", str(overlay))).code == 0
         assert "error" in await call(gateway, "adv_produce_blocks")
 
         await gateway.until_history("archive", lane="blocks")
+        assert (await call(gateway, "block", block_id=500))["result"]["header"]["height"] == 500
+
+        def node_calls() -> int:
+            return sum(node.calls['block {"block_id": 950}'] for node in (archive, pruned, faulty))
 
         async def is_served_from_a_cache() -> bool:
-            before = archive.calls['block {"block_id": 500}']
-            response = await call(gateway, "block", block_id=500)
-            return "result" in response and archive.calls['block {"block_id": 500}'] == before
+            before = node_calls()
+            return "result" in await call(gateway, "block", block_id=950) and node_calls() == before
 
         await until(is_served_from_a_cache, what="a final block is cached")
 
@@ -72,8 +77,8 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         await gateway.until_out("faulty", "on a minority fork")
         faulty.forked_at = None
         await gateway.until_serving("faulty")
-        faulty.height = 950
-        await gateway.until_out("faulty", "50 blocks behind")
+        faulty.height = 940
+        await gateway.until_out("faulty", "60 blocks behind")
 
         for text, error in (
             (WRONG_PATH, WRONG_PATH_ERROR),
@@ -96,8 +101,9 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
 
         await until(is_refused, what="the changed policy is active")
 
-
-def overlay(gateway: Gateway) -> Path:
-    file = gateway.home / "overlay.toml"
-    file.write_text('kind = "near"\n')
-    return file
+        # As a gateway of a cluster that has not got the file.
+        file.unlink()
+        await gateway.restart()
+        await gateway.until_node("archive", lambda row: "not a kind" in str(row["reasons"]), "is unknown")
+        assert "error" in await call(gateway, "adv_produce_blocks")
+        assert [each for node in (archive, pruned, faulty) for each in node.calls if "adv_" in each] == []

@@ -31,7 +31,7 @@ from nodegate.haproxy.config.firewall.policies import (
 from nodegate.haproxy.runtime.alive import until
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.key_files import KeyFiles
-from nodegate.nodes.kinds import conventions_of
+from nodegate.nodes.kinds import adapters, conventions_of
 from nodegate.nodes.kinds.policies import closed_policy, load_policy
 
 log = logging.getLogger("nodegate.daemon")
@@ -169,7 +169,10 @@ class Policies(active.Policies):
 
     def _has_policy(self, pool: str, kind: str) -> bool:
         choice = self._settings.pool(pool).policy
-        return conventions_of(kind).guarded if choice is None else choice != "off"
+        if choice is not None:
+            return choice != "off"
+        # Safety checks may keep the nodes of a kind in service whose file or plug-in is missing here.
+        return kind not in adapters() or conventions_of(kind).guarded
 
     def _configured_path(self, pool: str) -> Path | None:
         choice = self._settings.pool(pool).policy
