@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from nodegate import __version__
 from nodegate.common.errors import Refused
 from nodegate.common.model import Snapshot
+from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
@@ -177,6 +178,8 @@ class GatewayContext:
     persistent_cache: PersistentCache | None = None
     lost_lines: Callable[[], int] = lambda: 0
     """Returns the number of access log lines that could not be written."""
+    unmatched_errors: Callable[[], UnmatchedErrors] = dict
+    """Returns the nodes' errors that have no entry in the error table."""
     scaling: Callable[[], ScalingDocument] = lambda: ScalingDocument(pools=())
     """Returns the state of the autoscaled pools."""
     api_keys: ApiKeys | None = None

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.haproxy.guard import library
-from nodegate.haproxy.guard.library import classify
 from nodegate.tools.lab import rpc_errors
+from support.error_tables import evm_guard
 
 WORDINGS = {
     CallOutcome.MISSING: [
@@ -56,10 +56,16 @@ _JSON = st.recursive(
     st.booleans()
     | st.integers()
     | st.text()
-    | st.sampled_from(['"error":{"code":-32603}', "error", "result"]),
-    lambda inner: st.lists(inner) | st.dictionaries(st.sampled_from(["result", "message", "a"]), inner),
+    | st.sampled_from(['"error":{"code":-32603}', "error", "result", "header not found"]),
+    lambda inner: (
+        st.lists(inner) | st.dictionaries(st.sampled_from(["result", "error", "message", "a"]), inner)
+    ),
     max_leaves=8,
 )
+
+
+def classify(method: str, status: int, body: bytes) -> CallOutcome:
+    return evm_guard().classify(status, body, method).outcome
 
 
 def encoded(document: object, indent: int | None = None) -> bytes:

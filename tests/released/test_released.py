@@ -31,7 +31,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.haproxy.contract.decision import Outcome
-from nodegate.relay.requests.validation import Guards
+from nodegate.relay.guards import Guards
 from released import life
 from released.records import lost, of_each_release_with, releases_with, unpack
 from released.surface import ASKS, surface

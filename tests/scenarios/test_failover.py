@@ -78,7 +78,7 @@ async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_cl
         assert await pool.counts() == {f"missing {NONCE['method']}": 3}  # nobody is blamed
 
 
-async def test_clients_mistakes_empty_results_and_transactions_reach_one_node() -> None:
+async def test_clients_mistakes_and_empty_results_reach_one_node() -> None:
     async with rpc_pool() as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=1000)})
         for call, fields in (
@@ -87,13 +87,13 @@ async def test_clients_mistakes_empty_results_and_transactions_reach_one_node() 
             (LOGS, {"error": {"code": -32603, "message": "Timeout expired"}}),
             (rpc("eth_getTransactionReceipt", "0x" + "ab" * 32), {"result": None}),
             (rpc("eth_getBlockByNumber", hex(1001), False), {"result": None}),
-            (rpc("eth_sendRawTransaction", "0x02f8"), MISSING),
+            (rpc("eth_sendRawTransactionSync", "0x02f8"), MISSING),
         ):
             pool.reset(*[responding(fields)] * 3)
             assert await pool.call(call) == {"jsonrpc": "2.0", "id": 1, **fields}
             assert sum(pool.reached) == 1, call
         pool.reset(lambda _: http(b"{}", 402))
-        assert (await pool.rig.ask(encoded(rpc("eth_sendRawTransaction", "0x02f8")))).status == 402
+        assert (await pool.rig.ask(encoded(rpc("eth_sendRawTransactionSync", "0x02f8")))).status == 402
         assert pool.reached == [1, 0, 0]
         pool.reset(responding({"result": None}))
         assert (await pool.call(rpc("eth_getBlockByNumber", hex(990), False)))["result"] == "0x1"

@@ -110,7 +110,7 @@ async def test_a_write_whose_node_breaks_off_is_not_sent_again_and_its_call_is_t
     def breaks_off(request: Request) -> bytes | None:
         return None if b"eth_sendRawTransaction" in request.body else node(request)
 
-    async with PolicyRig(kind="evm") as rig:
+    async with PolicyRig("[methods.eth_sendRawTransaction]\nresend = false\n", kind="evm") as rig:
         nodes = [await rig.serve(name, answer=breaks_off) for name in ("one", "two")]
         answers = by_id(await ask(rig, call(1), call(2, **WRITE)))
         assert answers == {1: "eth_blockNumber", 2: -32603}

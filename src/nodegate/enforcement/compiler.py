@@ -105,6 +105,7 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
             historic=(),
             methods=(),
             retry_statuses=(),
+            transactions=(),
         )
     if policy.head.websocket:
         # A WebSocket stays open for hours: it must not occupy a slot that reads need.
@@ -124,6 +125,7 @@ def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
         feature_only=first.feature_only,
         methods=() if UNLISTED in methods else tuple(methods),
         historic=tuple(name for name, method in methods.items() if method.history),
+        transactions=tuple(name for name, method in methods.items() if method.is_resendable),
         streams=any(_may_stream(policy, name) for name in methods),
     )
 

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 import aiohttp
 
 from nodegate.common.errors import Unavailable
-from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, POOL, SERVER
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.jsonrpc import encode_call, json_field
 
@@ -135,14 +135,16 @@ class NodeClient:
         identify it, because a retry or a change of weights takes a number to another node."""
         return self._sources.get(optional_hash(block_hash) or "", "")
 
-    async def send(self, body: bytes, node: int | str) -> tuple[str, bytes]:
+    async def send(self, body: bytes, node: int | str, *, once: bool = False) -> tuple[str, bytes]:
         """Send a call to the node with this number, or to exactly the server with this name. Returns its id and
-        response, both empty on failure."""
-        response = await self._post(body, node)
+        response, both empty on failure. With `once`, HAProxy does not retry it."""
+        response = await self._post(body, node, once=once)
         return response.node, response.body
 
-    async def _post(self, body: bytes, node: int | str) -> _Response:
+    async def _post(self, body: bytes, node: int | str, *, once: bool = False) -> _Response:
         headers = self.headers(node) if isinstance(node, int) else {**self.headers(0), SERVER: node}
+        if once:
+            headers[ONCE] = "1"
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.post(URL, data=body, headers=headers) as response:
                 content = bytearray()

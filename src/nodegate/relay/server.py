@@ -204,7 +204,9 @@ class Server:
 
     def _follower(self, pool: str) -> Follower:
         if pool not in self._followers:
-            self._followers[pool] = Follower(pool, self._paths.reads_socket, self._budget)
+            self._followers[pool] = Follower(
+                pool, self._paths.reads_socket, self._budget, self._dispatcher.guards
+            )
         return self._followers[pool]
 
     async def _log_index(self, request: Request) -> None:

@@ -23,7 +23,7 @@ from nodegate.cli.common.fleet import (
 )
 from nodegate.cli.common.options import JsonOptions
 from nodegate.cli.common.waiting import note_on_interrupt, until
-from nodegate.cli.nodes import changing, roll, transfer
+from nodegate.cli.nodes import changing, errors, roll, transfer
 from nodegate.cli.nodes.changing import WaitTimeout, warn_duplicate_addresses
 from nodegate.cli.nodes.naming import no_such_nodes
 from nodegate.cli.nodes.values import (
@@ -247,6 +247,7 @@ nodes.command("drain")(changing.drain_nodes)
 nodes.command("serve")(changing.serve_nodes)
 nodes.command("set")(changing.set_nodes)
 nodes.command("costs")(node_costs)
+nodes.command("errors")(errors.node_errors)
 nodes.command("roll")(roll.roll_nodes)
 nodes.command("import")(transfer.import_nodes)
 nodes.command("export")(transfer.export_nodes)

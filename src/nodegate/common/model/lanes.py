@@ -67,6 +67,8 @@ class LaneConfig:
     """Methods, each with the HTTP statuses after which it is retried on the other nodes."""
     streams: bool = False
     """Responses may be open-ended streams, such as server-sent events."""
+    transactions: tuple[str, ...] = ()
+    """Methods that are retried although they are not idempotent (`resend`), also in a lane with `once`."""
 
 
 Lanes = Mapping[str, Mapping[str, LaneConfig]]

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
 from nodegate.common.model.call_stats import CallOutcome
+from nodegate.common.model.times import Instant
 
 
 class ErrorClass(StrEnum):
@@ -25,10 +28,9 @@ class ErrorClass(StrEnum):
     KNOWN = "known"
     MAYBE_KNOWN = "maybe-known"
 
-    @property
-    def is_size_limit(self) -> bool:
-        """True if a call for less data may succeed."""
-        return self in {ErrorClass.RANGE_LIMIT, ErrorClass.RESULT_LIMIT}
+
+ACCOUNT_LIMITS = frozenset({ErrorClass.RATE_LIMIT, ErrorClass.PLAN})
+"""The classes of errors that concern the account at a provider, not the call."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,3 +48,52 @@ class Classification:
     """The length of the block range that the error suggests."""
     is_throttling: bool = False
     """From a provider, the response pauses it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CodedError:
+    """An entry of the common table that has codes, for pools whose responses the guard does not read."""
+
+    codes: tuple[int, ...]
+    messages: tuple[str, ...]
+    """Patterns whose only special character is `*`; empty for any message."""
+    is_throttling: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnmatchedError:
+    """An error that a node has returned, and that has no entry of its own. `message` and `data` are patterns."""
+
+    node_id: str
+    code: int | None
+    message: str
+    data: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Occurrences:
+    count: int
+    last: Instant
+
+
+UnmatchedErrors = Mapping[UnmatchedError, Occurrences]
+
+MAX_UNMATCHED_PER_NODE = 50
+MAX_UNMATCHED = 2000
+
+
+def with_occurrences(
+    known: UnmatchedErrors, counts: Mapping[UnmatchedError, int], now: Instant
+) -> UnmatchedErrors:
+    """Add `counts`. Beyond the bounds the rarest errors go, so that texts which a client makes up displace no others."""
+    merged = dict(known)
+    for error, count in counts.items():
+        earlier = known[error].count if error in known else 0
+        merged[error] = Occurrences(count=earlier + count, last=now)
+    kept: dict[UnmatchedError, Occurrences] = {}
+    by_node = Counter[str]()
+    for error, seen in sorted(merged.items(), key=lambda each: (-each[1].count, -each[1].last)):
+        if by_node[error.node_id] < MAX_UNMATCHED_PER_NODE and len(kept) < MAX_UNMATCHED:
+            by_node[error.node_id] += 1
+            kept[error] = seen
+    return kept

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from nodegate.common.model.node_errors import CodedError
 from nodegate.common.model.times import Instant, Seconds
 
 
@@ -164,6 +165,8 @@ class Traffic:
     tells_server: bool = False
     metered: bool = False
     beacon_errors: bool = False
+    coded_errors: tuple[CodedError, ...] = ()
+    """For providers in a pool without an error table."""
 
     @property
     def api_paths(self) -> tuple[str, ...]:

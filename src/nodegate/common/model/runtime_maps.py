@@ -34,6 +34,9 @@ MAX_PATH_SEGMENTS = 8
 TERMS, QUOTA = ":terms", ":quota"
 """Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. Not valid header names."""
 
+GUARDED_POOL = ":pool"
+"""Key suffix after `NODE/`: the pool of a provider's node, if it has a policy whose error table applies."""
+
 NO_POLICY = "."
 """In the place of a policy's name, for pools without one."""
 

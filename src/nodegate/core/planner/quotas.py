@@ -18,7 +18,7 @@ from nodegate.common.model import (
     quotas_of,
     total_usage,
 )
-from nodegate.common.model.runtime_maps import NO_POLICY, QUOTA, TERMS
+from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, TERMS
 from nodegate.core.facts import ReconcileFacts
 
 SHORT_COOLDOWN_SECONDS = 5.0
@@ -100,14 +100,15 @@ def _has_standby(node: Node, nodes: Iterable[Node]) -> bool:
 
 def terms_entries(node: Node, policy: str | None, limits: Mapping[str, int]) -> dict[str, str]:
     """The map entries for the node's provider limits. `policy` is its pool's; `limits` are as in `ProviderState`."""
+    pool = {f"{node.id}/{GUARDED_POOL}": node.pool} if policy and node.is_provider else {}
     if (provider := node.provider) is None:
-        return {}
+        return pool
     fields = (
         policy or NO_POLICY, node.pool, limits.get(node.id + RATE_SUFFIX, provider.requests_per_second or 0),
         provider.max_batch or 0, provider.max_block_range or 0, ",".join(provider.methods),
     )  # fmt: skip
     quota = {f"{node.id}/{QUOTA}": str(limits[node.id])} if node.id in limits else {}
-    return {f"{node.id}/{TERMS}": "|".join(map(str, fields)), **quota}
+    return {f"{node.id}/{TERMS}": "|".join(map(str, fields)), **quota, **pool}
 
 
 def with_cooldowns(facts: ReconcileFacts) -> ReconcileFacts:

@@ -3,6 +3,7 @@ against it (`haproxy/guard/failover/error_table.zig`)."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Sequence
 from typing import Annotated, Any
@@ -20,7 +21,7 @@ from pydantic import (
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.common.settings import Section
 
-PLACEHOLDERS = ("{number}", "{limit}", "{first}", "{last}")
+PLACEHOLDERS = ("{number}", "{limit}", "{blocks}", "{first}", "{last}")
 
 MAX_PATTERN_BYTES = 200
 """An entry with all its patterns must fit into one command on HAProxy's runtime socket."""
@@ -63,7 +64,7 @@ Code = Annotated[StrictInt, Field(ge=-(2**53), le=2**53)]
 
 
 class ErrorSample(Section):
-    """An error as a node has returned it."""
+    """An error as a node has returned it. The policy is refused if it does not get the entry's class."""
 
     code: Code | None = None
     """The error's `code`."""
@@ -73,6 +74,11 @@ class ErrorSample(Section):
     """The error's `data`."""
     status: int = Field(200, ge=200, le=599)
     """The HTTP status of the response."""
+
+    @property
+    def response(self) -> bytes:
+        error = self.model_dump(exclude={"status"}, exclude_none=True)
+        return json.dumps({"jsonrpc": "2.0", "id": 1, "error": error}).encode()
 
 
 class ErrorRule(Section):

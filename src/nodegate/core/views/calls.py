@@ -1,11 +1,49 @@
-"""A node's error rates by method, as documents."""
+"""A node's error rates by method, and the errors that the error table lacks, as documents."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+
+from pydantic import Field
 
 from nodegate.common.model.call_stats import CallOutcome, MethodStats
-from nodegate.core.views.models import MethodErrors
+from nodegate.common.model.node_errors import UnmatchedErrors
+from nodegate.common.redaction import without_secrets
+from nodegate.core.views.formats import iso
+from nodegate.core.views.models import MethodErrors, View
+
+
+class UnmatchedErrorRow(View):
+    """An error that a node has returned, and that has no entry in the error table."""
+
+    node: str
+    code: int | None
+    message: str = Field(description="a pattern in lower case, with placeholders for numbers and hashes")
+    data: str = Field(description="the same for the error's data; empty: none")
+    count: int = Field(description="since the daemon started")
+    last_at: str
+
+
+class UnmatchedErrorsDocument(View):
+    """The unmatched errors of this gateway's nodes, most frequent first."""
+
+    errors: tuple[UnmatchedErrorRow, ...]
+
+
+def unmatched_errors_document(errors: UnmatchedErrors, node_ids: Collection[str]) -> UnmatchedErrorsDocument:
+    rows = (
+        UnmatchedErrorRow(
+            node=error.node_id,
+            code=error.code,
+            message=without_secrets(error.message),
+            data=without_secrets(error.data),
+            count=seen.count,
+            last_at=iso(seen.last) or "",
+        )
+        for error, seen in errors.items()
+        if error.node_id in node_ids
+    )
+    return UnmatchedErrorsDocument(errors=tuple(rows))
 
 
 def method_errors(methods: Mapping[str, MethodStats]) -> tuple[MethodErrors, ...]:

@@ -15,6 +15,7 @@ from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapter_of, adapters
+from nodegate.nodes.kinds.error_tables import coded_errors
 from nodegate.nodes.kinds.policies import idempotent_methods
 from nodegate.nodes.registry.records.pools import upstream_paths
 
@@ -72,5 +73,6 @@ class DesiredConfigBuilder:
             upstream_path=self._paths.get(pool, ""),
             headers=self._headers.get(pool, frozenset()),
             metered=pool in self._metered,
+            coded_errors=coded_errors(),
             tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),
         )

@@ -18,7 +18,7 @@ from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
 from nodegate.core.health.outliers import Ejection, after_test, suspects, with_counts
-from nodegate.haproxy.guard.library import classify, classify_status
+from nodegate.haproxy.guard.library import Guard, classify_status
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.nodes.kinds.canaries import canaries
@@ -58,7 +58,8 @@ Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
 @dataclass(eq=False, kw_only=True)
 class Outliers:
     """`stats` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take` collects HAProxy's
-    counts, and `spent` is called with a node's id for each call that it gets from here."""
+    counts, and `spent` is called with a node's id for each call that it gets from here. `guard_of` returns
+    the guard with a pool's error table."""
 
     clock: Clock
     snapshot: Callable[[], Snapshot]
@@ -67,6 +68,7 @@ class Outliers:
     emit: Callable[[Event], None]
     wake: Callable[[], None]
     spent: Callable[[str], None]
+    guard_of: Callable[[str], Guard | None]
     stats: CallStats = field(default_factory=dict)
     ejections: dict[str, Ejection] = field(default_factory=dict)
     _urls: dict[str, str] = field(default_factory=dict)
@@ -166,7 +168,9 @@ class Outliers:
             return None, None
         if request.method == "GET":
             return classify_status(response.status), response
-        return classify(method, response.status, response.body), response
+        if (guard := self.guard_of(node.pool)) is None:
+            return None, response
+        return guard.classify(response.status, response.body, method).outcome, response
 
     def _heads(self, node: Node) -> tuple[int, int]:
         """The node's head and the network's, according to the node's last probe; 0 if they are unknown."""

@@ -44,6 +44,7 @@ from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
 from nodegate.gateway.validators.replay import Replay
 from nodegate.gateway.validators.sharing import MAX_KUBERNETES_BYTES, MAX_TOTAL_BYTES, SharedRegistrations
 from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_certificate
+from nodegate.haproxy.contract.paths import GUARD
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.watchdog import watch
@@ -65,6 +66,7 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
+from nodegate.relay.guards import Guards
 from nodegate.relay.validators.store import RegistrationStore
 from nodegate.web.portal.service import portal_jobs
 
@@ -176,7 +178,7 @@ class Daemon:
         self.outliers = Outliers(
             clock=self.clock, snapshot=self.context.snapshot, take=self.driver.outcomes.take,
             send=canary_sender(self.settings), emit=self.alerting.emit, wake=self.context.wake,
-            spent=self.quotas.count_call,
+            spent=self.quotas.count_call, guard_of=Guards(self.driver.paths.map_file(GUARD)).for_pool,
         )  # fmt: skip
         return Reconciler(
             ejections=lambda: self.outliers.ejections, call_stats=lambda: self.outliers.stats,
@@ -196,6 +198,7 @@ class Daemon:
             policies=AuditedPolicies(self.policies, self.alerting, self.clock), firewall=self.driver.firewall,
             answers=self.driver.cache, haproxy_metrics=self.driver.metrics, subscriptions=self.relay_monitor,
             persistent_cache=self.cache, lost_lines=self.driver.access_log.lost_lines,
+            unmatched_errors=lambda: self.driver.outcomes.unmatched,
         )  # fmt: skip
 
     def _make_cluster(self) -> Cluster | None:

@@ -70,6 +70,12 @@ PICK = "x-nodegate-pick"
 TRIED = "x-nodegate-tried"
 """The servers that have failed a request which HAProxy could not retry. With `PICK`, they are skipped."""
 
+RESENT = "x-nodegate-resent"
+"""From the relay: the hash of the request's transaction, which an earlier request may have delivered to a node."""
+
+ONCE = "x-nodegate-once"
+"""From the relay: its own call must not be retried, because it has to know whether a node has got it."""
+
 QUORUM = "x-nodegate-quorum"
 """How the nodes of a quorum read have disagreed, for an event."""
 

@@ -22,6 +22,9 @@ HUNG_SERVERS = "silent"
 GUARD = "guard"
 """The map with the guard's programs, one per policy."""
 
+POOL_KEY = "="
+"""In that map, this and a pool's name is the key of its policy's name."""
+
 CERTIFICATE = "certificate.pem"
 
 

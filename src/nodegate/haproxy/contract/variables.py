@@ -72,6 +72,11 @@ class Var(StrEnum):
     PICK = "txn.pick"  # which node of its lane the relay wants
     PINNED = "txn.pinned"  # that node's server
 
+    # `firewall.transactions`.
+    TRANSACTION = "txn.transaction"  # the hash of a transaction that may be resent, or `-` if that is unknown
+    ATTEMPT = "txn.attempt"  # the server and connection that may have accepted it
+    RESENT = "txn.resent"  # the same hash, once a second node has the request
+
     # `firewall.history`.
     RETRY_PATH = "txn.retry_path"  # path and query of a read that the node may have pruned
     HEADERS = "txn.headers"  # its headers

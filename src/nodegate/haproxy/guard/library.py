@@ -10,6 +10,7 @@ from pathlib import Path
 
 from nodegate.common.model import Heights, Retention
 from nodegate.common.model.call_stats import CallOutcome
+from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.haproxy.contract.decision import BatchCall, Decision, parse_batch
 
 FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
@@ -18,6 +19,8 @@ FILE = Path(__file__).with_name(f"libguard-{platform.machine()}.so")
 MAX_DECISION_BYTES = 16_384
 
 MAX_BATCH_DECISION_BYTES = 1000 * 4096
+
+_HASH_CHARS = 66
 
 
 class GuardUnavailable(Exception):
@@ -59,6 +62,17 @@ class _Request(ctypes.Structure):
     )
 
 
+class _Classification(ctypes.Structure):
+    _fields_ = (
+        ("outcome", ctypes.c_char_p),
+        ("error_class", ctypes.c_char_p),
+        ("entry", ctypes.c_int64),
+        ("limit", ctypes.c_int64),
+        ("suggested_blocks", ctypes.c_int64),
+        ("is_throttling", ctypes.c_bool),
+    )
+
+
 @cache
 def content() -> bytes:
     """The bytes of the library file. Raises GuardUnavailable."""
@@ -81,8 +95,16 @@ def _library() -> ctypes.CDLL:
     for function in (library.guard_validate, library.guard_body, library.guard_calls):
         function.restype = ctypes.c_size_t
         function.argtypes = [ctypes.c_void_p, ctypes.POINTER(_Request), ctypes.c_char_p, ctypes.c_size_t]
-    library.guard_classify.restype = ctypes.c_char_p
-    library.guard_classify.argtypes = [_Slice, ctypes.c_int64, _Slice]
+    library.guard_classify.restype = None
+    library.guard_classify.argtypes = [
+        ctypes.c_void_p,
+        _Slice,
+        ctypes.c_int64,
+        _Slice,
+        ctypes.POINTER(_Classification),
+    ]
+    library.guard_transaction.restype = ctypes.c_size_t
+    library.guard_transaction.argtypes = [ctypes.c_void_p, _Slice, _Slice, ctypes.c_char_p]
     library.guard_classify_status.restype = ctypes.c_char_p
     library.guard_classify_status.argtypes = [ctypes.c_int64]
     library.guard_refresh_keys.restype = None
@@ -105,13 +127,8 @@ def key_refusal(secret: str, pool: str, origin: str) -> str:
     return rule.raw[:length].decode()
 
 
-def classify(method: str, status: int, body: bytes) -> CallOutcome:
-    """Classify a node's JSON-RPC response as HAProxy does. Raises GuardUnavailable."""
-    return CallOutcome(_library().guard_classify(_slice(method.encode()), status, _slice(body)).decode())
-
-
 def classify_status(status: int) -> CallOutcome:
-    """The same for a REST response."""
+    """Classify a node's REST response as HAProxy does. Raises GuardUnavailable."""
     return CallOutcome(_library().guard_classify_status(status).decode())
 
 
@@ -164,6 +181,28 @@ class Guard:
         request = _request(headers, body, heights, peer)
         return parse_batch(self._invoke(self._library.guard_calls, request, MAX_BATCH_DECISION_BYTES), body)
 
+    def classify(self, status: int, body: bytes, method: str = "") -> Classification:
+        """Classify a node's JSON-RPC response by the policy's error table, as HAProxy does. `body` may be only its
+        beginning, or compressed. With `method`, a null result may be a fault."""
+        found = _Classification()
+        self._library.guard_classify(
+            self._policy, _slice(method.encode()), status, _slice(body), ctypes.byref(found)
+        )
+        return Classification(
+            outcome=CallOutcome(found.outcome.decode()),
+            error_class=found.error_class and ErrorClass(found.error_class.decode()),
+            entry=_optional(found.entry),
+            limit=_optional(found.limit),
+            suggested_blocks=_optional(found.suggested_blocks),
+            is_throttling=found.is_throttling,
+        )
+
+    def transaction(self, method: str, body: bytes) -> str | None:
+        """The hash of the transaction in a call of `method`, `-` if it is unknown. None if the call is not resent."""
+        out = ctypes.create_string_buffer(_HASH_CHARS)
+        length = self._library.guard_transaction(self._policy, _slice(method.encode()), _slice(body), out)
+        return out.raw[:length].decode() or None
+
     def _invoke(self, function: Callable[..., int], request: _Request, max_bytes: int) -> str:
         out = ctypes.create_string_buffer(max_bytes)
         length = function(self._policy, ctypes.byref(request), out, max_bytes)
@@ -192,6 +231,10 @@ def _request(
 
 def _slice(data: bytes) -> _Slice:
     return _Slice(data, len(data))
+
+
+def _optional(number: int) -> int | None:
+    return None if number < 0 else number
 
 
 def _height(height: int | None) -> int:

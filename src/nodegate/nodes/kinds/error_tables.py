@@ -10,6 +10,12 @@ from importlib import resources
 from typing import Any
 
 from nodegate.common.documents import Document
+from nodegate.common.errors import Fault
+from nodegate.common.model.node_errors import ACCOUNT_LIMITS, CodedError
+from nodegate.core.policy.error_table import ErrorRule
+from nodegate.core.policy.values import Policy
+from nodegate.enforcement.program import program_parts
+from nodegate.haproxy.guard.library import Guard
 
 ERRORS = "errors"
 
@@ -42,6 +48,33 @@ def merged_errors(base: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, 
     if isinstance(unset, list) and ERRORS in unset:
         return {}
     return {ERRORS: [*added, *(entry for entry in shipped if entry not in added)]}
+
+
+def sample_faults(policy: Policy, own: Document) -> list[Fault]:
+    """An error for each of the operator's entries whose sample does not get its class. Raises GuardUnavailable."""
+    entries = policy.errors[: len(own.data.get(ERRORS, ()))]
+    samples = [(index, entry, entry.sample) for index, entry in enumerate(entries) if entry.sample]
+    if not samples:
+        return []
+    guard = Guard(policy.kind, program_parts(policy))
+    faults = []
+    for index, entry, sample in samples:
+        matched = guard.classify(sample.status, sample.response).entry
+        if matched is None or (matched != index and policy.errors[matched].class_ is not entry.class_):
+            instead = "no entry" if matched is None else f"another entry ({policy.errors[matched]})"
+            faults.append(own.fault((ERRORS, index, "sample"), f"it matches {instead}"))
+    return faults
+
+
+@cache
+def coded_errors() -> tuple[CodedError, ...]:
+    """The common entries that tell by a code whether a provider is throttling."""
+    entries = map(ErrorRule.model_validate, _table(COMMON))
+    return tuple(
+        CodedError(codes=entry.code, messages=entry.message, is_throttling=entry.class_ in ACCOUNT_LIMITS)
+        for entry in entries
+        if entry.code and not entry.catch_all
+    )
 
 
 @cache

@@ -5,15 +5,18 @@ and the trace of a nonexistent transaction. This runs once an hour, and is skipp
 
 from __future__ import annotations
 
-import re
+import json
 from collections.abc import Mapping
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Any, Final
 
 from nodegate.common.model import Scalar
+from nodegate.common.model.node_errors import ACCOUNT_LIMITS, ErrorClass
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, boolean, whole_number
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
+from nodegate.nodes.kinds.probe_errors import classify
 
 ARCHIVE, DEBUG, TRACE, FIRST_BLOCK = "archive", "debug", "trace", "first_block"
 FIRST_RECEIPT = "first_receipt"
@@ -57,14 +60,12 @@ _TRACES: Final = {
     DEBUG: Call(method="debug_traceTransaction", params=(_ZERO_HASH,)),
     TRACE: Call(method="trace_transaction", params=(_ZERO_HASH,)),
 }
-_TRANSIENT_ERROR: Final = re.compile(
-    r"error (429|-32005) |limit|capacity|too many|quota|time(d )?out|busy", re.IGNORECASE
-)
-"""Transient errors, which reveal nothing about a node's history."""
-_UNSUPPORTED_ERROR: Final = re.compile(
-    r"error (-3260[014]|403) |method|support|enabled|allow|plan\b", re.IGNORECASE
-)
-"""Errors for an unsupported method, as opposed to an unknown transaction."""
+_TRANSIENT_ERRORS: Final = ACCOUNT_LIMITS | {
+    ErrorClass.TIMEOUT,
+    ErrorClass.RANGE_LIMIT,
+    ErrorClass.RESULT_LIMIT,
+}
+"""They reveal nothing about a node's history."""
 
 
 def is_known(options: Mapping[str, Scalar]) -> bool:
@@ -195,14 +196,20 @@ def _old_states(height: int) -> dict[int, Call]:
 
 def is_conclusive(reply: Reply) -> bool:
     """Return True if the reply is the node's actual result, not a transport error or a rate limit."""
-    return reply.error is None or (
-        reply.error.startswith("error ") and _TRANSIENT_ERROR.search(reply.error) is None
-    )
+    if reply.error is None:
+        return True
+    return reply.error.startswith("error ") and _class_of(reply) not in _TRANSIENT_ERRORS
 
 
 def is_unsupported(reply: Reply) -> bool:
     """Return True if the node responded that it does not serve the method."""
-    return is_conclusive(reply) and _UNSUPPORTED_ERROR.search(reply.error or "") is not None
+    return _class_of(reply) is ErrorClass.UNSUPPORTED
+
+
+def _class_of(reply: Reply) -> ErrorClass | None:
+    if reply.raw_error is None:
+        return None
+    return classify("evm", HTTPStatus.OK, json.dumps({"error": reply.raw_error}).encode()).error_class
 
 
 def _has_state(reply: Reply) -> bool:

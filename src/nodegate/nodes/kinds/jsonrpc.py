@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from nodegate.common.errors import Malformed
@@ -32,6 +32,8 @@ class Reply:
     method: str
     result: Any = None
     error: str | None = None
+    raw_error: Any = field(default=None, compare=False)
+    """The error as the node has returned it."""
 
     def value(self) -> Any:
         """The result. Raises Malformed with the node's error message."""
@@ -122,7 +124,7 @@ def _reply(call: Call, element: Mapping[str, Any]) -> Reply:
         return Reply(method=call.method, result=result)
     if error is None or result is not None:
         raise Malformed("the response has both or neither of result and error")
-    return Reply(method=call.method, error=_format_error(error))
+    return Reply(method=call.method, error=_format_error(error), raw_error=error)
 
 
 def _format_error(error: Any) -> str:

@@ -17,7 +17,7 @@ from nodegate.core.policy.compatibility import adapt_shipped, prefer_own_routes
 from nodegate.core.policy.document import Layered, LoadedPolicy, kind_of, merge, unset_faults
 from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import adapters, conventions_of
-from nodegate.nodes.kinds.error_tables import merged_errors, with_shipped_errors
+from nodegate.nodes.kinds.error_tables import merged_errors, sample_faults, with_shipped_errors
 from nodegate.nodes.kinds.files.adapter import FileKind
 
 FALLBACK_POLICY = ("nodegate.nodes.kinds", "http.toml")
@@ -72,6 +72,8 @@ def load_policy(kind: str, operator: Document | Path | None = None) -> LoadedPol
     if (adapted := adapt_shipped(base.data, own.data)) != base.data:
         document = _layered(kind, replace(base, data=adapted), own)
         policy = validate(Policy, document)
+    if faults := sample_faults(policy, own):
+        raise BadDocument(faults)
     return LoadedPolicy(policy=prefer_own_routes(policy, base.data, own.data), document=document)
 
 

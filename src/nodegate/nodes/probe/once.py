@@ -23,10 +23,10 @@ from nodegate.common.ports import Adapter, Clock, Learner
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.core.planner.upstream import without_key
-from nodegate.haproxy.config.providers.quotas import is_throttled
 from nodegate.nodes.kinds import conventions_of
 from nodegate.nodes.kinds.adapter import NO_RESPONSE, Conversation, Result
 from nodegate.nodes.kinds.fields import quote
+from nodegate.nodes.kinds.probe_errors import is_throttled
 from nodegate.nodes.probe.exchange import REDIRECTS, Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target
 
@@ -62,7 +62,9 @@ async def probe_once(
         requests = requests[: MAX_REQUESTS - len(responses)]
         exchanges = await _send_all(exchanger, target, requests, deadline)
         calls += sum(
-            request.calls for request, result in zip(requests, exchanges, strict=False) if _is_metered(result)
+            request.calls
+            for request, result in zip(requests, exchanges, strict=False)
+            if _is_metered(node.kind, result)
         )
         for request, result in zip(requests, exchanges, strict=False):
             address = result.address or address
@@ -76,7 +78,7 @@ async def probe_once(
     now = clock.now()
     outcome = failure or _read(adapter, node, responses)
     has_provider = node.provider is not None or node.key is not None
-    if isinstance(outcome, Failure) and responses and has_provider and is_throttled(responses[-1]):
+    if isinstance(outcome, Failure) and responses and has_provider and is_throttled(node.kind, responses[-1]):
         outcome = replace(outcome, kind=FailureKind.LIMITED)
     if isinstance(outcome, Failure):
         hint = conventions_of(node.kind).closed if outcome.kind is FailureKind.CLOSED else ""
@@ -109,7 +111,9 @@ async def converse(
                 exchanger, target, [replace(each, optional=True) for each in requests], deadline
             )
             calls += sum(
-                each.calls for each, result in zip(requests, results, strict=True) if _is_metered(result)
+                each.calls
+                for each, result in zip(requests, results, strict=True)
+                if _is_metered(node.kind, result)
             )
             outcomes = (result.outcome for result in results)
             requests = conversation.send(
@@ -141,10 +145,10 @@ def _without_key(response: Answer, node: Node) -> Answer:
     )
 
 
-def _is_metered(result: ExchangeResult) -> bool:
+def _is_metered(kind: str, result: ExchangeResult) -> bool:
     """Return True if a provider meters these calls: they reached it and were not rate limited."""
     outcome = result.outcome
-    return result.connected and not (isinstance(outcome, Answer) and is_throttled(outcome))
+    return result.connected and not (isinstance(outcome, Answer) and is_throttled(kind, outcome))
 
 
 async def _send_all(

@@ -106,7 +106,7 @@ class Batches:
     ) -> Part:
         """Begin to serve a part. Its memory and its connection are released with `resources`."""
         reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
-        sender = Sender(self._gateway, batch.request, reservation)
+        sender = Sender(self._gateway, batch.request, reservation, batch.guards)
         text = join_batch(call.text for call in calls) if len(calls) > 1 else calls[0].text
         decision = await self._decide(sender, calls, text, is_charged)
         try:

@@ -5,17 +5,17 @@ the chain, or an error."""
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 import zlib
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import BlockRef, Heights
+from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.block_ids import LATEST, PENDING, range_bound
@@ -112,12 +112,14 @@ class BlockRanges:
                 except OSError:
                     response = failure(MISSING_RESPONSE)
                 refusal = _error_in(response)
-                if requested is None or (limit := parse_block_limit(refusal)) is None:
+                error = None if refusal is None else _classify(sender, response)
+                if requested is None or error is None or (limit := block_limit(error)) is None:
                     yield await as_response_to(call.id, response, sender.reservation)
                     return
             blocks = limit
             decision = decision.without_cost()
-            if blocks and holds_for_any_filter(refusal):
+            # A limit on results depends on how many logs this one filter matches.
+            if error.error_class is ErrorClass.RANGE_LIMIT and error.limit:
                 self._limits[key] = _Limit(blocks, time.monotonic() + LIMIT_TTL)
         try:
             response = _combined(
@@ -125,8 +127,8 @@ class BlockRanges:
             )
         except CallFailed as failed:
             headers = {**RESPONSE_HEADERS, **failed.headers}
-            error = error_responses([call.id], failed.error)
-            response = HttpResponse(status=failed.status, headers=headers, body=error)
+            body = error_responses([call.id], failed.error)
+            response = HttpResponse(status=failed.status, headers=headers, body=body)
         yield response
 
 
@@ -212,7 +214,7 @@ class _RangeFetcher:
         if items is not None:
             return [items]
         refusal = _error_in(response) or _PART_FAILED
-        limit = parse_block_limit(refusal)
+        limit = block_limit(_classify(self._ranges.sender, response))
         if limit is None or len(part) == 1:
             raise CallFailed(refusal, response.status, response.headers.get("retry-after", ""))
         return await self.fetch(part, limit, refusal)
@@ -230,47 +232,18 @@ def _error_in(response: HttpResponse) -> object:
     return error if isinstance(error, dict) else None
 
 
-# Parsing nodes' errors, and splitting ranges
-
-_SUBJECT = r"range|blocks|results|logs|response"
-_BOUND = r"too (?:large|wide|big|many|long)|exceed|limit|max|more than|greater|up to"
-_REFUSED = re.compile(
-    rf"(?:{_SUBJECT}).*(?:{_BOUND})|(?:{_BOUND}).*(?:{_SUBJECT})", re.IGNORECASE | re.DOTALL
-)
-"""Matches the messages of geth, Erigon, Nethermind, Besu, Reth and providers."""
-
-_SUGGESTED = (
-    (re.compile(r"\[\s*0x([0-9a-f]{1,14}),\s*0x([0-9a-f]{1,14})\s*\]", re.IGNORECASE), 16),
-    (re.compile(r"range (\d{1,17})-(\d{1,17})"), 10),
-)
-_BLOCKS = (
-    re.compile(r"(\d[\d,]*)(k?)[- ](?:blocks?\b|range)", re.IGNORECASE),
-    re.compile(r"(?:range|distance|maximum is set to)\D{0,12}(\d[\d,]*)(k?)\b(?! results)", re.IGNORECASE),
-)
+def block_limit(error: Classification) -> int | None:
+    """The blocks that a node accepts according to its error: 0 if it does not say, None if the range's size is not the
+    cause."""
+    if error.error_class is ErrorClass.RANGE_LIMIT:
+        return error.limit or error.suggested_blocks or 0
+    if error.error_class is ErrorClass.RESULT_LIMIT:
+        return error.suggested_blocks or 0
+    return None
 
 
-def parse_block_limit(error: object) -> int | None:
-    """The block limit in a node's error: 0 if it states none, None if the error is not about the range's size."""
-    message = error.get("message") if isinstance(error, dict) else None
-    if not isinstance(message, str) or _REFUSED.search(message) is None:
-        return None
-    for pattern, base in _SUGGESTED:
-        if match := pattern.search(message):
-            return max(0, int(match[2], base) - int(match[1], base) + 1)
-    for pattern in _BLOCKS:
-        if match := pattern.search(message):
-            return int(match[1].replace(",", "")) * (1000 if match[2] else 1)
-    return 0
-
-
-_ABOUT_RESULTS = re.compile(r"\b(?:results?|logs|response)\b", re.IGNORECASE)
-
-
-def holds_for_any_filter(error: Any) -> bool:
-    """True if the limit that `parse_block_limit` found in an error is a setting of the node. A suggested range, or a
-    limit on results, depends on how many logs this one filter matches."""
-    patterns = (_ABOUT_RESULTS, *(pattern for pattern, _ in _SUGGESTED))
-    return not any(pattern.search(error["message"]) for pattern in patterns)
+def _classify(sender: Sender, response: HttpResponse) -> Classification:
+    return sender.guard.classify(response.status, bytes(response.body[:CHUNK_BYTES]))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

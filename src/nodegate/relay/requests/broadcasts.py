@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from http import HTTPStatus
 from pathlib import Path
 
+from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.decision import NO_ID, Decision
+from nodegate.haproxy.contract.headers import RESENT
 from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.reads import NodeClient
@@ -43,8 +46,9 @@ class Broadcasts:
         nodes, accepted = decision.allowed.nodes, asyncio.get_running_loop().create_future()
         # The copies outlive the client's request, so they have their own reservation.
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
+        reached: set[str] = set()
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
-            copies = self._copies.start(_send_copies(reads, body, decision.id, nodes, accepted))
+            copies = self._copies.start(_send_copies(reads, body, decision.id, nodes, accepted, reached))
             copies.add_done_callback(lambda _: reservation.release())
         else:
             accepted.set_result(b"")
@@ -55,6 +59,10 @@ class Broadcasts:
             response = own.result() if is_first else await accepted or await own
         finally:
             own.cancel()
+        # A node that has died with its copy may have passed it on. HAProxy then turns "already known" into the hash.
+        is_doubtful = "" in reached and _is_known(sender, response)
+        if is_doubtful and (transaction := sender.guard.transaction(decision.call.method, body)):
+            response = await _send_as_client(sender, decision.without_cost(), body, {RESENT: transaction})
         if decision.id == NO_ID:
             return await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
         return await sender.relay(
@@ -62,9 +70,17 @@ class Broadcasts:
         )
 
 
-async def _send_as_client(sender: Sender, decision: Decision, body: bytes) -> bytes | bytearray:
+def _is_known(sender: Sender, response: bytes | bytearray) -> bool:
+    error_class = sender.guard.classify(HTTPStatus.OK, bytes(response[:CHUNK_BYTES])).error_class
+    return error_class in {ErrorClass.KNOWN, ErrorClass.MAYBE_KNOWN}
+
+
+async def _send_as_client(
+    sender: Sender, decision: Decision, body: bytes, headers: Mapping[str, str] | None = None
+) -> bytes | bytearray:
     try:
-        return (await sender.fetch(body, decision)).body
+        async with sender.send(body, decision, whole=True, node=headers) as response:
+            return response.body
     except OSError:
         return failure(MISSING_RESPONSE).body
     except OverBudget:
@@ -77,13 +93,18 @@ def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
 
 
 async def _send_copies(
-    reads: NodeClient, body: bytes, call_id: str, nodes: int, accepted: asyncio.Future[bytes]
+    reads: NodeClient,
+    body: bytes,
+    call_id: str,
+    nodes: int,
+    accepted: asyncio.Future[bytes],
+    reached: set[str],
 ) -> None:
-    """Send a transaction to up to `nodes` distinct nodes. `accepted` gets the first success, or else b""."""
-    reached: set[str] = set()
+    """Send a transaction to up to `nodes` distinct nodes. `accepted` gets the first success, or else b"". `reached` gets
+    the nodes that have responded, and "" for a copy without a response."""
 
     async def send_to(number: int) -> None:
-        node, response = await reads.send(body, number)
+        node, response = await reads.send(body, number, once=True)
         reached.add(node)
         if _is_accepted(response, call_id) and not accepted.done():
             accepted.set_result(response)

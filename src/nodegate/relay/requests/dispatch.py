@@ -54,6 +54,7 @@ class Dispatcher:
         self._budget = budget
         self._gateway = gateway
         self._validator = Validator(paths)
+        self.guards = self._validator.guards
         ranges = BlockRanges()
         finality = FinalityTags()
         self._finalized = FinalizedRequests(paths, self._validator, ranges)
@@ -85,7 +86,7 @@ class Dispatcher:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
         here, HAProxy sends an error in the client's protocol."""
         with self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation:
-            sender = Sender(self._gateway, request, reservation)
+            sender = Sender(self._gateway, request, reservation, self.guards)
             try:
                 return await self._dispatch(sender)
             except OverBudget:

@@ -6,18 +6,18 @@ On the usual path it handles no call by itself: it compares the ids of request a
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from http import HTTPStatus
 
+from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
-from nodegate.relay.memory.budget import OverBudget, Reservation
+from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.batches import Batches
 from nodegate.relay.requests.bodies import SMALL_RESPONSE_BYTES, HttpResponse, failure, read_ahead
 from nodegate.relay.requests.parsed import ParsedRequest
@@ -36,9 +36,6 @@ MAX_COMPARED_BYTES = 2**20
 """A longer response is streamed call by call."""
 
 MAX_TIMEOUT_MS = 3_600_000
-
-_RESPONSE_TOO_LARGE = re.compile(rb'"code":\s*-32003,\s*"message":\s*"response too large"')
-"""geth's error for all further calls once a batch's responses exceed 25 MB."""
 
 
 class LargeBatches:
@@ -76,7 +73,7 @@ class LargeBatches:
             except OverBudget:
                 response = failure(OVER_BUDGET)
             is_refused = _is_refusal(response, count)
-            if not is_refused and _is_complete(response, body):
+            if not is_refused and _is_complete(response, body) and not _ends_at_size_limit(sender, response):
                 return await sender.relay(response)
             calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
             if response.status == HTTPStatus.TOO_MANY_REQUESTS and RULE in response.headers:
@@ -84,7 +81,7 @@ class LargeBatches:
             elif is_refused:
                 self._remember(client)
             else:
-                calls = await _forward_calls(response, calls, sender.reservation, writer)
+                calls = await _forward_calls(sender, response, calls, writer)
         return await self._batches.serve(sender, calls, writer, is_charged=is_charged)
 
     def _remember(self, client: tuple[str, str]) -> None:
@@ -101,8 +98,20 @@ def _is_complete(response: HttpResponse, request: bytes) -> bool:
         and response.status == HTTPStatus.OK
         and (ids := batch_ids(body)) is not None
         and ids == batch_ids(request)
-        and _RESPONSE_TOO_LARGE.search(body) is None
     )
+
+
+def _ends_at_size_limit(sender: Sender, response: HttpResponse) -> bool:
+    """Once a batch's responses exceed its limit, geth returns an error for all further calls."""
+    tail = bytes(response.body[-SMALL_RESPONSE_BYTES:])
+    start = tail.rfind(b'"error"')
+    return start >= 0 and _is_size_limit(sender, b"{" + tail[start:])
+
+
+def _is_size_limit(sender: Sender, response: bytes) -> bool:
+    if b'"error"' not in response:
+        return False
+    return sender.guard.classify(HTTPStatus.OK, response).error_class is ErrorClass.RESULT_LIMIT
 
 
 def _is_refusal(response: HttpResponse, count: int) -> bool:
@@ -116,14 +125,14 @@ def _is_refusal(response: HttpResponse, count: int) -> bool:
 
 
 async def _forward_calls(
-    response: HttpResponse, calls: Sequence[BatchCall], reservation: Reservation, writer: BatchWriter
+    sender: Sender, response: HttpResponse, calls: Sequence[BatchCall], writer: BatchWriter
 ) -> Sequence[BatchCall]:
     """Write one response for each call. Returns the calls that exceeded the node's limit on response size."""
-    responses = Responses(response, [call.id for call in calls], reservation)
+    responses = Responses(response, [call.id for call in calls], sender.reservation)
     for number, call in enumerate(calls):
         chunks = responses.for_call(call.id)
         first = await anext(chunks)
-        if _RESPONSE_TOO_LARGE.search(first, 0, SMALL_RESPONSE_BYTES):
+        if _is_size_limit(sender, bytes(first[:SMALL_RESPONSE_BYTES])):
             await responses.finish()
             return calls[number:]
         await writer.add(first)

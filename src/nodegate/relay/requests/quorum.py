@@ -14,7 +14,6 @@ from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM, RULE
-from nodegate.haproxy.guard.library import classify
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
@@ -228,7 +227,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
         votes.refusal = response
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return
-    if classify("", response.status, start).is_fault:
+    if sender.guard.classify(response.status, start).outcome.is_fault:
         return
     vote = next((vote for vote, other in votes.responses.items() if other.body == response.body), None)
     if vote is None:

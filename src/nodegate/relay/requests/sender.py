@@ -26,11 +26,14 @@ from nodegate.haproxy.contract.headers import (
     LOGGED,
     PEER,
     PICK,
+    RESENT,
     ROUTE,
     RULE,
     TRIED,
 )
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.guard.library import Guard
+from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Content, Fields
 from nodegate.relay.http.server import Request
@@ -120,14 +123,23 @@ def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 class Sender:
     """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`.
-    They go to `target`, at first the request's path and query."""
+    They go to `target`, at first the request's path and query. Requests with a decision need `guards`."""
 
-    def __init__(self, gateway: Client, request: Request, reservation: Reservation) -> None:
+    def __init__(
+        self, gateway: Client, request: Request, reservation: Reservation, guards: Guards | None = None
+    ) -> None:
+        self.guards = guards
         self.request = request
         self.reservation = reservation
         self.pool = request.headers[ROUTE].partition("/")[0]
         self.target = request.raw_path
         self._gateway = gateway
+
+    @property
+    def guard(self) -> Guard:
+        """The guard with the request's policy. Raises what `Guards.for_policy` does."""
+        assert self.guards is not None
+        return self.guards.for_policy(self.request.headers[ROUTE].rpartition("/")[2])
 
     def send(
         self,
@@ -210,7 +222,8 @@ class Sender:
         read: Read,
     ) -> AsyncIterator[HttpResponse]:
         """The relay's retry loop. Yields the first response that is not to be retried."""
-        attempts = attempts_for(decision)
+        transaction = self._large_transaction(body, decision)
+        attempts = MAX_ATTEMPTS if transaction else attempts_for(decision)
         for attempt in range(1, attempts + 1):
             is_last = attempt == attempts
             # HAProxy has charged the first attempt. It closes an idle connection only long after the pool would have, or
@@ -219,12 +232,14 @@ class Sender:
                 decision = decision.without_cost()
             headers = [*fields, *decision_header(decision).items(), *node.items()]
             # An idle connection may be closing, which only a request that has a retry left can afford.
-            reuse = attempt == 1 and not is_last
+            reuse = attempt == 1 and not is_last and not transaction
             has_yielded = False
+            may_have_arrived = True
             try:
                 reply = await self._gateway.request(method, self.target, headers, body, reuse=reuse)
                 async with receive(reply, self.reservation, read) as response:
                     node = avoiding(response.headers.get(TRIED, ""))
+                    may_have_arrived = response.status >= HTTPStatus.INTERNAL_SERVER_ERROR
                     if is_last or not (node or _needs_retry(response, body)):
                         has_yielded = True
                         yield response
@@ -232,6 +247,16 @@ class Sender:
             except OSError:
                 if is_last or has_yielded:
                     raise
+            if transaction and may_have_arrived:
+                fields = [*(field for field in fields if field[0] != RESENT), (RESENT, transaction)]
+
+    def _large_transaction(self, body: bytes, decision: Decision | None) -> str | None:
+        """What `Guard.transaction` returns, for a call that is too large for HAProxy to resend."""
+        if len(body) <= MAX_BUFFERED_BODY_BYTES or decision is None or decision.allowed is None:
+            return None
+        if decision.is_batch or decision.allowed.idempotent:
+            return None
+        return self.guard.transaction(decision.call.method, body)
 
 
 def _needs_retry(response: HttpResponse, body: bytes) -> bool:

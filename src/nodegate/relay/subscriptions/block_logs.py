@@ -12,7 +12,7 @@ from typing import Any
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model.call_stats import CallOutcome
-from nodegate.haproxy.guard.library import classify
+from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.jsonrpc import json_field, json_object
 from nodegate.relay.reads import MAX_ATTEMPTS, NodeClient, first_result
 from nodegate.relay.subscriptions.chain import Block, parse_block
@@ -55,9 +55,12 @@ class BlockLogs:
 
     Some chains have blooms or receipts for logs that eth_getLogs never returns. So while one block stays incomplete on
     all nodes, the evidence is ignored. `on_gap` is called when that begins, and when it ends because that block's logs
-    have arrived: in both cases subscribers may have missed logs."""
+    have arrived: in both cases subscribers may have missed logs. `guard_of` returns the guard with a pool's error table."""
 
-    def __init__(self, reads: NodeClient, on_gap: Callable[[], None]) -> None:
+    def __init__(
+        self, reads: NodeClient, on_gap: Callable[[], None], guard_of: Callable[[str], Guard | None]
+    ) -> None:
+        self._guard_of = guard_of
         self.trusts_evidence = True
         self._reads = reads
         self._on_gap = on_gap
@@ -133,7 +136,9 @@ class BlockLogs:
         if isinstance(result, list):
             self._has_receipts = self._has_receipts or bool(result)
             return True, logs_in_receipts(block, result)
-        outcome = classify("eth_getBlockReceipts", HTTPStatus.OK, response)
+        outcome = CallOutcome.INTERNAL
+        if guard := self._guard_of(self._reads.pool):
+            outcome = guard.classify(HTTPStatus.OK, response, "eth_getBlockReceipts").outcome
         if outcome is CallOutcome.UNSUPPORTED:
             self._no_receipts_until = {
                 each: until for each, until in self._no_receipts_until.items() if until > now

@@ -17,6 +17,7 @@ from typing import Any
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.announcements import announce_block
+from nodegate.relay.guards import Guards
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.reads import NodeClient
@@ -58,11 +59,11 @@ MAX_RETAINED_BYTES = 8 * 2**20
 class Follower:
     """Follows `pool`. `path` is HAProxy's UNIX socket for the relay's own calls."""
 
-    def __init__(self, pool: str, path: Path, budget: MemoryBudget) -> None:
+    def __init__(self, pool: str, path: Path, budget: MemoryBudget, guards: Guards) -> None:
         self.feed = Feed()
         self.chain = Chain()
         self.reads = NodeClient(pool, path)
-        self.logs = BlockLogs(self.reads, self.feed.lose_logs)
+        self.logs = BlockLogs(self.reads, self.feed.lose_logs, guards.for_pool)
         self.log_index = LogIndex(self.logs)
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)

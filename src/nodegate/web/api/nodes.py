@@ -18,6 +18,7 @@ from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Una
 from nodegate.common.model import Intent, Inventory, Node, Status
 from nodegate.common.settings.labels import parse_labels
 from nodegate.context import GatewayContext
+from nodegate.core.views.calls import UnmatchedErrorsDocument, unmatched_errors_document
 from nodegate.core.views.costs import CostsDocument, costs_document
 from nodegate.core.views.models import LossSettled, NodeDetail, NodesDocument
 from nodegate.core.views.nodes import ImportDocument, ImportRow, detail_of, node_detail, node_rows
@@ -171,6 +172,14 @@ async def costs(context: Context) -> CostsDocument:
     """For each node that has a `provider`: the calls of all gateways by method, the remaining quotas, and the costs
     as exact decimal strings. The method `other` covers probes and calls whose method is unknown."""
     return costs_document(context.snapshot())
+
+
+@router.get("/unmatched-errors", summary="Errors that the error table lacks")
+async def unmatched_errors(context: Context) -> UnmatchedErrorsDocument:
+    """The JSON-RPC errors of this gateway's nodes that have no entry in their policy's error table, or only a
+    catch-all one. At most 50 per node, the most frequent first."""
+    node_ids = {node.id for node in context.snapshot().nodes}
+    return unmatched_errors_document(context.unmatched_errors(), node_ids)
 
 
 class ImportBody(Body):

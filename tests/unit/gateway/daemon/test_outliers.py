@@ -30,6 +30,7 @@ from nodegate.core.planner.steps import plan_changes
 from nodegate.gateway.daemon.outliers import MAX_EVENTS, Outliers, describe
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event
+from support.error_tables import evm_guard
 from support.planning import NOW, a_shape, facts_of
 from support.rpc_nodes import MISSING
 
@@ -51,7 +52,7 @@ class Pool:
         self._collected = Collected((), {})
         self.outliers = Outliers(
             clock=self, snapshot=self._snapshot, take=self._take, send=self._send, emit=self.events.append,
-            wake=lambda: None, spent=lambda node: self.spent.update([node]),
+            wake=lambda: None, spent=lambda node: self.spent.update([node]), guard_of=lambda _: evm_guard(),
         )  # fmt: skip
         self._reconcile()
 

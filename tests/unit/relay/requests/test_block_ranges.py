@@ -7,14 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
+from nodegate.common.model.node_errors import ErrorClass
 from nodegate.relay.jsonrpc import Call, items_of
 from nodegate.relay.requests.block_ranges import (
     Range,
-    holds_for_any_filter,
-    parse_block_limit,
+    block_limit,
     parse_range,
     with_range,
 )
+from support.error_tables import error_response, evm_guard
 
 
 @pytest.mark.parametrize(
@@ -30,6 +31,8 @@ from nodegate.relay.requests.block_ranges import (
         ("eth_getLogs is limited to a 10,000 range", 10_000),
         ("requested too many blocks from 1 to 9000, maximum is set to 2048", 2048),
         ("block range too large: eth_getLogs is limited to 500 blocks", 500),
+        ("range 39999 exceeds limit of 10000", 10_000),
+        ("ranges over 10000 blocks are not supported on free plan", 10_000),
         ("backend response too large", 0),
         ("Block range limit exceeded.", 0),
         ("invalid block range params", None),
@@ -40,7 +43,7 @@ from nodegate.relay.requests.block_ranges import (
     ],
 )
 def test_a_refused_range_is_told_from_other_errors(message: str | None, blocks: int | None) -> None:
-    assert parse_block_limit({"code": -32000, "message": message}) == blocks
+    assert block_limit(evm_guard().classify(200, error_response(-32000, message))) == blocks
 
 
 @pytest.mark.parametrize(
@@ -54,7 +57,8 @@ def test_a_refused_range_is_told_from_other_errors(message: str | None, blocks: 
     ],
 )
 def test_a_limit_that_depends_on_the_filter_is_recognised(message: str, holds: bool) -> None:
-    assert holds_for_any_filter({"message": message}) is holds
+    error = evm_guard().classify(200, error_response(-32000, message))
+    assert (error.error_class is ErrorClass.RANGE_LIMIT) is holds
 
 
 @given(first=st.integers(0, 10_000), length=st.integers(1, 3000), blocks=st.integers(1, 3000))

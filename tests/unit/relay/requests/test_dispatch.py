@@ -120,13 +120,17 @@ async def ask(gateway: Gateway, body: bytes, target: bytes = b"/") -> bytes:
     return answer
 
 
-async def test_a_read_goes_to_another_node_when_the_first_one_fails_and_a_transaction_does_not() -> None:
+async def test_a_read_or_transaction_goes_to_another_node_when_the_first_one_fails_unless_resend_is_off() -> (
+    None
+):
     async with running() as gateway:
-        gateway.answers = [BAD, GOOD, BAD]
+        gateway.answers = [BAD, GOOD, BAD, GOOD, BAD]
         assert (await ask(gateway, READ)).startswith(b"HTTP/1.1 200 ")
+        assert (await ask(gateway, WRITE)).startswith(b"HTTP/1.1 200 ")
+        gateway.obey("[methods.eth_sendRawTransaction]\nresend = false\n")
         assert (await ask(gateway, WRITE)).startswith(b"HTTP/1.1 502 ")
-        assert gateway.bodies == [READ, READ, WRITE]
-        assert [decision.call.cost > 0 for decision in gateway.decisions] == [True, False, True]
+        assert gateway.bodies == [READ, READ, WRITE, WRITE, WRITE]
+        assert [decision.call.cost > 0 for decision in gateway.decisions] == [True, False, True, False, True]
 
 
 @pytest.mark.parametrize("rule", [b"queue", b"no-node"])

@@ -17,6 +17,7 @@ from nodegate.relay.subscriptions import block_logs as module
 from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import parse_block
 from nodegate.relay.subscriptions.evidence import contradicts_bloom
+from support.error_tables import evm_guard
 
 LOGS = [{"address": "0x" + digit * 40, "topics": ["0x" + "f" * 64]} for digit in "112"]
 HEADER = {
@@ -64,7 +65,7 @@ def pool() -> Pool:
 async def logs(pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[BlockLogs]:
     reads = NodeClient("main", tmp_path / "nobody")
     monkeypatch.setattr(reads, "request", pool.request)
-    yield BlockLogs(reads, pool.on_gap)
+    yield BlockLogs(reads, pool.on_gap, lambda _: evm_guard())
     await reads.session.close()
 
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.relay.guards import Guards
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import follower as module
 from nodegate.relay.subscriptions.chain import Block, parse_block
@@ -24,7 +25,7 @@ from support import until
 @pytest.fixture
 async def follower(tmp_path: Path) -> AsyncIterator[Follower]:
     """One that does nothing by itself."""
-    follower = Follower("main", tmp_path / "nobody", MemoryBudget())
+    follower = Follower("main", tmp_path / "nobody", MemoryBudget(), Guards(tmp_path / "guard.map"))
     for task in follower._tasks:
         task.cancel()
     yield follower

@@ -27,7 +27,7 @@ from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.backend.writers import writer_lines
-from nodegate.haproxy.config.firewall import api_keys, failover, history, rules, tokens
+from nodegate.haproxy.config.firewall import api_keys, failover, history, rules, tokens, transactions
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -66,13 +66,17 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         lane_config is not None and lane_config.once,
     )
     repeatable = _retry_conditions(name, traffic) if policy is None else rules.retry_conditions(lane)
-    if once and traffic.metered:
+    resends = _resends_transactions(lane_config, traffic)
+    if resends:
+        repeatable = (*repeatable, transactions.IS_TRANSACTION)
+    elif once and traffic.metered:
         repeatable = ()
     queue_timeout = (lane_config and lane_config.queue_timeout) or pool.queue_timeout
     sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
     streams = _has_streams(gateway, name, lane)
     hedging = hedging_of(gateway, name, lane, repeatable)
     lines = (
+        *([transactions.attempt_line()] if resends else []),
         *hedging.timer,
         *failover.lane_lines(gateway, name, lane, hedging.check, status_retries.rules(lane_config)),
         *short_range_lines(gateway, name),
@@ -91,9 +95,10 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *([NO_DELAY] if traffic.grpc or streams else []),
         *(api_keys.stream_lines() if streams and policy is not None else ()),
         words("retries", status_retries.retries(pool.retries, lane_config)),
-        _retry_on(traffic, once=once),
+        _retry_on(traffic, once=once and not resends),
         *(_method_lines(traffic) if policy is None and name not in gateway.method_keys else ()),
         *rules.lane_lines(policy, lane),
+        *([transactions.request_line()] if resends else []),
         *_retry_lines(repeatable),
         *(quotas.pool_lines() if traffic.metered else ()),
         # For gRPC, the relay does the retry.
@@ -124,12 +129,20 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
         words("http-response", "del-header", "Keep-Alive"),
         *([words("http-response", "set-header", header, f"%[{shown}]")] if header else []),
+        *([transactions.response_line(gateway)] if resends else []),
         # Last, because most requests skip the rules after its first.
         *(shedding_lines(error_responses.style_of(traffic), name, queue_timeout) if sheds else ()),
     )
     # HAProxy warns about rules that follow a `use-server`.
     ordered = sorted(lines, key=lambda line: line[0] == "use-server")
     return Backend(name=backend_name(name, lane), lines=tuple(ordered))
+
+
+def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
+    """A lane has one list of retry conditions. With providers, a write that must not be repeated needs a shorter one."""
+    if lane is None or not lane.transactions:
+        return False
+    return not (lane.once and traffic.metered) or lane.transactions == lane.methods
 
 
 def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:

@@ -125,7 +125,7 @@ do
     local f = txn.f
     local backend, current = f:be_name(), f:srv_name()
     local tried, count = tried_by(txn)
-    if not guard.cut(txn:get_var(Var.DECISION) or "", "idempotent") then return end
+    if not guard.cut(txn:get_var(Var.DECISION) or "", "idempotent") and not txn:get_var(Var.TRANSACTION) then return end
     local attempts = count + (tried[current] and 0 or 1)
     if attempts >= MAX_NODES[fault] then return end
     -- Even then an untried node may be left, because a tried one may have been ejected while it had the request.
@@ -167,18 +167,20 @@ do
   end
 
   core.register_action("nodegate_failover", { "tcp-res" }, function(txn)
-    local outcome, method, needs_more = classify(txn)
+    local outcome, method, needs_more, unmatched = classify(txn)
     if not outcome then return end
     if not native then -- do the converter's work
       for _ = 1, BODY_POLLS do
         if not needs_more or has_whole_body(txn) then break end
         core.msleep(BODY_POLL_MS)
-        outcome, method, needs_more = classify(txn)
+        outcome, method, needs_more, unmatched = classify(txn)
       end
       guard.count(txn.f:be_name(), txn.f:srv_name(), outcome, method)
+      if unmatched then guard.count(txn.f:be_name(), txn.f:srv_name(), "unmatched", unmatched) end
     end
     local status, serving = txn.f:status(), txn:get_var(Var.SERVING)
     if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
+    if outcome ~= "internal" then txn:unset_var(Var.ATTEMPT) end -- the node has certainly not taken a transaction
     local function accepts(server) return can_serve(txn, server.name) end
     retry_elsewhere(txn, outcome, (serving or txn:get_var(Var.NO_BLOCK)) and accepts)
   end)

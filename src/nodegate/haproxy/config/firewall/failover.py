@@ -15,7 +15,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.contract.errors import Style
-from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, TRIED
+from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RESENT, TRIED
 from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
@@ -103,8 +103,12 @@ def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:
 
 
 def header_lines() -> tuple[Words, ...]:
-    """For requests that return from the relay: read the headers that choose a node, before they are removed."""
-    return (set_var(Var.PICK, f"req.hdr({PICK})"), set_var(Var.TRIED, f"req.fhdr({TRIED})"))
+    """For requests that return from the relay: read the headers about nodes and earlier attempts, before they are removed."""
+    return (
+        set_var(Var.PICK, f"req.hdr({PICK})"),
+        set_var(Var.TRIED, f"req.fhdr({TRIED})"),
+        set_var(Var.RESENT, f"req.hdr({RESENT})"),
+    )
 
 
 def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:

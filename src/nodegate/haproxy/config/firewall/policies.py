@@ -13,7 +13,7 @@ from nodegate.common.model.lanes import (
 )
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.contract import errors
-from nodegate.haproxy.contract.paths import GUARD, map_reference
+from nodegate.haproxy.contract.paths import GUARD, POOL_KEY, map_reference
 
 POOL_SEPARATOR = ":"
 """Separates the kind from the pool in the name of a pool-specific policy."""
@@ -134,6 +134,7 @@ class GuardedPools:
             maps |= {policy_map(name, policy.name): {} for name in POLICY_MAPS}
             for name, entries in policy.maps.items():
                 maps[name] = {**maps.get(name, {}), **entries}
+        maps[GUARD] |= {POOL_KEY + pool: name for pool, name in self.names.items()}
         bounds = [int(policy.maps[LIMITS]["connections"]) for policy in self.used]
         maps[LIMITS]["connections"] = str(max(bounds))
         return {name: dict(sorted(entries.items())) for name, entries in maps.items()}

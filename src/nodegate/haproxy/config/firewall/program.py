@@ -34,6 +34,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "monotonic.lua"),
     ("nodegate.haproxy.guard", "log_index.lua"),
     ("nodegate.haproxy.config.firewall", "failover.lua"),
+    ("nodegate.haproxy.config.firewall", "transactions.lua"),
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "history.lua"),
     ("nodegate.haproxy.config.firewall", "provider_terms.lua"),

@@ -4,6 +4,7 @@
 --
 --   lua.nodegate_terms             an action that sets txn.counted to the number of calls, txn.refusal to the limit in txn.terms that
 --                                  they violate, and txn.called to the method counts, such as `eth_call*2,eth_chainId`
+--   lua.nodegate_throttled         a sample: present if the pool's error table says that the provider is throttling
 --   lua.nodegate_provider_refusal  the response to a request that was not sent to the node
 
 local TERMS = "^([^|]*)|([^|]*)|[^|]*|([^|]*)|([^|]*)|(.*)$"
@@ -59,7 +60,7 @@ local function violated_term(terms, calls)
     local method = guard.cut(call.decision, "method")
     if method and method ~= "-" then
       if not is_served(terms.methods, method) then return "provider-method", method end
-      if method == "eth_getLogs" and terms.blocks > 0 and guard.range_blocks(terms.pool, call.text) > terms.blocks then
+      if terms.blocks > 0 and guard.range_blocks(terms.pool, call.text) > terms.blocks then
         return "provider-range", terms.blocks .. " blocks"
       end
     end
@@ -94,6 +95,11 @@ core.register_action("nodegate_terms", { "http-req" }, function(txn)
     txn:set_var(Var.REFUSAL, rule)
     txn:set_var(Var.REASON, tostring(detail))
   end
+end)
+
+core.register_fetches("nodegate_throttled", function(txn)
+  local _, is_throttling = guard.error_class(txn:get_var(Var.POOL), txn.f:status(), txn.f:res_body() or "")
+  if is_throttling then return "yes" end -- a nil would be a sample too
 end)
 
 core.register_fetches("nodegate_provider_refusal", function(txn)

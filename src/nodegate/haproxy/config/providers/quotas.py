@@ -8,11 +8,11 @@ others. See docs/decisions/providers.md.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 
-from nodegate.common.model import Answer
-from nodegate.common.model.runtime_maps import NO_POLICY, QUOTA, TERMS
+from nodegate.common.model.node_errors import CodedError
+from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, TERMS
 from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -42,27 +42,12 @@ MIN_COOLDOWN, DEFAULT_COOLDOWN, MAX_COOLDOWN = 1, 5, 3600
 ERROR_SCAN_BYTES = 512
 """How much of a response is searched for an error."""
 
-_CODES = "429|-320(05|07|16|29|90)"
-"""Error codes that providers return with status 200 when they throttle: EIP-1474's, and their own."""
+PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
+"""An HTML page with one of these says that the endpoint is closed. A client can provoke others, such as a firewall's 403,
+413 for a large body, or 504 for a heavy call."""
 
-_THROTTLED = rf'"error" *: *{{[^}}]*"code" *: *"?({_CODES})'
-_TOO_LARGE = r"more than|results|block range|response size"
-"""Providers use the same codes to refuse a single call whose response would be too large."""
-
-_ONE_SENDER = r'"code" *: *"?-32017|sender is over'
-"""Providers also use status 429 for a single account that sends too many transactions."""
-
-
-def is_throttled(response: Answer) -> bool:
-    """Whether the response shows that the provider is throttling, by the same criteria as `response_lines`."""
-    text = response.body[:ERROR_SCAN_BYTES].decode(errors="replace")
-    if response.status == 429:
-        return not re.search(_ONE_SENDER, text, re.IGNORECASE)
-    return (
-        response.status == 200
-        and bool(re.search(_THROTTLED, text, re.IGNORECASE))
-        and not re.search(_TOO_LARGE, text, re.IGNORECASE)
-    )
+_ERROR_FIELD = r'^[[ ]*{[^{]*"error" *: *{[^{]*"%s" *: *'
+"""A field of the response's own error. An object within a result does not count: a client may have chosen it."""
 
 
 class Term(IntEnum):
@@ -114,6 +99,7 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
         set_var(Var.NOW, "date"),
         set_var(Var.REFUSAL, "str(provider-rests)", *cond(f"sc_get_gpt0(0),sub({Var.NOW})", "gt", 0)),
         set_var(Var.TERMS, f"var({Var.NODE}),concat(/{TERMS}),map_str({terms_map})"),
+        set_var(Var.POOL, f"var({Var.NODE}),concat(/{GUARDED_POOL}),map_str({terms_map})"),
         set_var_fmt(Var.METER, f"%[var({Var.NODE})]|%pid", *metered),
         words("http-request", "track-sc1", f"var({Var.METER})", "table", CALLS, "if", *metered),
         *([words("http-request", "lua.nodegate_terms", "if", *metered)] if has_lua else []),
@@ -138,21 +124,20 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
     )  # fmt: skip
 
 
-def response_lines(external: Words, *, has_lua: bool) -> tuple[Words, ...]:
+def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: bool) -> tuple[Words, ...]:
     """Detect throttling by a provider, in any of its forms, and retry on another node. `external` is the condition that a
-    third party runs the node. Our own nodes see the client's address, so their limits concern only that client."""
+    third party runs the node. Our own nodes see the client's address, so their limits concern only that client.
+    `coded` replaces the error table in pools without one."""
     over, json = if_found(Var.REFUSAL), (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
-    prefix = f"res.body,bytes(0,{ERROR_SCAN_BYTES})"
     after = f"var({Var.RETRY})"
     return (
         words("http-response", "wait-for-body", "time", "1h", "at-least", ERROR_SCAN_BYTES, "if", *cond("status", 200, 429), *json),
-        words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *cond("status", 429), *external,
-              "!", *cond(prefix, "-i", "-m", "reg", _ONE_SENDER)),
-        words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *cond("status", 200), *json,
-              *cond(prefix, "-i", "-m", "reg", _THROTTLED), "!", *cond(prefix, "-i", "-m", "reg", _TOO_LARGE)),
+        *(words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *external, *each)
+          for each in _throttling_conditions(coded, has_lua=has_lua)),
         # An HTML page instead of an API response: the endpoint is closed, or something else responds in its place.
         words("http-response", f"set-var({Var.REFUSAL})", "str(provider-page)", "if", *if_found(Var.TERMS),
-              "!", *cond(_term(Term.POLICY), "-m", "str", NO_POLICY), *cond("res.hdr(content-type)", "-m", "beg", "text/html")),
+              "!", *cond(_term(Term.POLICY), "-m", "str", NO_POLICY), *cond("res.hdr(content-type)", "-m", "beg", "text/html"),
+              *cond("status", *PAUSING_PAGE_STATUSES)),
         words("http-response", f"set-var({Var.RETRY})", "res.hdr(retry-after),add(0)", "if", *over),
         words("http-response", f"set-var({Var.RETRY})", f"int({DEFAULT_COOLDOWN})", "if", *over, "!", *cond(after, "ge", MIN_COOLDOWN)),
         words("http-response", f"set-var({Var.RETRY})", f"int({MAX_COOLDOWN})", "if", *over, *cond(after, "gt", MAX_COOLDOWN)),
@@ -164,6 +149,30 @@ def response_lines(external: Words, *, has_lua: bool) -> tuple[Words, ...]:
         words("http-response", "track-sc2", f"var({Var.METER}),concat(|,{Var.CALLED})", "table", METHODS, "if", *if_found(Var.CALLED)),
         words("http-response", "sc-inc-gpc(0,2)", "if", *if_found(Var.CALLED)),
     )  # fmt: skip
+
+
+def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Iterator[Words]:
+    """Conditions on a provider's response, any of which means that it is throttling."""
+    start = f"res.body,bytes(0,{ERROR_SCAN_BYTES})"
+    if has_lua:
+        by_table = (*if_found(Var.POOL), *cond("lua.nodegate_throttled", "-m", "found"))
+        yield (*cond("status", 429), *by_table)
+        yield (*cond("status", 200), *cond(start, "-m", "sub", '"error"'), *by_table)
+
+    def has_field(name: str, values: Iterable[object]) -> Words:
+        return cond(start, "-i", "-m", "reg", f"{_ERROR_FIELD % name}({'|'.join(map(str, values))})")
+
+    def has_code(codes: Iterable[int]) -> Words:
+        return has_field("code", (f'"?{code}[^0-9]' for code in codes))
+
+    no_table = unless_found(Var.POOL)
+    exempt = [code for entry in coded if not entry.is_throttling for code in entry.codes]
+    yield (*no_table, *cond("status", 429), *(("!", *has_code(exempt)) if exempt else ()))
+    for entry in coded:
+        if entry.is_throttling:
+            patterns = ['"' + '[^"]*'.join(map(re.escape, each.split("*"))) + '"' for each in entry.messages]
+            has_message = has_field("message", patterns) if patterns else ()
+            yield (*no_table, *cond("status", 200), *has_code(entry.codes), *has_message)
 
 
 def pool_lines() -> tuple[Words, ...]:

@@ -74,6 +74,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
     headers = sorted({*DEFAULT_HEADERS, *(name for each in traffic.values() for name in each.headers)})
     external, name = cond(upstream(Upstream.EXTERNAL), "-m", "str", "1"), upstream(Upstream.NAME)
     upgrade, backend = cond("req.hdr(upgrade)", "-m", "found"), f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]"
+    coded = list(dict.fromkeys(entry for each in traffic.values() for entry in each.coded_errors))
     return Frontend(
         name=FRONTEND,
         lines=(
@@ -90,7 +91,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             words("http-request", "reject", "if", *unless_found(Var.UPSTREAM)),
             set_var(Var.UPSTREAM, _entry(WEBSOCKET_ENTRY), *upgrade),
             *quotas.request_lines(map_reference(SECRETS), has_lua=has_lua),
-            *quotas.response_lines(external, has_lua=has_lua),
+            *quotas.response_lines(external, coded, has_lua=has_lua),
             *key_mask.frontend_lines(map_reference(SECRETS)),
             words("http-request", "set-dst", upstream(Upstream.ADDRESS)),
             words("http-request", "set-dst-port", upstream(Upstream.PORT)),

@@ -33,6 +33,7 @@ from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_NETWORK,
     NODE,
+    ONCE,
     POLICY_VERSION,
     POOL,
     SERVER,
@@ -52,6 +53,9 @@ MAX_CONNECTIONS = 1000
 
 OWN_READ = internal_call_line("eth_blockNumber", timeout=5000)
 """The decision for the relay's own requests: they are free, and may be retried on another node."""
+
+OWN_WRITE = internal_call_line("eth_blockNumber", timeout=5000, idempotent=False)
+"""The same for requests with `ONCE`."""
 
 
 def limit_key(policy: str) -> str:
@@ -125,6 +129,7 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             words("http-request", "lua.nodegate_announce", "if", *if_found(Var.ANNOUNCED)),
             words("http-request", "return", "status", 204, "if", *if_found(Var.ANNOUNCED)),
             set_var(Var.DECISION, f"str({OWN_READ})"),
+            set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.AHEAD, f"req.hdr({SERVER})"),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             _shown_node_line(gateway),

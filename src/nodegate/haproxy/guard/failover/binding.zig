@@ -9,13 +9,16 @@ const find = @import("../headers.zig").find;
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const pools = @import("../pools.zig");
+const transactions = @import("transactions.zig");
 const Lua = api.Lua;
+const Policy = @import("../policy.zig").Policy;
 const Sample = haproxy.Sample;
 const toString = api.toString;
 
 // ---- Classification
 
 const Response = struct {
+    policy: ?*const Policy,
     decision: []const u8 = "",
     backend: []const u8 = "",
     method: []const u8,
@@ -33,10 +36,20 @@ const Response = struct {
 
     fn run(context: *anyopaque) callconv(.c) void {
         const self: *Response = @ptrCast(@alignCast(context));
-        self.reading = classify.read(self.status, self.body.?);
-        if (self.reading.is_null) self.reading.outcome = classify.ofNull(self.method, self.mayBeUnknown());
+        self.reading = classify.read(if (self.policy) |policy| policy.errors else &.{}, self.status, self.body.?);
+        if (self.reading.is_null and self.isNullMissing()) self.reading.outcome = .missing;
     }
 
+    /// A null receipt or transaction, like an empty list, is nearly always right; spot checks find the nodes where it is not.
+    fn isNullMissing(self: *const Response) bool {
+        const method = (self.policy orelse return false).by_name.get(self.method) orelse return false;
+        return switch (method.null_is_missing orelse return false) {
+            .always => true,
+            .@"known-block" => !self.mayBeUnknown(),
+        };
+    }
+
+    /// The call names a hash, or a block beyond the pool's head.
     fn mayBeUnknown(self: *const Response) bool {
         const newest = decisions.newestOf(self.decision);
         return newest > 0 and newest > pools.headOf(poolOf(self.backend));
@@ -46,6 +59,10 @@ const Response = struct {
 /// The pool of a lane's backend, `pool_POOL` or `pool_POOL:LANE`.
 pub fn poolOf(backend: []const u8) []const u8 {
     return std.mem.sliceTo(backend["pool_".len..], ':');
+}
+
+fn policyOf(pool: []const u8) ?*const Policy {
+    return &(pools.policyOf(pool) orelse return null).policy;
 }
 
 /// `REFUSED` in providers/quotas.py: the gateway has held a request back for a provider's limits.
@@ -60,13 +77,22 @@ fn methodOf(decision: []const u8, status: i64) []const u8 {
     return if (decisions.numberPart(decision, .batch_size) == 1) policy_and_method[slash + 1 ..] else "batch";
 }
 
-/// C API: the name of a response's outcome. A null result is judged as for a block that exists.
-export fn guard_classify(method: guard.String, status: i64, body: guard.String) [*:0]const u8 {
-    var response: Response = .{ .method = method.slice(), .status = status, .body = body.slice() };
-    return @tagName(response.read().outcome);
+/// `nodegate.common.model.node_errors.Classification`. Absent numbers are -1.
+const Classification = extern struct { outcome: [*:0]const u8, class: ?[*:0]const u8, entry: i64, limit: i64, suggested_blocks: i64, is_throttling: bool };
+
+/// C API: classify a JSON-RPC response. A null result is judged as for a block that exists.
+export fn guard_classify(loaded: *const guard.LoadedPolicy, method: guard.String, status: i64, body: guard.String, out: *Classification) void {
+    var response: Response = .{ .policy = &loaded.policy, .method = method.slice(), .status = status, .body = body.slice() };
+    const reading = response.read();
+    out.* = .{ .outcome = @tagName(reading.outcome), .class = null, .entry = -1, .limit = -1, .suggested_blocks = -1, .is_throttling = reading.is_throttling };
+    if (reading.class) |class| out.class = @tagName(class);
+    const match = reading.match orelse return;
+    out.entry = match.entry.index;
+    out.limit = match.numbers.limit orelse -1;
+    out.suggested_blocks = match.numbers.suggestedBlocks() orelse -1;
 }
 
-/// C API: the same for a REST response.
+/// C API: the name of a REST response's outcome.
 export fn guard_classify_status(status: i64) [*:0]const u8 {
     return @tagName(classify.ofStatus(status));
 }
@@ -74,12 +100,20 @@ export fn guard_classify_status(status: i64) [*:0]const u8 {
 // ---- Counters
 
 const max_counters = 50_000;
+/// In the place of an outcome: the subject is an error that the table has no entry for.
+const unmatched = "unmatched";
+/// Clients can make up texts, so these get only a small part of the counters.
+const max_unmatched_texts = 500;
+const max_pattern_bytes = 160;
+const min_hash_digits = 16;
+threadlocal var text_buffer: [512]u8 = undefined;
 threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
 
 var mutex: std.c.pthread_mutex_t = .{};
 /// By `BACKEND SERVER OUTCOME SUBJECT`.
 var counters: std.StringHashMapUnmanaged(u64) = .empty;
+var unmatched_texts: usize = 0;
 
 /// Beyond `max_counters`, which takes a daemon that has been down for long, new keys are dropped.
 fn count(parts: [4][]const u8) void {
@@ -93,10 +127,50 @@ fn count(parts: [4][]const u8) void {
     defer _ = std.c.pthread_mutex_unlock(&mutex);
     if (counters.getPtr(key)) |number| {
         number.* +|= 1;
-    } else if (counters.count() < max_counters) {
-        const owned = allocator.dupe(u8, key) catch return;
-        counters.put(allocator, owned, 1) catch allocator.free(owned);
+        return;
     }
+    const is_text = std.mem.eql(u8, parts[2], unmatched);
+    if (counters.count() >= max_counters or (is_text and unmatched_texts >= max_unmatched_texts)) return;
+    unmatched_texts += @intFromBool(is_text);
+    const owned = allocator.dupe(u8, key) catch return;
+    counters.put(allocator, owned, 1) catch allocator.free(owned);
+}
+
+/// An error as `CODE|MESSAGE|DATA` in printable ASCII. Numbers become placeholders, so that equal errors count together.
+noinline fn describe(failure: []const u8) []const u8 {
+    var fields: classify.ErrorFields = undefined;
+    fields.parse(0, failure);
+    var out: std.Io.Writer = .fixed(&text_buffer);
+    if (fields.found.code) |code| out.print("{d}", .{code}) catch {};
+    for ([_][]const u8{ fields.found.message.bytes, fields.found.data.bytes }) |text| {
+        out.writeByte('|') catch {};
+        writePattern(&out, text) catch {};
+    }
+    return out.buffered();
+}
+
+/// Write a pattern that matches `text`, as far as it has printable ASCII.
+fn writePattern(out: *std.Io.Writer, text: []const u8) !void {
+    const limit = out.end + max_pattern_bytes;
+    var at: usize = 0;
+    while (at < text.len) {
+        var end = at;
+        while (end < text.len and std.ascii.isAlphanumeric(text[end])) end += 1;
+        const word = text[at..@max(end, at + 1)];
+        const shown = patternOfWord(word);
+        if (out.end + shown.len >= limit) return out.writeByte('*');
+        try out.writeAll(shown);
+        at += word.len;
+    }
+}
+
+fn patternOfWord(word: []const u8) []const u8 {
+    if (!std.ascii.isPrint(word[0]) or word[0] == '|') return "*";
+    const is_hex = std.mem.startsWith(u8, word, "0x");
+    if (std.mem.findNone(u8, word, "0123456789") == null) return "{number}";
+    if (std.mem.findNone(u8, word[if (is_hex) 2 else 0..], "0123456789abcdef") != null) return word;
+    if (is_hex) return "{number}";
+    return if (word.len >= min_hash_digits) "*" else word;
 }
 
 // ---- The native converter
@@ -138,23 +212,34 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     const server = sample.bytes();
     const is_rpc = decisions.hasCallId(decision);
     if (is_rpc and !fetches.body.of(sample)) return 0;
-    var response: Response = .{ .decision = decision, .backend = backend, .method = method, .status = status, .body = if (is_rpc) sample.bytes() else null };
+    var response: Response = .{ .policy = policyOf(poolOf(backend)), .decision = decision, .backend = backend, .method = method, .status = status, .body = if (is_rpc) sample.bytes() else null };
     const reading = response.read();
     if (reading.needs_more and sample.flags & may_change != 0 and response.body.?.len < enough_bytes) return 0;
     count(.{ backend, server, @tagName(reading.outcome), method });
+    if (reading.unmatched) |failure| count(.{ backend, server, unmatched, describe(failure) });
     haproxy.setString(sample, @tagName(reading.outcome));
     return @intFromBool(!reading.outcome.isFault());
 }
 
 // ---- Lua
 
-/// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, and whether the body was too short.
+/// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, whether the body was too short, and
+/// the description of an unmatched error.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
     const decision, const status = .{ toString(lua, 1), api.toInteger(lua, 3) };
-    var response: Response = .{ .decision = decision, .backend = toString(lua, 2), .method = methodOf(decision, status), .status = status, .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null };
-    if (response.method.len == 0) return 0;
+    const backend = toString(lua, 2);
+    if (methodOf(decision, status).len == 0) return 0;
+    var response: Response = .{ .policy = policyOf(poolOf(backend)), .decision = decision, .backend = backend, .method = methodOf(decision, status), .status = status, .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null };
     const reading = response.read();
-    return api.pushString(lua, @tagName(reading.outcome)) + api.pushString(lua, response.method) + api.pushBoolean(lua, reading.needs_more);
+    const pushed = api.pushString(lua, @tagName(reading.outcome)) + api.pushString(lua, response.method) + api.pushBoolean(lua, reading.needs_more);
+    return pushed + api.pushString(lua, describe(reading.unmatched orelse return pushed));
+}
+
+/// error_class(POOL, STATUS, BODY): the class of a response's error, empty if it has none; and whether it is throttling.
+fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
+    var response: Response = .{ .policy = policyOf(toString(lua, 1)), .method = "", .status = api.toInteger(lua, 2), .body = toString(lua, 3) };
+    const reading = response.read();
+    return api.pushString(lua, if (reading.class) |class| @tagName(class) else "") + api.pushBoolean(lua, reading.is_throttling);
 }
 
 /// count(BACKEND, SERVER, OUTCOME, SUBJECT)
@@ -167,6 +252,7 @@ fn luaCount(lua: *Lua) callconv(.c) c_int {
 fn luaTakeCounts(lua: *Lua) callconv(.c) c_int {
     _ = std.c.pthread_mutex_lock(&mutex);
     var taken = counters.move();
+    unmatched_texts = 0;
     _ = std.c.pthread_mutex_unlock(&mutex);
     defer taken.deinit(allocator);
     var lines: std.Io.Writer.Allocating = .init(allocator);
@@ -179,4 +265,4 @@ fn luaTakeCounts(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, lines.written());
 }
 
-pub const functions = .{ .{ "classify", luaClassify }, .{ "count", luaCount }, .{ "take_counts", luaTakeCounts } };
+pub const functions = .{ .{ "classify", luaClassify }, .{ "error_class", luaErrorClass }, .{ "count", luaCount }, .{ "take_counts", luaTakeCounts } } ++ transactions.functions;

@@ -2,7 +2,10 @@
 //! beginning of a response is available, so this scans it instead of parsing it. Pure.
 
 const std = @import("std");
+const error_table = @import("error_table.zig");
 const find = @import("../headers.zig").find;
+const Class = error_table.Class;
+const Table = error_table.Table;
 const eql = std.mem.eql;
 const startsWith = std.mem.startsWith;
 
@@ -22,24 +25,42 @@ pub const Outcome = enum(u8) {
     }
 };
 
-/// `outcome` is final unless `needs_more`: then it holds only if the body ends here. `is_null`: a single call's result is null.
-/// `says_not_found`: its error is about something that the node does not know, such as a block.
-pub const Reading = struct { outcome: Outcome, needs_more: bool = false, is_null: bool = false, says_not_found: bool = false };
+/// What a response says. It is final unless `needs_more`: then it holds only if the body ends here.
+pub const Reading = struct {
+    outcome: Outcome,
+    needs_more: bool = false,
+    /// A single call's result is null.
+    is_null: bool = false,
+    /// The class of its error. That of a batch is the one that makes it a fault.
+    class: ?Class = null,
+    match: ?error_table.Match = null,
+    /// From a provider, it means that all clients' calls are refused for now. No text that a client can choose sets this.
+    is_throttling: bool = false,
+    /// The JSON text from an error on that the table has no specific entry for.
+    unmatched: ?[]const u8 = null,
+};
 
 /// How much of an error object is read, whatever its size.
-const max_error_bytes = 512;
+const max_error_bytes = 1024;
 /// How much of a compressed body is inflated.
 const max_single_bytes = 2048;
 const max_batch_bytes = 16_384;
 threadlocal var inflated: [max_batch_bytes]u8 = undefined;
 
-pub fn read(status: i64, raw: []const u8) Reading {
-    if (status >= 401 and status <= 403) return .{ .outcome = .refused };
+const too_many_requests = 429;
+
+pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     const body = decompressed(raw, .start);
-    const found = if (startsWith(u8, body, "[")) readBatch(body) else readSingle(body);
+    const found = if (startsWith(u8, body, "[")) readBatch(table, status, body) else readCall(table, status, body);
     if (found.outcome != .ok or status == 200) return found;
     // Not a JSON-RPC error. A timeout (504) is never retried.
+    if (isRefusal(status)) return .{ .outcome = .refused };
+    if (status == too_many_requests) return .{ .outcome = .client, .class = .@"rate-limit", .is_throttling = true, .needs_more = found.needs_more };
     return .{ .outcome = if (status >= 500 and status != 504) .internal else if (status >= 400) .client else .ok, .needs_more = found.needs_more };
+}
+
+fn isRefusal(status: i64) bool {
+    return status >= 401 and status <= 403;
 }
 
 /// The outcome of a REST response. Credentials are the client's here, and a timeout (504) is never retried.
@@ -73,33 +94,53 @@ noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     return out.buffered();
 }
 
+/// Whether a single call's response has a result or an error. `failure` is the text from the error on.
+pub const Envelope = struct { failure: ?[]const u8 = null, is_null: bool = false, needs_more: bool = false };
+
 /// Stops at the field `result` or `error`. Only `jsonrpc` and `id` precede them, and their values are never containers.
-pub fn readSingle(body: []const u8) Reading {
+pub fn readSingle(body: []const u8) Envelope {
     const usual = "{\"jsonrpc\":\"2.0\",\"id\":";
     var at: usize = if (startsWith(u8, body, usual)) usual.len else 0;
     while (find(body, at, '"')) |start| {
         at = endOfString(body, start) orelse break;
         const name, const value = .{ body[start..at], valueAt(body, at) orelse continue };
         if (value.len < "null".len) break;
-        if (eql(u8, name, "\"error\"") and !startsWith(u8, value, "null")) return readError(value);
+        if (eql(u8, name, "\"error\"") and !startsWith(u8, value, "null")) return .{ .failure = value };
         if (!eql(u8, name, "\"result\"")) continue;
-        if (!startsWith(u8, value, "null")) return .{ .outcome = .ok };
+        if (!startsWith(u8, value, "null")) return .{};
         // JSON-RPC 1.0 has both fields.
-        return if (nextError(value)) |details| readError(details) else .{ .outcome = .ok, .is_null = true };
+        return if (nextError(value)) |failure| .{ .failure = failure } else .{ .is_null = true };
     }
-    return .{ .outcome = .ok, .needs_more = true };
+    return .{ .needs_more = true };
 }
 
-fn readBatch(body: []const u8) Reading {
-    var worst: ?Outcome = null;
-    var rest = body;
-    while (nextError(rest)) |details| : (rest = details) {
-        const found = readError(details);
-        if (found.outcome.isFault() and !found.needs_more) return found;
-        worst = found.outcome;
+/// Classify the response to a single call. `body` is decompressed.
+pub fn readCall(table: Table, status: i64, body: []const u8) Reading {
+    const envelope = readSingle(body);
+    if (envelope.failure) |failure| return readError(table, status, failure);
+    return .{ .outcome = .ok, .is_null = envelope.is_null, .needs_more = envelope.needs_more };
+}
+
+/// Only the calls' own errors count: a trace or a simulation has errors within its result, and the client chooses those.
+fn readBatch(table: Table, status: i64, body: []const u8) Reading {
+    var batch: Reading = .{ .outcome = .ok, .needs_more = true };
+    if (nextError(body) == null) return batch;
+    var has_results = false;
+    var at: usize = 0;
+    while (find(body, at, '{')) |start| {
+        at = start + (endOfObject(body[start..]) orelse body.len - start);
+        var call = readCall(table, status, body[start..at]);
+        if (call.needs_more) break;
+        has_results = has_results or call.outcome == .ok;
+        batch.is_throttling = batch.is_throttling or call.is_throttling;
+        batch.unmatched = batch.unmatched orelse call.unmatched;
+        if (call.outcome.isFault()) {
+            call.is_throttling = batch.is_throttling;
+            return call;
+        }
+        batch.outcome = if (has_results) .ok else .client;
     }
-    const only_errors = worst != null and std.mem.find(u8, body, "\"result\"") == null;
-    return .{ .outcome = if (only_errors) .client else .ok, .needs_more = true };
+    return batch;
 }
 
 /// The text from the next error object on. Quotes within strings are escaped, so these cannot imitate the field.
@@ -132,119 +173,120 @@ fn skipSpace(text: []const u8) []const u8 {
     return text[at..];
 }
 
-noinline fn readError(details: []const u8) Reading {
-    const head = details[0..@min(details.len, max_error_bytes)];
-    const end = endOfObject(head);
-    var buffer: [max_error_bytes]u8 = undefined;
-    const text = std.ascii.lowerString(&buffer, head[0 .. end orelse head.len]);
-    const outcome = outcomeOf(text);
-    return .{ .outcome = outcome, .needs_more = end == null and head.len < max_error_bytes, .says_not_found = saysNotFound(text, outcome) };
+noinline fn readError(table: Table, status: i64, failure: []const u8) Reading {
+    var fields: ErrorFields = undefined;
+    fields.parse(status, failure);
+    const match = error_table.match(table, fields.found);
+    const is_specific = match != null and !match.?.entry.catch_all;
+    var class: Class = if (match) |found| found.entry.class else .client;
+    if (!is_specific and status == too_many_requests) class = .@"rate-limit";
+    const is_account_limit = class == .@"rate-limit" or class == .plan;
+    const is_about_call = is_specific and (class == .client or class == .@"range-limit" or class == .@"result-limit");
+    return .{
+        .outcome = if (isRefusal(status) and !is_about_call) .refused else outcomeOf(class),
+        .needs_more = fields.needs_more,
+        .class = class,
+        .match = match,
+        .is_throttling = is_account_limit and (status == too_many_requests or (is_specific and match.?.entry.hasCodeOrStatus())),
+        .unmatched = if (is_specific) null else failure,
+    };
 }
 
-fn saysNotFound(text: []const u8, outcome: Outcome) bool {
-    if ((outcome != .client and outcome != .missing) or contains(text, "revert")) return false;
-    for (not_found_wordings) |phrase| if (contains(text, phrase)) return true;
-    return false;
+/// A node of our own sees the client's address, so its rate limit concerns only that client.
+fn outcomeOf(class: Class) Outcome {
+    return switch (class) {
+        .missing => .missing,
+        .pruned => .pruned,
+        .unsupported => .unsupported,
+        .internal => .internal,
+        .plan => .refused,
+        .client, .timeout, .@"not-found", .@"range-limit", .@"result-limit", .@"rate-limit", .known, .@"maybe-known" => .client,
+    };
 }
 
+/// The code, message and data of an error, as far as they are within `max_error_bytes`.
+pub const ErrorFields = struct {
+    found: error_table.NodeError,
+    needs_more: bool,
+    message_buffer: [max_error_bytes]u8,
+    data_buffer: [max_error_bytes]u8,
+
+    /// `failure` starts with the error: an object, or only a message.
+    pub fn parse(self: *ErrorFields, status: i64, failure: []const u8) void {
+        const head = failure[0..@min(failure.len, max_error_bytes)];
+        const end = endOfValue(head);
+        self.found = .{ .status = status };
+        self.needs_more = end == null and head.len < max_error_bytes;
+        var rest = head[0 .. end orelse head.len];
+        if (!startsWith(u8, rest, "{")) {
+            self.found.message = textOf(rest, end != null, &self.message_buffer);
+            return;
+        }
+        while (find(rest, 0, '"')) |start| {
+            const name = rest[start .. endOfString(rest, start) orelse return];
+            rest = valueAt(rest, start + name.len) orelse return;
+            const length = endOfValue(rest);
+            const value = rest[0 .. length orelse rest.len];
+            if (eql(u8, name, "\"code\"") and length != null) self.found.code = std.fmt.parseInt(i64, std.mem.trim(u8, value, "\""), 10) catch null;
+            if (eql(u8, name, "\"message\"")) self.found.message = textOf(value, length != null, &self.message_buffer);
+            if (eql(u8, name, "\"data\"") and !eql(u8, value, "null")) self.found.data = textOf(value, length != null, &self.data_buffer);
+            rest = rest[value.len..];
+        }
+    }
+};
+
+/// The content of a JSON string, or the text of another value, in lower case. Control characters become spaces.
+fn textOf(value: []const u8, is_whole: bool, buffer: *[max_error_bytes]u8) error_table.Text {
+    if (!startsWith(u8, value, "\"")) return .{ .bytes = std.ascii.lowerString(buffer, value), .is_whole = is_whole };
+    const content = value[1 .. value.len - @intFromBool(is_whole)];
+    var used: usize = 0;
+    var at: usize = 0;
+    while (at < content.len) {
+        if (content[at] != '\\') {
+            buffer[used] = content[at];
+            used += 1;
+            at += 1;
+            continue;
+        }
+        const escape = escapeAt(content[at..]) orelse break;
+        used += std.unicode.wtf8Encode(escape.char, buffer[used..]) catch 0;
+        at += escape.length;
+    }
+    for (buffer[0..used]) |*char| char.* = @max(' ', std.ascii.toLower(char.*));
+    return .{ .bytes = std.mem.trim(u8, buffer[0..used], " "), .is_whole = is_whole };
+}
+
+fn escapeAt(text: []const u8) ?struct { char: u21, length: usize } {
+    if (text.len < 2) return null;
+    if (text[1] != 'u') return .{ .char = if (std.ascii.isAlphabetic(text[1])) ' ' else text[1], .length = 2 };
+    if (text.len < 6) return null;
+    return .{ .char = std.fmt.parseInt(u16, text[2..6], 16) catch return null, .length = 6 };
+}
+
+/// The length of the JSON value with which `text` starts; null if it is cut off.
+fn endOfValue(text: []const u8) ?usize {
+    if (text.len == 0) return null;
+    if (text[0] == '"') return endOfString(text, 0);
+    if (text[0] == '{' or text[0] == '[') return endOfObject(text);
+    return std.mem.findAny(u8, text, ",} \r\n\t");
+}
+
+/// The length of the object or list with which `text` starts.
 pub fn endOfObject(text: []const u8) ?usize {
     var depth: usize = 0;
     var at: usize = 0;
     while (at < text.len) {
         const char = text[at];
         at = if (char == '"') endOfString(text, at) orelse return null else at + 1;
-        if (char == '{') depth += 1;
-        if (char == '}') depth -|= 1;
+        if (char == '{' or char == '[') depth += 1;
+        if (char == '}' or char == ']') depth -|= 1;
         if (depth == 0) return at;
     }
     return null;
-}
-
-fn outcomeOf(text: []const u8) Outcome {
-    for (wordings) |group| for (group[1]) |phrase| if (contains(text, phrase)) return group[0];
-    return if (contains(text, "-32601")) .unsupported else if (contains(text, "-32603")) .internal else .client;
 }
 
 pub fn contains(text: []const u8, phrase: []const u8) bool {
     var at: usize = 0;
     while (find(text, at, phrase[0])) |start| : (at = start + 1) if (startsWith(u8, text[start..], phrase)) return true;
     return false;
-}
-
-/// Phrases of error objects, in lower case. The first group that matches applies.
-const wordings = [_]struct { Outcome, []const []const u8 }{
-    // These may quote a contract or the request, and so contain any phrase.
-    .{ .client, &.{ "revert", "invalid argument", "unmarshal", "invalid param" } },
-    // A call that is too heavy must not hit one node after another. Besu reports it as an internal error.
-    .{ .client, &.{ "timeout", "timed out", "deadline exceeded", "out of gas", "insufficient funds" } },
-    .{
-        .pruned, &.{
-            "pruned", // geth, Nethermind, Reth
-            "due to pruning", // Erigon
-            "indexing is in progress", // geth
-            "fully indexed", // geth
-            "maximum proof window", // Reth
-        },
-    },
-    .{
-        .missing, &.{
-            "missing trie node", // geth, Nethermind
-            "missingtrienode", // Nethermind
-            "historical state", // geth
-            "state is not available", // geth
-            "state not available",
-            "no state available", // Nethermind
-            "world state", // Besu
-            "no state found", // Reth
-            "header not found", // geth, Erigon, Reth
-            "header for hash not found", // geth
-            "no header found", // Reth
-            "block not found", // Erigon, Besu, Reth
-            "unknown block", // geth, Besu
-            "could not be found", // Nethermind
-            "resource not found", // Reth, providers
-            "failed to get logs", // geth
-            "receipt not available", // Nethermind
-            "is not executed", // Erigon
-        },
-    },
-    .{ .unsupported, &.{ "method not enabled", "is disabled", "unsupported method", "method not supported" } },
-    .{ .refused, &.{ "quota", "capacity limit", "request count exceeded", "credits", "payment required", "upgrade your plan" } },
-    .{
-        .internal, &.{
-            "internal error",
-            "internal server error",
-            "handler crashed", // geth, Erigon
-            "layer stale", // geth
-            "pebble", // geth
-            "leveldb", // geth
-            "mdbx", // Erigon, Reth
-            "rocksdb", // Nethermind, Besu
-            "database", // Reth
-            "input/output error",
-            "too many open files",
-        },
-    },
-};
-
-/// Phrases of errors about an unknown block, transaction, checkpoint or package, in lower case.
-const not_found_wordings = [_][]const u8{
-    "not found",
-    "could not find", // IOTA Rebased
-    "does not exist", // IOTA Rebased
-    "unknown block", // geth, Besu
-    "could not be found", // Nethermind
-    "no header found", // Reth
-};
-
-/// Methods whose result is never null, and those whose result is null only for a block that does not exist.
-const never_null = [_][]const u8{ "eth_call", "eth_estimateGas", "eth_getBalance", "eth_getCode", "eth_getStorageAt", "eth_getTransactionCount", "eth_getProof", "eth_getLogs", "eth_blockNumber", "eth_chainId", "eth_gasPrice", "eth_feeHistory" };
-const null_without_block = [_][]const u8{ "eth_getBlockByNumber", "eth_getBlockReceipts", "eth_getBlockTransactionCountByNumber" };
-
-/// The outcome of a null result. `may_be_unknown`: the call names a hash, or a block beyond the pool's head. A null
-/// receipt or transaction, like an empty list, is nearly always right; spot checks find the nodes where it is not.
-pub fn ofNull(method: []const u8, may_be_unknown: bool) Outcome {
-    for (never_null) |name| if (eql(u8, name, method)) return .missing;
-    if (!may_be_unknown) for (null_without_block) |name| if (eql(u8, name, method)) return .missing;
-    return .ok;
 }

@@ -45,7 +45,17 @@ pub const Text = struct { bytes: []const u8 = "", is_whole: bool = true };
 pub const NodeError = struct { status: i64, code: ?i64 = null, message: Text = .{}, data: Text = .{} };
 
 /// The values of a pattern's placeholders.
-pub const Numbers = struct { limit: ?i64 = null, first: ?i64 = null, last: ?i64 = null };
+pub const Numbers = struct {
+    limit: ?i64 = null,
+    blocks: ?i64 = null,
+    first: ?i64 = null,
+    last: ?i64 = null,
+
+    /// The length of the range that the error suggests.
+    pub fn suggestedBlocks(self: Numbers) ?i64 {
+        return self.blocks orelse (self.last orelse return null) - (self.first orelse return null) +| 1;
+    }
+};
 
 pub const Match = struct { entry: *const Entry, numbers: Numbers };
 
@@ -104,6 +114,7 @@ fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers
             switch (placeholder) {
                 .number => {},
                 .limit => numbers.limit = number.value,
+                .blocks => numbers.blocks = number.value,
                 .first => numbers.first = number.value,
                 .last => numbers.last = number.value,
             }
@@ -118,7 +129,7 @@ fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers
     return at;
 }
 
-const Placeholder = enum { number, limit, first, last };
+const Placeholder = enum { number, limit, blocks, first, last };
 
 fn placeholderAt(pattern: []const u8) ?Placeholder {
     if (pattern[0] != '{') return null;

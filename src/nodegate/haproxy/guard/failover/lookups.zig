@@ -223,7 +223,7 @@ const block_search_bytes = 2048;
 pub fn needsMore(context: Context, request: *const Request, body: []const u8) bool {
     if (request.shape != .single) return true;
     const method = context.method() orelse return false;
-    return method.not_found != null or (context.policy.form == .jsonrpc and classify.readSingle(body).needs_more);
+    return method.not_found != null or (context.policy.form == .jsonrpc and classify.readCall(&.{}, 200, body).needs_more);
 }
 
 /// Write the result for each item of the request.
@@ -237,17 +237,19 @@ pub fn readResponse(context: Context, request: *const Request, status: i64, body
         const response = body[start..at];
         const call = Wyhash.hash(0, callIdOf(response) orelse continue);
         for (request.all(), results) |item, *result| if (item.call == call) {
-            result.* = resultOfRpc(response);
+            result.* = resultOfRpc(context, status, response);
         };
     }
 }
 
 fn resultOfCall(context: Context, status: i64, body: []const u8) Result {
     const is_rpc = context.policy.form == .jsonrpc;
-    if (status != 200) return if (status == 404 and !is_rpc) .not_found else .unknown;
+    if (status != 200 and !is_rpc) return if (status == 404) .not_found else .unknown;
+    // JSON-RPC 1.0 has errors under other statuses.
+    if (status != 200 and classify.readSingle(body).failure == null) return .unknown;
     const method = context.method() orelse return .unknown;
     for (method.not_found orelse &.{}) |phrase| if (hasPhrase(body, phrase)) return .not_found;
-    return if (is_rpc) resultOfRpc(body) else .found;
+    return if (is_rpc) resultOfRpc(context, status, body) else .found;
 }
 
 /// A `*` in the phrase stands for the text up to the next quote.
@@ -262,10 +264,10 @@ fn hasPhrase(body: []const u8, phrase: []const u8) bool {
     return false;
 }
 
-fn resultOfRpc(response: []const u8) Result {
-    const reading = classify.readSingle(response);
-    if (reading.is_null) return .not_found;
-    if (reading.says_not_found) return if (reading.outcome.isFault()) .no_block else .not_found;
+fn resultOfRpc(context: Context, status: i64, response: []const u8) Result {
+    const reading = classify.readCall(context.policy.errors, status, response);
+    if (reading.is_null or reading.class == .@"not-found") return .not_found;
+    if (reading.outcome == .missing) return .no_block;
     if (reading.outcome != .ok or reading.needs_more) return .unknown;
     const result = shown_block.valueAt(response[0..@min(response.len, block_search_bytes)], "result") orelse return .found;
     const hash = shown_block.valueAt(result, "blockHash") orelse return .found;
@@ -297,7 +299,7 @@ fn callIdOf(response: []const u8) ?[]const u8 {
 
 /// Add the ids in the response to a write: transactions, blocks and objects that its node now has.
 pub fn readCreated(context: Context, status: i64, body: []const u8, request: *Request) void {
-    if (status >= 300 or (context.policy.form == .jsonrpc and classify.readSingle(body).outcome != .ok)) {
+    if (status >= 300 or (context.policy.form == .jsonrpc and classify.readSingle(body).failure != null)) {
         request.count = 0;
         return;
     }

@@ -10,9 +10,10 @@ from nodegate.common.model import Answer, Seconds, Traffic
 from nodegate.common.model.runtime_maps import transport_name
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.providers.quotas import calls_of, is_throttled, request_lines
+from nodegate.haproxy.config.providers.quotas import calls_of, request_lines
 from nodegate.haproxy.config.providers.rewriting import BACKEND, backends
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.nodes.kinds.probe_errors import is_throttled
 
 
 @pytest.mark.parametrize("http2", [False, True])
@@ -56,7 +57,7 @@ def test_each_way_to_a_node_checks_its_certificate_as_the_settings_say(
 def test_a_provider_has_enough_when_it_says_so_and_not_of_one_call_alone(
     status: int, body: bytes, enough: bool
 ) -> None:
-    assert is_throttled(Answer(status=status, body=body, duration=Seconds(0.1))) is enough
+    assert is_throttled("evm", Answer(status=status, body=body, duration=Seconds(0.1))) is enough
 
 
 def test_what_a_provider_grants_is_compared_as_numbers() -> None:

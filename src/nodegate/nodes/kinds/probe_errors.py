@@ -1,0 +1,40 @@
+"""Classifies the responses to probes. They use the shipped error table, because a probe may run without a gateway."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from http import HTTPStatus
+
+from nodegate.common.errors import BadDocument
+from nodegate.common.kind_files import KindFiles, active_kind_files
+from nodegate.common.model import Answer
+from nodegate.common.model.node_errors import Classification
+from nodegate.enforcement.program import program_parts
+from nodegate.haproxy.guard.library import Guard
+from nodegate.nodes.kinds.policies import closed_policy, load_policy
+
+ERROR_SCAN_BYTES = 512
+"""How much of a response is searched for an error."""
+
+
+def classify(kind: str, status: int, body: bytes) -> Classification:
+    """Classify a JSON-RPC response of a node of `kind`. Raises GuardUnavailable."""
+    return _guard(kind, active_kind_files()).classify(status, body)
+
+
+def is_throttled(kind: str, response: Answer) -> bool:
+    """Whether HAProxy would pause a provider for this response."""
+    has_error = response.status == HTTPStatus.OK and b'"error"' in response.body[:ERROR_SCAN_BYTES]
+    if not has_error and response.status != HTTPStatus.TOO_MANY_REQUESTS:
+        return False
+    return classify(kind, response.status, response.body).is_throttling
+
+
+@lru_cache(maxsize=64)
+def _guard(kind: str, _: KindFiles) -> Guard:
+    """The kind files are part of the cache key, because a reload may change them."""
+    try:
+        policy = load_policy(kind).policy
+    except BadDocument:  # the daemon reports it
+        policy = closed_policy(kind).policy
+    return Guard(kind, program_parts(policy))

@@ -1,0 +1,54 @@
+"""The guards of the policies that HAProxy has."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+
+from nodegate.haproxy.contract.paths import POOL_KEY
+from nodegate.haproxy.guard.library import Guard
+
+
+class Guards:
+    """The active policies, loaded from `file`: HAProxy's startup map, which the daemon rewrites on each change."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._read_at = 0
+        self._entries: dict[str, str] = {}
+        self._guards: dict[str, tuple[str, Guard]] = {}
+        self._url_arguments: dict[str, dict[str, Mapping[str, str]]] = {}  # by policy and method
+
+    def for_policy(self, policy: str) -> Guard:
+        """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
+        self._refresh()
+        pointer = self._entries[policy]
+        loaded, guard = self._guards.get(policy, ("", None))
+        if guard is None or loaded != pointer:
+            version, count = pointer.split(" ")
+            parts = [self._entries[f"{policy}/{version}/{number}"] for number in range(int(count))]
+            guard = Guard(policy, parts)
+            self._guards[policy] = pointer, guard
+            methods = (json.loads(part) for part in parts if '"url_arguments"' in part)
+            self._url_arguments[policy] = {each["name"]: each["url_arguments"] for each in methods}
+        return guard
+
+    def url_arguments(self, policy: str, method: str) -> Mapping[str, str]:
+        """The encodings of a method's arguments. Raises as `for_policy`."""
+        self.for_policy(policy)
+        return self._url_arguments[policy].get(method, {})
+
+    def for_pool(self, pool: str) -> Guard | None:
+        """The guard for a pool's policy; None if it has none, or the map is missing or of an earlier release."""
+        try:
+            self._refresh()
+            return self.for_policy(self._entries[POOL_KEY + pool])
+        except (OSError, KeyError):
+            return None
+
+    def _refresh(self) -> None:
+        if (modified := self._file.stat().st_mtime_ns) != self._read_at:
+            lines = self._file.read_text(encoding="utf-8").splitlines()
+            self._entries = {key: text for key, _, text in (line.partition(" ") for line in lines)}
+            self._read_at = modified
