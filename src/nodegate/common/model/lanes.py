@@ -89,6 +89,8 @@ class Topology:
     """The pools that service routes lead to."""
     named: frozenset[str]
     """The pools whose nodes get their own names as Host header."""
+    basic_auth_pools: frozenset[str]
+    """The pools whose policy says that all nodes need a password."""
 
 
 BACKEND_PREFIX = "pool_"

@@ -21,7 +21,7 @@ from nodegate.common.model.runtime_maps import (
     transport_name,
 )
 from nodegate.common.settings import Settings
-from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
+from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL, checked_websocket_url
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import websocket_endpoint, websocket_port
@@ -88,7 +88,7 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
                     node.id: _map_entry(node, main, facts, traffic),
                     **_websocket_entry(node, main, facts, traffic),
                     **{header_key(node.id, name): value for name, value in upstream.headers.items()},
-                    **mask_entries(node.id, key_forms(node)),
+                    **mask_entries(node.id, key_forms(node) if _may_echo_key(node, topology) else ()),
                     **terms_entries(node, policy, facts.granted.limits),
                 }
     wanted = {
@@ -106,6 +106,13 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
     )
     changes = sorted((change, *plan.changes), key=lambda each: each.kind is not ChangeKind.RELOAD)
     return replace(plan, changes=tuple(changes))
+
+
+def _may_echo_key(node: Node, topology: Topology) -> bool:
+    """A provider may; a Bitcoin node never repeats its password. Masking would slow down its large blocks, and corrupt
+    results that contain a weak password. No provider accepts a password without TLS."""
+    is_own = node.pool in topology.basic_auth_pools and node.provider is None and not endpoint(node.url).tls
+    return not is_own or KEY in node.url
 
 
 def with_key_errors(facts: ReconcileFacts) -> ReconcileFacts:

@@ -81,6 +81,9 @@ def build_static_config(
         named=gateway.named,
         lanes=guarded.lanes_by_pool,
         policy_names=guarded.names,
+        basic_auth_pools=frozenset(
+            pool for pool, name in guarded.names.items() if guarded.policies[name].basic_auth
+        ),
         service_pools=frozenset() if services is None else services.pools,
     )
 

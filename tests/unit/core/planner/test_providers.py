@@ -20,7 +20,7 @@ from nodegate.common.model import (
     ServerState,
     Traffic,
 )
-from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.common.model.runtime_maps import MASK_KEY, SECRETS
 from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import custom_header_names, rewritten_nodes, with_upstreams
 from nodegate.core.planner.upstream import upstream_of
@@ -49,6 +49,26 @@ def entries(*nodes: Node, traffic: Traffic = EVM, **pool: Any) -> dict[str, str]
     plan = with_upstreams(Plan(), facts, a_shape(traffic={"main": traffic}))
     (change,) = plan.changes
     return dict(change.entries or {})
+
+
+@pytest.mark.parametrize(
+    ("url", "basic_auth_pools", "is_masked"),
+    [
+        ("http://192.0.2.7:8332", {"main"}, False),
+        ("http://192.0.2.7:8332", set(), True),
+        ("http://192.0.2.7:8332/{key}", {"main"}, True),
+        ("https://btc.example.org", {"main"}, True),
+    ],
+)
+def test_a_password_is_masked_unless_it_is_for_an_own_node_that_always_needs_one(
+    url: str, basic_auth_pools: set[str], *, is_masked: bool
+) -> None:
+    secret = Secret(value="gateway:confirmations")
+    node = a_node(url=url, headers={"Authorization": "Basic {key}"}, key="env:KEY", secret=secret)
+    running = Routing(config_hash="s", servers={("pool_main", node.id): a_server(node)})
+    topology = a_shape(basic_auth_pools=frozenset(basic_auth_pools))
+    (change,) = with_upstreams(Plan(), facts_of([node], running), topology).changes
+    assert (f"n/{MASK_KEY}" in (change.entries or {})) is is_masked
 
 
 def test_only_nodes_that_differ_are_rewritten() -> None:
