@@ -120,14 +120,24 @@ class Litecoind:
         hashes: list[str] = await self.call("generatetodescriptor", count, descriptor)
         return hashes
 
-    async def connect(self, other: Litecoind) -> None:
-        await self.call("addnode", f"127.0.0.1:{other.peer_port}", "onetry")
+    async def sync_with(self, other: Litecoind) -> None:
+        """Connect to `other`, and wait until both have the same head."""
 
-    async def until_synced_with(self, other: Litecoind) -> None:
         async def is_synced() -> bool:
             return bool(await self.call("getbestblockhash") == await other.call("getbestblockhash"))
 
+        await self.call("setnetworkactive", True)
+        await self.call("addnode", f"127.0.0.1:{other.peer_port}", "onetry")
         await until(is_synced, what=f"{self.id} has the head of {other.id}")
+
+    async def disconnect(self) -> None:
+        """Leave the network."""
+
+        async def has_no_peers() -> bool:
+            return bool(await self.call("getconnectioncount") == 0)
+
+        await self.call("setnetworkactive", False)
+        await until(has_no_peers, what=f"{self.id} has no peers")
 
     async def spend_coinbase(self, height: int) -> str:
         """A transaction in hex that spends the reward of a block, which needs 100 confirmations."""
