@@ -127,6 +127,16 @@ def test_an_existing_secret_replaces_the_generated_one_everywhere() -> None:
 
 
 @needs_helm
+def test_kind_files_are_mounted_in_their_folder_beside_all_other_files() -> None:
+    objects = rendered(*ALL, *set_values("kinds.near=text"))
+    files = objects["ConfigMap", "gw-nodegate"]["data"]
+    (volume,) = (each["configMap"] for each in pod_of(objects)["volumes"] if each["name"] == "config")
+    paths = {item["key"]: item["path"] for item in volume["items"]}
+    assert paths == {name: name for name in files} | {"kind-near.toml": "kinds/near.toml"}
+    assert files["kind-near.toml"] == "text\n"
+
+
+@needs_helm
 def test_the_key_requirement_and_its_exceptions_reach_the_gateways(tmp_path: Path) -> None:
     values = set_values("keyRequired=true", "nodes.pool=public", "keylessPools={public}")
     gateway = settings_of(rendered(*values), tmp_path).gateway

@@ -61,6 +61,8 @@ def test_state_and_configuration_are_restored_privately_without_caches_and_logs(
     (tmp_path / "nodegate.toml").write_text('[gateway]\ntls_certificate = "tls/site.pem"\n')
     (tmp_path / "tls").mkdir()
     (tmp_path / "tls/site.pem").write_text("PEM")
+    (tmp_path / "kinds").mkdir()
+    (tmp_path / "kinds/near.toml").write_text("[probe]")
     (state / "stolen").symlink_to(tmp_path / "nodegate.toml")
     file, new = tmp_path / "b.tar.gz", tmp_path / "new"
     assert (
@@ -68,7 +70,8 @@ def test_state_and_configuration_are_restored_privately_without_caches_and_logs(
     )
     assert command("restore", str(file), "--state", str(new)).code == 0
     assert sorted(contents(new)) == [
-        "haproxy/alias-secret", "policies/evm.toml", "restored-config/nodegate.toml", "restored-config/tls/site.pem", "token",
+        "haproxy/alias-secret", "policies/evm.toml", "restored-config/kinds/near.toml", "restored-config/nodegate.toml",
+        "restored-config/tls/site.pem", "token",
     ]  # fmt: skip
     assert not any(path.stat().st_mode & 0o077 for path in (file, new, *new.rglob("*")))
 

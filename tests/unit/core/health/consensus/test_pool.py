@@ -42,6 +42,29 @@ def test_one_bad_node_of_three_is_out_within_ten_seconds_or_three_blocks(
     assert pool.consensus.verified == pool.lab.keys()
 
 
+@pytest.mark.parametrize("depth", [1, 2, 3])
+def test_with_slow_blocks_and_no_finality_a_fork_is_out_at_once_only_if_it_is_three_blocks_deep(
+    depth: int,
+) -> None:
+    pool = Pool(block_time=600.0)
+    head = pool.lab["n0"].height(pool.now)
+    is_forked = False
+
+    def block(name: str, params: list[Any]) -> object:
+        if params[0] in {"safe", "finalized"}:
+            return None
+        found = pool.usual_result(name, "eth_getBlockByNumber", params)
+        if is_forked and name == "n1" and int(found["number"], 16) > head - depth:
+            return found | {"hash": found["hash"][:-8] + "f" * 8}
+        return found
+
+    pool.replace_method("eth_getBlockByNumber", block)
+    pool.run(10)
+    is_forked = True
+    pool.run(10)
+    assert pool.ejected == ({"n1"} if depth == 3 else set())
+
+
 @settings(max_examples=40, deadline=None)
 @given(
     delays=st.lists(st.floats(0, 5), min_size=2, max_size=5),
