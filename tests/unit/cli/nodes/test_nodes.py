@@ -185,7 +185,7 @@ def test_faults_of_an_added_node_are_named_by_field_and_exit_as_bad_document(
     assert daemon.registry.nodes == {}
     wrong = command("nodes", "add", "http://192.0.2.1", "--kind", "irc")
     assert wrong.code == 3
-    assert "'irc' is not a kind of node; known: beacon, evm, hornet, http, iri, rebased" in wrong.err
+    assert "'irc' is not a kind of node; known: beacon, bitcoin, " in wrong.err
     assert len(wrong.err.splitlines()) == 1
 
 

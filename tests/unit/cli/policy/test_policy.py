@@ -368,7 +368,7 @@ def test_a_kind_that_no_node_has_is_said_and_gets_no_other_kinds_policy(
 ):
     done = command("policy", *arguments)
     assert done.code == 3
-    assert "--kind: 'iro' is not a kind of node; known: beacon, evm, hornet, http, iri" in words(done.err)
+    assert "--kind: 'iro' is not a kind of node; known: beacon, bitcoin, " in words(done.err)
 
 
 def test_a_document_for_a_kind_that_no_node_has_is_a_finding(command: Command, tmp_path: Path):

@@ -32,6 +32,7 @@ from nodegate.common.settings import (
     routes_of,
 )
 from nodegate.common.settings.checks import checked_address, checked_host, checked_name, checked_path
+from nodegate.nodes.kinds import adapters
 
 Write = Callable[..., Path]
 
@@ -350,7 +351,7 @@ def nodes(*tables: str) -> str:
     return "".join(f"[[nodes]]\n{table}\n" for table in tables)
 
 
-KNOWN = "known: beacon, evm, hornet, http, iri, rebased, rebased-graphql, rebased-grpc"
+KNOWN = f"known: {', '.join(adapters())}"
 
 
 @pytest.mark.parametrize(

@@ -50,9 +50,9 @@ def first_requests() -> dict[str, dict[str, object]]:
     """The first probe request of each kind that uses HTTP/1."""
     found = {}
     for kind, adapter in adapters().items():
-        first = adapter.ask(Node(id="audited", url="http://audited", kind=kind), ())[0]
-        if not first.http2:
-            found[kind] = as_json(first)
+        requests = adapter.ask(Node(id="audited", url="http://audited", kind=kind), ())
+        if requests and not requests[0].http2:  # a broken kind has none
+            found[kind] = as_json(requests[0])
     return found
 
 
