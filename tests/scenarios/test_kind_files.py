@@ -82,6 +82,7 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
 
         for text, error in (
             (WRONG_PATH, WRONG_PATH_ERROR),
+            (KIND_FILE.replace("chain_id", "version.build"), "near.toml:11: probe.chain: reads '2.6.3', but"),
             (KIND_FILE.replace("port =", "prot ="), "kinds/near.toml:3: node.prot: unknown key"),
         ):
             file.write_text(text)

@@ -182,6 +182,9 @@ $ nodegate check http://192.0.2.1:8545
 # Require Ethereum mainnet, ten peers and a recent block
 $ nodegate check http://192.0.2.1:8545 --chain 1 -n 10 --max-head-age 60
 
+# Show what a kind file reads from a node
+$ nodegate check http://192.0.2.1:3030 --kind-file kinds/near.toml
+
 # Write fleet.toml for one host
 $ nodegate provision --init
 

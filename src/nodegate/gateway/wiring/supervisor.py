@@ -126,11 +126,15 @@ class Supervisor(Reloader):
             for name, health in snapshot.judgement.verdicts.items()
             if health.status.is_healthy and (subject := self._daemon.reconciler.prober.subject(name))
         ]
+        chains = {
+            name: loaded.settings.pool(name).chain or view.chain
+            for name, view in snapshot.judgement.pools.items()
+        }
         for kind, new in adapters_with(loaded.kind_files).items():
             old = adapters().get(kind)
             if isinstance(new, FileKind) and isinstance(old, FileKind) and new.probe != old.probe:
                 of_kind = [each for each in healthy if each.node.kind == kind]
-                await require_readable(new, of_kind, self._daemon.settings.probe)
+                await require_readable(new, of_kind, chains, self._daemon.settings.probe)
 
     def notes(self) -> tuple[str, ...]:
         """Where the running configuration differs from the files."""

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
-from nodegate.common.errors import BadDocument
+from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Node
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
@@ -26,11 +26,22 @@ async def inspect_node(
     return values
 
 
-async def require_readable(adapter: FileKind, healthy: Sequence[Subject], settings: ProbeSettings) -> None:
-    """Raise BadDocument if a required read fails on each of the first few `healthy` nodes."""
-    results = await asyncio.gather(
-        *(inspect_node(adapter, each.node, each.target, settings) for each in healthy[:MAX_SAMPLED_NODES])
-    )
-    faults = [[each.fault for each in values if each.fault and not each.optional] for values in results]
+async def require_readable(
+    adapter: FileKind, healthy: Sequence[Subject], chains: Mapping[str, str | None], settings: ProbeSettings
+) -> None:
+    """Raise BadDocument if each of the first few `healthy` nodes would fail with this adapter: a required read fails,
+    or the node seems to be on another chain than its pool. `chains` are by pool."""
+
+    async def faults_of(subject: Subject) -> list[Fault]:
+        values = await inspect_node(adapter, subject.node, subject.target, settings)
+        faults = [each.fault for each in values if each.fault and not each.optional]
+        pool = subject.node.pool
+        chain = next((each.value for each in values if each.key == "chain"), None)
+        if chain is not None and chains.get(pool) not in {None, chain}:
+            message = f"reads {chain!r}, but the pool is on {chains[pool]!r}; if that is intended, set pools.{pool}.chain"
+            faults.append(adapter.document.fault(("probe", "chain"), message))
+        return faults
+
+    faults = await asyncio.gather(*map(faults_of, healthy[:MAX_SAMPLED_NODES]))
     if faults and all(faults):
         raise BadDocument(faults[0])

@@ -42,7 +42,7 @@ class FileKind(KindAdapter):
         self.kind = kind
         self.probe = file.probe
         self.policy = policy_of(kind, file.probe, document)
-        self._document = document
+        self.document = document
         is_jsonrpc = self.policy.data["form"] == "jsonrpc"
         self.traffic = Traffic(
             affinity=True,
@@ -80,7 +80,7 @@ class FileKind(KindAdapter):
         """Only a path error points to the file, and without its folder: node owners may see the message."""
         if not outcome.is_path_error:
             return Malformed(outcome.error)
-        fault = self._document.fault(("probe", key), outcome.error)
+        fault = self.document.fault(("probe", key), outcome.error)
         return Malformed(str(replace(fault, file=PurePath(fault.file).name)))
 
     def inspect(self) -> Conversation[tuple[InspectedValue, ...]]:
@@ -94,7 +94,7 @@ class FileKind(KindAdapter):
             InspectedValue(
                 key=key,
                 value=outcome.value,
-                fault=self._document.fault(("probe", key), outcome.error) if outcome.error else None,
+                fault=self.document.fault(("probe", key), outcome.error) if outcome.error else None,
                 optional=self.probe.reads[key].optional,
             )
             for key, outcome in outcomes.items()
