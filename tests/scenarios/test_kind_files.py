@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +33,17 @@ async def call(gateway: Gateway, method: str, **params: object) -> dict[str, Any
         return await response.json()
 
 
+async def until_cached(gateway: Gateway, nodes: Sequence[NearNode], method: str, **params: object) -> None:
+    def node_calls() -> int:
+        return sum(node.calls[f"{method} {json.dumps(params)}"] for node in nodes)
+
+    async def is_cached() -> bool:
+        before = node_calls()
+        return "result" in await call(gateway, method, **params) and 0 < before == node_calls()
+
+    await until(is_cached, what=f"{method} is served from a cache")
+
+
 async def test_check_shows_what_a_kind_file_reads_and_where_a_path_is_wrong(tmp_path: Path) -> None:
     async with NearNode() as node:
         options = ("--timeout", "60", "--max-latency", "60", "--kind-file")
@@ -50,6 +63,7 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         NearNode("faulty", earliest=900) as faulty,
         Gateway(toml=QUICK.replace("timeout = 5.0", "timeout = 25.0")) as gateway,
     ):
+        nodes = (archive, pruned, faulty)
         file = write_kind_file(gateway.home, KIND_FILE)
         assert f"{file}: added" in (await gateway.cli("reload", "--json")).json["changes"]
         assert (await gateway.cli("nodes", "add", archive.url, "--id", "archive")).code == 0
@@ -57,21 +71,15 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
             await gateway.api("POST", "/api/v1/nodes", {"id": node.id, "url": node.url, "kind": "near"})
         await gateway.until_serving("archive", "pruned", "faulty")
         overlay = gateway.home / "overlay.toml"
-        overlay.write_text('kind = "near"\n[client]\ntrusted = ["127.0.0.0/8"]\n')
+        overlay.write_text('kind = "near"\n[methods.query]\ncost = 2\n')
         assert (await gateway.cli("policy", "apply", str(overlay))).code == 0
         assert "error" in await call(gateway, "adv_produce_blocks")
 
         await gateway.until_history("archive", lane="blocks")
         assert (await call(gateway, "block", block_id=500))["result"]["header"]["height"] == 500
 
-        def node_calls() -> int:
-            return sum(node.calls['block {"block_id": 950}'] for node in (archive, pruned, faulty))
-
-        async def is_served_from_a_cache() -> bool:
-            before = node_calls()
-            return "result" in await call(gateway, "block", block_id=950) and node_calls() == before
-
-        await until(is_served_from_a_cache, what="a final block is cached")
+        await until_cached(gateway, nodes, "block", block_id=950)
+        await until_cached(gateway, nodes, "status")
 
         faulty.forked_at = 990
         await gateway.until_out("faulty", "on a minority fork")
@@ -107,4 +115,4 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         await gateway.restart()
         await gateway.until_node("archive", lambda row: "not a kind" in str(row["reasons"]), "is unknown")
         assert "error" in await call(gateway, "adv_produce_blocks")
-        assert [each for node in (archive, pruned, faulty) for each in node.calls if "adv_" in each] == []
+        assert [each for node in nodes for each in node.calls if "adv_" in each] == []

@@ -19,6 +19,7 @@ from nodegate.common.kind_files import kind_files_on_trial, read_kind_files, use
 from nodegate.common.model import Answer, BlockRef, Node, Question, Reading, Seconds
 from nodegate.common.ports import BlockReader
 from nodegate.common.settings import load_settings, relative_files
+from nodegate.core.policy.check import require_valid
 from nodegate.nodes.kinds import BrokenKind, adapters
 from nodegate.nodes.kinds.adapter import Conversation, Result
 from nodegate.nodes.kinds.files.adapter import FileKind, file_kind
@@ -269,6 +270,7 @@ def test_an_invalid_file_affects_only_its_own_kind_in_other_commands(tmp_path: P
 
 def test_the_policy_follows_from_the_probe_and_from_changes_of_the_file(tmp_path: Path) -> None:
     use_config_kinds(write(tmp_path, KIND_FILE), {})
+    assert require_valid(load_policy("near")) == ()
     policy = load_policy("near").policy
     assert policy.chain.is_decimal
     assert (policy.chain.block_request.method, policy.chain.block_request.hash) == ("block", "header.hash")
