@@ -81,6 +81,10 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         await until_cached(gateway, nodes, "block", block_id=950)
         await until_cached(gateway, nodes, "status")
 
+        archive.skipped = pruned.skipped = frozenset({960})
+        for _ in nodes:  # at least one of these calls begins at a node that lacks the block
+            assert "result" in await call(gateway, "query", block_id=960)
+
         faulty.forked_at = 990
         await gateway.until_out("faulty", "on a minority fork")
         faulty.forked_at = None
