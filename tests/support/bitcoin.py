@@ -1,6 +1,6 @@
 """Litecoin Core in regtest, a real node with Bitcoin Core's API; its client litecoin-cli; and raw calls to any such node.
 
-Debian 12 has both programs in the package litecoind.
+Debian has both programs in the package litecoind.
 """
 
 from __future__ import annotations
