@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable
 from typing import Any
@@ -110,6 +111,18 @@ async def test_a_transaction_that_reaches_no_living_node_is_an_error() -> None:
         pool.reset(KNOWN, KNOWN, KNOWN)
         await pool.nodes[0].stop()  # a refused connection is no first attempt
         assert (await pool.call(send()))["error"]["message"] == "already known"
+
+
+async def test_a_slow_response_to_a_duplicate_is_no_second_attempt() -> None:
+    async with rpc_pool(size=1) as pool:
+        (node,) = pool.nodes
+        pool.reset(KNOWN)
+        node.gate.clear()
+        call = asyncio.create_task(pool.call(send()))
+        await until(lambda: node.requests)
+        await asyncio.wait([call], timeout=2.5)  # beyond `hedging.CHECK_DELAY`
+        node.gate.set()
+        assert (await call)["error"]["message"] == "already known"
 
 
 async def test_a_broadcast_returns_the_hash_if_the_only_node_that_accepted_it_has_died() -> None:

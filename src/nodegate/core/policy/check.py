@@ -142,6 +142,18 @@ def _quorums(policy: Policy) -> Iterable[RawFinding]:
             yield _error(("keys", name, "quorum"), "only JSON-RPC calls can go to several nodes")
 
 
+def _error_table(policy: Policy) -> Iterable[RawFinding]:
+    if policy.form == "jsonrpc":
+        return
+    if policy.errors:
+        yield _error(
+            ("errors",), "only JSON-RPC errors are matched; other responses are classified by status"
+        )
+    for name, method in _open_methods(policy):
+        if method.resend:
+            yield _error(("methods", name, "resend"), "only JSON-RPC calls are resent")
+
+
 def _is_number(rule: ArgRule | None) -> bool:
     """True if only numbers pass. With a min or max, the only exceptions are block tags."""
     if rule is None:
@@ -357,6 +369,7 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _arguments,
     _limits,
     _quorums,
+    _error_table,
     _unreachable,
     _open_access,
     _networks,

@@ -74,7 +74,7 @@ class Var(StrEnum):
 
     # `firewall.transactions`.
     TRANSACTION = "txn.transaction"  # the hash of a transaction that may be resent, or `-` if that is unknown
-    ATTEMPT = "txn.attempt"  # the server and connection that may have accepted it
+    DOUBTFUL = "txn.doubtful"  # a node has got it, and has neither accepted nor rejected it
     RESENT = "txn.resent"  # the same hash, once a second node has the request
 
     # `firewall.history`.

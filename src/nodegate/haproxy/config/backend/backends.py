@@ -76,8 +76,8 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
     streams = _has_streams(gateway, name, lane)
     hedging = hedging_of(gateway, name, lane, repeatable)
     lines = (
-        *([transactions.attempt_line()] if resends else []),
         *hedging.timer,
+        *(transactions.attempt_lines() if resends else ()),
         *failover.lane_lines(gateway, name, lane, hedging.check, status_retries.rules(lane_config)),
         *short_range_lines(gateway, name),
         *hedging.latency,

@@ -180,7 +180,7 @@ do
     end
     local status, serving = txn.f:status(), txn:get_var(Var.SERVING)
     if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
-    if outcome ~= "internal" then txn:unset_var(Var.ATTEMPT) end -- the node has certainly not taken a transaction
+    if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
     local function accepts(server) return can_serve(txn, server.name) end
     retry_elsewhere(txn, outcome, (serving or txn:get_var(Var.NO_BLOCK)) and accepts)
   end)

@@ -4,6 +4,7 @@
 --
 --   lua.nodegate_history SOCKET POOL MAX_BYTES   an action on a "not found" response. Replaces it with the response of a
 --                                                least-pruned node, unless that is also "not found" or exceeds MAX_BYTES
+--   lua.nodegate_lacks_data                      a sample: present if the response's error means "not found"
 
 local DROPPED_HEADERS = {
   ["accept-encoding"] = true, ["connection"] = true, ["content-length"] = true, ["expect"] = true,
@@ -59,6 +60,11 @@ local function record_as_seen(txn, response, text)
   local id, server = string.match(responder and responder[0] or "", "^(%d+) (.+)$")
   if ticket and id and response.status == 200 then guard.floor_check(id .. "|=behind|" .. ticket, server, text) end
 end
+
+core.register_fetches("nodegate_lacks_data", function(txn)
+  local class = guard.error_class(txn:get_var(Var.POOL), txn.f:status(), txn.f:res_body() or "")
+  if class == "not-found" or class == "missing" or class == "pruned" then return class end
+end)
 
 core.register_action("nodegate_history", { "http-res" }, function(txn, socket, pool, max_bytes)
   local own, body = txn.f:res_body() or "", txn:get_var(Var.RETRY_BODY)

@@ -19,14 +19,13 @@ FRONTEND = "history"
 NOT_FOUND = "|".join(
     (
         r'"result": ?(null|\[\])',
-        r'"error": ?\{[^{}]*[Nn]ot f(ou|i)nd',  # IOTA Rebased, of checkpoints and transactions
         r'"status": ?"(VersionNotFound|ObjectNotExists)"',  # of versions of objects
         r'(,|\[)\{"digest": ?"[^"]*"\}',  # of transactions in a list
         r'"data": ?\{[^{}\[\]]*: ?null',  # GraphQL
         "(9{99}){27}",  # IRI, of a transaction
     )
 )
-"""Matches a "not found" response body."""
+"""Matches a result that means "not found". For errors, the policy's error table decides."""
 
 _MUTATION = "mutation"
 """A GraphQL query with this word may change the chain."""
@@ -63,8 +62,12 @@ def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]
 def not_found_lines() -> tuple[Words, ...]:
     """Set `txn.not_found` on "not found" for a read marked by `txn.retry_path`. With `txn.retry_body`, also check the body."""
     rule, posted = (f"set-var({Var.NOT_FOUND})", "status"), (*if_found(Var.RETRY_BODY), *cond("status", 200))
+    has_error = cond("res.body", "-m", "sub", '"error"')
     return (
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *posted),
         words("http-response", *rule, "if", *posted, *cond("res.body", "-m", "reg", NOT_FOUND)),
+        words(
+            "http-response", *rule, "if", *posted, *has_error, *cond("lua.nodegate_lacks_data", "-m", "found")
+        ),
         words("http-response", *rule, "if", *if_found(Var.RETRY_PATH), *cond("status", 404)),
     )

@@ -3,29 +3,16 @@
 -- Appended to guard.lua: signed transactions that are sent to a second node. transactions.py has the rules.
 --
 --   lua.nodegate_transaction                 a sample: the hash of the request's transaction, or NO_HASH; absent for other calls
---   lua.nodegate_note_attempt                an action whenever a node has got the request. Sets txn.resent if an earlier
---                                            one may have accepted it
 --   lua.nodegate_confirm_transaction SOCKET  an action on the response to a resent transaction. Replaces it with the hash
 --                                            if the node has the transaction already
 
 do
   local NO_HASH = "-"
-  local HELD_BACK = 425 -- `REFUSED` in providers/quotas.py
-  local LOOKUP_TIMEOUT_MS = 2000
+  local LOOKUP_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local BODY_HEADERS = { ["connection"] = true, ["content-encoding"] = true, ["content-length"] = true, ["transfer-encoding"] = true }
 
   core.register_fetches("nodegate_transaction", function(txn)
     return guard.transaction(txn:get_var(Var.POOL), txn:get_var(Var.DECISION) or "", txn.f:req_body() or "")
-  end)
-
-  -- It runs again when the response arrives. The port tells two attempts at the same node apart.
-  core.register_action("nodegate_note_attempt", { "tcp-res" }, function(txn)
-    local attempt = txn.f:srv_name() .. ":" .. (txn.f:bc_src_port() or "")
-    local previous = txn:get_var(Var.ATTEMPT)
-    if previous and previous ~= attempt and not txn:get_var(Var.RESENT) then
-      txn:set_var(Var.RESENT, txn:get_var(Var.TRANSACTION))
-    end
-    if txn.f:status() == HELD_BACK then txn:unset_var(Var.ATTEMPT) else txn:set_var(Var.ATTEMPT, attempt) end
   end)
 
   local function node_finds(txn, socket, hash)

@@ -9,7 +9,7 @@ resends what HAProxy cannot, and says so in the header `RESENT`. See docs/decisi
 from __future__ import annotations
 
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import if_found, set_var
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
 
@@ -17,9 +17,19 @@ IS_TRANSACTION = if_found(Var.TRANSACTION)
 """The condition that the request may be resent."""
 
 
-def attempt_line() -> Words:
-    """It must precede all `tcp-response` rules that wait for the response."""
-    return words("tcp-response", "content", "lua.nodegate_note_attempt", "if", *IS_TRANSACTION)
+def attempt_lines() -> tuple[Words, ...]:
+    """Note an attempt that a node may have accepted. They must precede the rules that accept a response.
+
+    These rules start again for each attempt that gets a connection. A condition on the status waits until there is one,
+    the connection is closed, or the lane's inspect delay is over."""
+    on_response = ("tcp-response", "content")
+    is_repeated = (*if_found(Var.DOUBTFUL), *unless_found(Var.RESENT))
+    note_doubt = (*on_response, f"set-var({Var.DOUBTFUL})", "int(1)", "if", *IS_TRANSACTION)
+    return (
+        words(*on_response, f"set-var({Var.RESENT})", f"var({Var.TRANSACTION})", "if", *is_repeated),
+        words(*note_doubt, "!", *cond("status", "-m", "found")),
+        words(*note_doubt, *cond("status", 502, 503)),
+    )
 
 
 def request_line() -> Words:

@@ -105,7 +105,7 @@ const unmatched = "unmatched";
 /// Clients can make up texts, so these get only a small part of the counters.
 const max_unmatched_texts = 500;
 const max_pattern_bytes = 160;
-const min_hash_digits = 16;
+const min_hash_chars = 32;
 threadlocal var text_buffer: [512]u8 = undefined;
 threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
@@ -167,10 +167,9 @@ fn writePattern(out: *std.Io.Writer, text: []const u8) !void {
 fn patternOfWord(word: []const u8) []const u8 {
     if (!std.ascii.isPrint(word[0]) or word[0] == '|') return "*";
     const is_hex = std.mem.startsWith(u8, word, "0x");
-    if (std.mem.findNone(u8, word, "0123456789") == null) return "{number}";
-    if (std.mem.findNone(u8, word[if (is_hex) 2 else 0..], "0123456789abcdef") != null) return word;
-    if (is_hex) return "{number}";
-    return if (word.len >= min_hash_digits) "*" else word;
+    const non_digit = if (is_hex) std.mem.findNone(u8, word[2..], "0123456789abcdef") else std.mem.findNone(u8, word, "0123456789");
+    if (non_digit == null) return "{number}";
+    return if (word.len >= min_hash_chars) "*" else word;
 }
 
 // ---- The native converter

@@ -14,8 +14,6 @@ from nodegate.haproxy.config.firewall.history import NOT_FOUND
     [
         '{"jsonrpc":"2.0","id":1,"result":null}',
         '{"jsonrpc":"2.0","id":1,"result":[]}',
-        '{"jsonrpc":"2.0","id":1,"error":{"code":-32602,"message":"Could not find the referenced transaction [x]."}}',
-        '{"jsonrpc":"2.0","id":1,"error":{"code":-32602,"message":"Verified checkpoint not found for digest x"}}',
         '{"jsonrpc":"2.0","id":1,"result":{"status":"VersionNotFound","details":["0x1","7"]}}',
         '{"jsonrpc":"2.0","id":1,"result":[{"digest":"a","checkpoint":"7"},{"digest":"b"}]}',
         '{"data":{"checkpoint":null}}',
