@@ -83,11 +83,15 @@ class Progress:
         # lagging node has the block.
         block_time = self.block_time or RECHECK_DELAY
         lag = head - own if dispute.mismatch.decided else max(self.heads.values()) - min(self.heads.values())
-        return grace + max(0, lag) * block_time + min(max(0, own - head) * block_time, MAX_LEAD_GRACE)
+        lead = 0 if self._is_finalized(dispute.height) else own - head  # no reorg replaces such a block
+        return grace + max(0, lag) * block_time + min(max(0, lead) * block_time, MAX_LEAD_GRACE)
+
+    def _is_finalized(self, height: int) -> bool:
+        return self.finalized is not None and height <= self.finalized
 
     def _depth_grace(self, height: int, head: int) -> float:
         """Seconds for which nodes with the same `head` may differ at `height`."""
-        if self.finalized is not None and height <= self.finalized:
+        if self._is_finalized(height):
             return RECHECK_DELAY
         is_shallow = head - height < FORK_DEPTH - 1
         if self.block_time is None:
