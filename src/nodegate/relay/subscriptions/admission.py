@@ -27,6 +27,8 @@ thundering herd. HAProxy ends the old worker after ten minutes."""
 
 MAX_CONCURRENT_RECHECKS = 20
 
+RELOADED = "HAProxy was reloaded, connect again"
+
 _KEY = re.compile(r"key=(\S+) ")
 _PID = re.compile(r"^Pid: (\d+)$", re.MULTILINE)
 
@@ -83,6 +85,9 @@ class Admission:
             )
 
     def _leave_old_workers(self, connections: list[Connection]) -> None:
+        for each in connections:
+            if each.queries:  # an old worker would keep delivering the events of a node that is ejected
+                each.drop(RELOADED, code=aiohttp.WSCloseCode.SERVICE_RESTART)
         now = asyncio.get_running_loop().time()
         for worker in {each.worker for each in connections}:
             old = [each for each in connections if each.worker == worker]
@@ -97,7 +102,7 @@ class Admission:
                 if seconds_left < OLD_WORKER_SPREAD_SECONDS
                 else ()
             ):
-                each.drop("HAProxy was reloaded, connect again", code=aiohttp.WSCloseCode.SERVICE_RESTART)
+                each.drop(RELOADED, code=aiohttp.WSCloseCode.SERVICE_RESTART)
 
     async def _changed(
         self, connections: list[Connection], banned: Collection[str]

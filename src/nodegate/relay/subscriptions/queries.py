@@ -83,6 +83,14 @@ class _Upstream:
     task: asyncio.Task[None] = field(init=False)
 
 
+_Key = tuple[str, str, str]
+
+
+def _key(connection: Connection, query: str) -> _Key:
+    """Clients of a new HAProxy worker must not share a WebSocket that an old worker carries."""
+    return connection.worker, connection.pool, query
+
+
 class QuerySubscriptions:
     """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
     for a client. The methods that serve a call raise CallFailed and Malformed."""
@@ -90,7 +98,7 @@ class QuerySubscriptions:
     def __init__(self, reads: Path, new_charge: Callable[[str], Charge]) -> None:
         self._reads = reads
         self._new_charge = new_charge
-        self._upstreams: dict[tuple[str, str], _Upstream] = {}  # by pool and query
+        self._upstreams: dict[_Key, _Upstream] = {}
         self._count: Counter[str] = Counter()  # subscriptions by client
         self._node_numbers = count()
         self._tasks = BackgroundTasks()
@@ -136,17 +144,17 @@ class QuerySubscriptions:
                 f"too many subscriptions: one client may have {max_subscriptions} (client.max_subscriptions)"
             )
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
-        if (connection.pool, query) not in self._upstreams and len(self._upstreams) >= MAX_QUERIES:
+        if _key(connection, query) not in self._upstreams and len(self._upstreams) >= MAX_QUERIES:
             text = f"too many subscriptions: the gateway serves {MAX_QUERIES} different queries"
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
 
     def _add(self, connection: Connection, query: str, call_id: str) -> _Upstream:
-        upstream = self._upstreams.get((connection.pool, query))
+        upstream = self._upstreams.get(_key(connection, query))
         charge = self._new_charge(connection.network)
         if not charge.try_resize(SUBSCRIPTION_BYTES + (0 if upstream else SOCKET_BYTES)):
             raise CallFailed(OVER_BUDGET)
         if upstream is None:
-            upstream = self._open(connection.pool, query)
+            upstream = self._open(connection, query)
         confirmation = result_response(call_id, _CONFIRMED).decode()
         upstream.subscriptions[connection] = _Subscription(call_id, confirmation, charge)
         connection.held.setdefault(confirmation, [])
@@ -161,21 +169,21 @@ class QuerySubscriptions:
             connection.release_held(subscription.confirmation)  # another subscription may have the same id
 
     def _remove(self, connection: Connection, query: str) -> None:
-        upstream = self._upstreams[connection.pool, query]
+        upstream = self._upstreams[_key(connection, query)]
         upstream.subscriptions.pop(connection).charge.try_resize(0)
         connection.queries.remove(query)
         self._count[connection.network] -= 1
         if not self._count[connection.network]:
             del self._count[connection.network]
         if not upstream.subscriptions:
-            del self._upstreams[connection.pool, query]
+            del self._upstreams[_key(connection, query)]
             upstream.task.cancel()
 
-    def _open(self, pool: str, query: str) -> _Upstream:
+    def _open(self, connection: Connection, query: str) -> _Upstream:
         upstream = _Upstream(query)
-        upstream.task = self._tasks.start(self._follow(pool, upstream))
+        upstream.task = self._tasks.start(self._follow(connection.pool, upstream))
         upstream.task.add_done_callback(lambda _: self._end(upstream))
-        self._upstreams[pool, query] = upstream
+        self._upstreams[_key(connection, query)] = upstream
         return upstream
 
     def _end(self, upstream: _Upstream) -> None:

@@ -39,6 +39,7 @@ class Haproxy:
                 worker="1",
                 policy_version=policy_version,
                 dropped=False,
+                queries=set(),
             )
         )
         return self.connections[-1]
