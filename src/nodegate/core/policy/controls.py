@@ -73,7 +73,12 @@ _BITCOIN: Mapping[str, str | None] = {
 }
 """Bitcoin Core and btcd."""
 
-_METHODS = {"bitcoin": _BITCOIN, "evm": _EVM, "iri": _IRI}
+_COMETBFT: Mapping[str, str | None] = {
+    "dial_seeds dial_peers net_info dump_consensus_state": "manages or reveals the node's peers",
+    "unsafe_*": "empties the node's mempool, or writes files on its machine",
+}
+
+_METHODS = {"bitcoin": _BITCOIN, "cometbft": _COMETBFT, "evm": _EVM, "iri": _IRI}
 """By kind. IOTA Rebased has none: its admin API listens on a port of its own."""
 
 _UNLISTED_CONTROLS = {"bitcoin": "stop and sendtoaddress", "evm": "debug_setHead, admin_* and personal_*"}

@@ -17,6 +17,7 @@ from nodegate.tools.lab import faults, iri
 from nodegate.tools.lab.beacon import EVENTS_PATH, BeaconChain, BeaconNode
 from nodegate.tools.lab.bitcoin import BitcoinChain, BitcoinNode
 from nodegate.tools.lab.chain import Chain, ChainNode
+from nodegate.tools.lab.cometbft import CometChain, CometNode
 from nodegate.tools.lab.connection import Connection, Listener
 from nodegate.tools.lab.evm import EvmNode
 from nodegate.tools.lab.faults import Fault, FaultName
@@ -36,8 +37,17 @@ __all__ = ["KINDS", "LOOPBACK", "Kind", "Lab", "LabOptions", "remote_limited"]
 
 _ADDRESSES_PER_SUBNET: Final = 250  # addresses used in each 127.x.y.0/24
 _MAX_ADDRESSES: Final = 200 * _ADDRESSES_PER_SUBNET * _ADDRESSES_PER_SUBNET
-Kind = Literal["iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc", "bitcoin"]
-KINDS: Final[tuple[Kind, ...]] = ("iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc", "bitcoin")
+Kind = Literal["iri", "evm", "beacon", "hornet", "rebased", "rebased-grpc", "bitcoin", "cometbft"]
+KINDS: Final[tuple[Kind, ...]] = (
+    "iri",
+    "evm",
+    "beacon",
+    "hornet",
+    "rebased",
+    "rebased-grpc",
+    "bitcoin",
+    "cometbft",
+)
 _INTERVAL: Final = Seconds(2.0)
 _SPREAD: Final = Seconds(0.2)
 
@@ -243,6 +253,8 @@ class Lab:
             return BeaconNode(self._network(BeaconChain), name=name, delay=delay, events=events)
         if kind == "bitcoin":
             return BitcoinNode(self._network(BitcoinChain), name=name, delay=delay)
+        if kind == "cometbft":
+            return CometNode(self._network(CometChain), name=name, delay=delay)
         if kind == "evm":
             peers = 5 + rng.randrange(20)
             return EvmNode(self._network(Chain), name=name, delay=delay, peers=peers, habit=habit)

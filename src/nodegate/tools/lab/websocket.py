@@ -16,6 +16,8 @@ from aiohttp import WSMsgType, web
 from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS, SERVER_ERROR
 from nodegate.relay.subscriptions.topics import HEADS, LOGS, Topic, parse_topic
+from nodegate.tools.lab.cometbft import CometNode
+from nodegate.tools.lab.cometbft_websocket import CometSession
 from nodegate.tools.lab.evm import EvmNode
 from nodegate.tools.lab.faults import FaultName
 from nodegate.tools.lab.http1 import Request, format_request
@@ -38,7 +40,10 @@ def serve_websocket(
         try:
             await node.fault_delay()
             await socket.prepare(opening)
-            await _Session(node, socket, request.target).run()
+            if isinstance(node.simulated, CometNode):
+                await CometSession(node, node.simulated, socket).run()
+            else:
+                await _Session(node, socket, request.target).run()
         finally:
             lost(None)
         return socket

@@ -54,6 +54,7 @@ def opening(name: str) -> str:
             ("bitcoin", name)
             for name in ("stop", "addnode", "invalidateblock", "sendtoaddress", "dumpprivkey")
         ),
+        *(("cometbft", name) for name in ("dial_peers", "net_info", "unsafe_flush_mempool")),
         *(("iri", name) for name in ("addNeighbors", "removeNeighbors", "interruptAttachingToTangle")),
         *(("hornet", name) for name in ("peers", "control", "debug", "v1-peers", "v1-control", "v1-plugins")),
     ],

@@ -1,0 +1,138 @@
+"""The shipped CometBFT policy, in the native guard and in the reference, and its calls in a URL."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from urllib.parse import quote
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from guard.engines import Native, Reference
+from guard.policies import shipped
+from nodegate.common.documents import parse
+from nodegate.common.errors import Malformed
+from nodegate.enforcement.dry_run import GuardRequest, validate_request
+from nodegate.enforcement.program import url_arguments
+from nodegate.haproxy.contract.url_calls import to_json_rpc
+from nodegate.nodes.kinds.policies import load_policy
+
+POLICY = shipped("cometbft")
+ENGINES = Native(POLICY), Reference(POLICY)
+QUERY_ARGUMENTS = url_arguments(POLICY.methods["abci_query"])
+
+
+def verdict(verb: str, target: str, body: bytes = b"") -> str:
+    """The rule by which both engines refuse the request, or else the first word of their verdict."""
+    (line,) = {engine.whole(verb, target.encode(), (), body) for engine in ENGINES}
+    return line.split("|")[1 if line.startswith("no|") else 0]
+
+
+def call(method: str, params: object) -> bytes:
+    return json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}).encode()
+
+
+@pytest.mark.parametrize(
+    ("method", "params", "expected"),
+    [
+        ("block", {"height": "5"}, "ok"),
+        ("block", [None], "ok"),
+        ("block", {"height": "0x5"}, "arg-value"),
+        ("block", {"Height": "5"}, "arg-unknown"),
+        ("tx_search", {"query": 'a.b="c"', "per_page": "100"}, "ok"),
+        ("tx_search", {"query": "a", "per_page": "101"}, "arg-value"),
+        ("tx_search", ["a", False, "1", "101", "asc"], "arg-value"),
+        ("tx_search", ["a", False, "1", "+101", "asc"], "arg-value"),
+        ("tx_search", ["a", False, "1", "9" * 20, "asc"], "arg-value"),
+        ("tx_search", {"query": "a" * 1024}, "ok"),
+        ("tx_search", {"query": '"' * 512}, "ok"),
+        ("tx_search", {"query": '"' * 512 + "a"}, "arg-value"),
+        ("tx_search", {"query": 1}, "arg-value"),
+        ("dial_peers", {"peers": []}, "method-denied"),
+        ("dump_consensus_state", {}, "method-denied"),
+        ("unsafe_start_cpu_profiler", {}, "method-unknown"),
+    ],
+)
+def test_a_call_gets_its_verdict(method: str, params: object, expected: str) -> None:
+    assert verdict("POST", "/", call(method, params)) == expected
+
+
+@pytest.mark.parametrize(
+    ("verb", "target", "expected"),
+    [
+        ("GET", "/status", "large"),
+        ("GET", "/%73tatus?", "large"),
+        ("GET", "/", "path-unknown"),
+        ("GET", "/Status", "path-unknown"),
+        ("GET", "/status/", "path-unknown"),
+        ("GET", "/v1/status", "path-unknown"),
+        ("GET", "/dial_seeds", "path-unknown"),
+        ("GET", "/%64ial_seeds", "path-unknown"),
+        ("GET", "/subscribe", "path-unknown"),
+        ("GET", "/websocket", "path-unknown"),
+        ("GET", "/status/../net_info", "path-form"),
+        ("GET", "/status%2F", "path-encoding"),
+        ("HEAD", "/status", "http-method"),
+        ("POST", "/status", "path-unknown"),
+        ("POST", "/?height=1", "query"),
+    ],
+)
+def test_only_a_get_of_an_allowed_method_is_a_url_call(verb: str, target: str, expected: str) -> None:
+    assert verdict(verb, target) == expected
+
+
+def test_a_url_call_has_no_body() -> None:
+    assert verdict("GET", "/block", b"height=1") == "http-method"
+
+
+def test_a_restricted_method_cannot_be_called_in_a_url() -> None:
+    document = parse('kind = "cometbft"\n[methods.status]\nrestricted = true\n', file="cometbft.toml")
+    request = GuardRequest(method="GET", target=b"/status", peer="127.0.0.1")
+    assert validate_request(load_policy("cometbft", document).policy, request).rule == "path-unknown"
+
+
+@pytest.mark.parametrize(
+    ("target", "rule", "reason"),
+    [
+        (b'/tx_search?query="tx.height=5"&per_page=100', "", ""),
+        (b'/tx_search?query="a"&per_page=101', "arg-value", "per_page must be a decimal number at most 100"),
+        (b'/tx_search?query="a"&per_page=1&per_%70age=101', "query", "per_page is given more than once"),
+        (b'/tx_search?query="a";per_page=101', "query", "not percent-encoded correctly"),
+        (b"/tx_search?query=%zz", "query", "not percent-encoded correctly"),
+        (b"/tx_search?query=a", "query", "query must be UTF-8 in double quotes"),
+        (b'/tx_search?query="%ff"', "query", "query must be UTF-8 in double quotes"),
+        (b'/tx_search?query="a"&prove=true,"page":"5000"', "query", "prove must be a JSON value"),
+        (b"/tx_search", "arg-missing", "query must be a string"),
+    ],
+)
+def test_a_url_call_has_the_verdict_of_its_translation(target: bytes, rule: str, reason: str) -> None:
+    result = validate_request(POLICY, GuardRequest(method="GET", target=target))
+    assert result.rule == rule
+    assert reason in result.reason
+    if not rule:
+        assert result.facts == validate_request(POLICY, GuardRequest(body=call("tx_search", ["a"]))).facts
+
+
+@given(path=st.text(), data=st.binary(), height=st.integers(min_value=0))
+def test_values_survive_the_translation(path: str, data: bytes, height: int) -> None:
+    target = f"/abci_query?path={quote(json.dumps(path))}&data=0x{data.hex()}&height={height}&prove=false"
+    params = json.loads(to_json_rpc(target, QUERY_ARGUMENTS))["params"]
+    assert params == {"path": path, "data": data.hex().upper(), "height": str(height), "prove": False}
+    translated = to_json_rpc(f"/check_tx?tx=0x{data.hex()}", url_arguments(POLICY.methods["check_tx"]))
+    assert b64decode(json.loads(translated)["params"]["tx"]) == data
+
+
+@given(
+    st.lists(
+        st.sampled_from([*QUERY_ARGUMENTS, "=", "&", '"', "0x", "%", "\\", "[", "1"]) | st.text(max_size=3)
+    )
+)
+def test_any_query_is_refused_or_gives_only_the_arguments_of_the_method(pieces: list[str]) -> None:
+    try:
+        translated = json.loads(to_json_rpc("/abci_query?" + "".join(pieces), QUERY_ARGUMENTS))
+    except Malformed:
+        return
+    assert translated["method"] == "abci_query"
+    assert translated["params"].keys() <= QUERY_ARGUMENTS.keys()
