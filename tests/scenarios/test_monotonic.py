@@ -114,8 +114,8 @@ class Pool:
 
 
 @asynccontextmanager
-async def two_nodes(binding: str = "auto") -> AsyncIterator[Pool]:
-    async with PolicyRig(POLICY, kind="evm", gateway={"guard_binding": binding}) as rig:
+async def two_nodes(binding: str = "auto", policy: str = POLICY) -> AsyncIterator[Pool]:
+    async with PolicyRig(policy, kind="evm", gateway={"guard_binding": binding}) as rig:
         one, two = Chain(), Chain()
         pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
         await pool.probe()
@@ -258,6 +258,22 @@ async def test_a_reload_works_if_the_file_with_the_shared_memorys_id_is_damaged(
             assert await pool.rig.reload() == ()
             assert await pool.read(*NONCE) == "5a"
             assert file.read_text() != text
+
+
+async def test_a_client_can_change_nodes_after_the_policy_has_stopped_reading_hashes() -> None:
+    by_number = (
+        '[chain]\nunset = ["block_request"]\n[monotonic]\nask = ["eth_blockNumber"]\nheight = "result"\n'
+    )
+    async with two_nodes(policy=POLICY + by_number + 'hash = "hash"\n') as pool:
+        await pool.rig.put(POLICY + by_number)
+        await pool.read(*NONCE)
+        await pool.move_client()
+
+        async def is_served() -> bool:
+            await pool.probe()
+            return "result" in (await pool.send(*NONCE)).json
+
+        await until(is_served, what="the read at the previous node is closed")
 
 
 async def test_a_node_of_the_same_height_needs_the_hash_of_the_block_that_a_client_has_seen() -> None:

@@ -390,6 +390,8 @@ pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset
         if (started == node.probe_started or started +| offset > now or !pool.isPlausible(height, now)) continue;
         node.probe_started = started;
         node.probe_stamp = block_history.stampAt(started +| offset);
+        // The previous policy may have had hashes. Open reads would wait for one for ever.
+        if (!with_hashes) node.has_hashes = false;
         const block: Block = .{ .height = height, .hash = if (with_hashes) block_history.parseHash(fields.rest()) else 0 };
         pool.learn(node, .{ .block = block, .evidence = .head }, node.probe_stamp, now);
     }
