@@ -278,6 +278,8 @@ def _format_value(read: InspectedValue) -> str:
         text = datetime.fromtimestamp(read.value, UTC).isoformat(timespec="seconds")
     else:
         text = json.dumps(read.value, ensure_ascii=False).strip('"')
+    if read.warning:
+        text += f" ({read.warning})"
     return f"  {read.key:<15} {text}"
 
 

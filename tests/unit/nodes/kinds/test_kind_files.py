@@ -201,6 +201,18 @@ def test_an_inspection_notices_that_hash_and_hash_at_differ() -> None:
     assert (fault.line, fault.message) == (4, f"reads {HASH} at height 5, but probe.hash reads {'f' * 64}")
 
 
+def test_an_inspection_warns_of_a_height_that_is_a_count_of_blocks() -> None:
+    text = f'{MINIMAL}hash_at = {{ call = "block", params = ["{{height}}"], path = "hash" }}'
+
+    def node(request: Question) -> object:
+        is_future = json.loads(request.body)["params"] == [5]
+        return returning(None if is_future else {"number": 5, "hash": HASH})(request)
+
+    *_, hash_at = run(kind(text).inspect(), node)
+    assert (hash_at.value, hash_at.fault) == (HASH, None)
+    assert hash_at.warning.startswith("read at 4, since the node lacks 5")
+
+
 _NAMES = st.sampled_from(
     ["sync_info", "latest_block_height", "latest_block_time", "header", "height", "hash"]
 )

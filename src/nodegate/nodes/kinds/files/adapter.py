@@ -26,12 +26,14 @@ _SOFTWARE = re.compile(r"/?(?P<app>.*?)[/: -]?v?(?P<version>\d+\.\d[\w.+-]*)")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InspectedValue:
-    """What a key of `[probe]` has read from a node: a `value`, or a `fault` with the key's line."""
+    """What a key of `[probe]` has read from a node: a `value`, or a `fault` with the key's line. `warning` is about
+    a value that suggests a mistake."""
 
     key: str
     value: Any = None
     fault: Fault | None = None
     optional: bool = False
+    warning: str = ""
 
 
 class FileKind(KindAdapter):
@@ -96,6 +98,7 @@ class FileKind(KindAdapter):
                 value=outcome.value,
                 fault=self.document.fault(("probe", key), outcome.error) if outcome.error else None,
                 optional=self.probe.reads[key].optional,
+                warning=outcome.warning,
             )
             for key, outcome in outcomes.items()
         )
@@ -140,8 +143,11 @@ def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Convers
     at_head = Wanted("hash_at", height)
     below = Wanted("hash_at", max(0, height - 1))
     outcomes = yield from reader.read([at_head, below])
+    if outcomes[at_head].error and outcomes[below].error:
+        return outcomes[at_head]
     if outcomes[at_head].error:  # some nodes serve a block a moment after they announce it
-        return outcomes[at_head] if outcomes[below].error else outcomes[below]
+        warning = f"read at {below.height}, since the node lacks {height}: is probe.height a count of blocks?"
+        return replace(outcomes[below], warning=warning)
     found = outcomes[at_head].value
     if head_hash.value not in {None, found}:
         return Outcome(error=f"reads {found} at height {height}, but probe.hash reads {head_hash.value}")

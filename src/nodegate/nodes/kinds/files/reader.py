@@ -32,6 +32,7 @@ class Outcome:
     value: Any = None
     error: str = ""
     is_path_error: bool = False
+    warning: str = ""
 
 
 class Reader:
