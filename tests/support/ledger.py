@@ -36,7 +36,7 @@ max_batch = 10
 
 [chain]
 heights = "decimal"
-header_request = { method = "block", height = "height" }
+header_request = { method = "header", further_params = ["json"], height = "height" }
 
 [monotonic]
 ask = ["info"]
@@ -137,6 +137,8 @@ class LedgerNode:
             return chain.hash_at(height)
         if method == "seal":
             return {"header": {"height": str(height)}, "canonical": height < chain.height}
+        if method == "header":
+            return {"height": height} if verbose == "json" else "00"
         if not verbose:
             return chain.hash_at(height) * 4
         return {"hash": chain.hash_at(height), "height": height, "confirmations": chain.height - height + 1}

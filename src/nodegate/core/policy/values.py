@@ -535,11 +535,13 @@ class BlockRequest(Section):
 
 
 class HeaderRequest(Section):
-    """The JSON-RPC call whose only argument is a block's hash. On a chain with decimal heights, the persistent cache
+    """The JSON-RPC call for a block's header by its hash. On a chain with decimal heights, the persistent cache
     needs it for results that do not state their height, such as raw blocks."""
 
     method: MethodName
     """Method to call."""
+    further_params: tuple[JsonValue, ...] = ()
+    """Its arguments after the hash, such as one that selects JSON."""
     height: HeightFields
     """Field of the result that holds the height, written like a method's `height`."""
 

@@ -210,7 +210,7 @@ class Admission:
             return self._heights[name]
         header = cache.state.header_request
         if header is not None:
-            query = Query(method=header.method, params=[call.block])
+            query = Query(method=header.method, params=[call.block, *header.further_params])
         elif _is_decimal(cache, call):
             return Finding.UNUSABLE
         elif call.method.endswith(_BY_TRANSACTION):

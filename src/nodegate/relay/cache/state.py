@@ -58,6 +58,7 @@ class HeaderRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The policy's `chain.header_request`."""
 
     method: str
+    further_params: tuple[Any, ...] = ()
     height: str
 
 
