@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -62,7 +63,8 @@ def build(directory: Path, fuzzer: Path) -> Path:
 def result_with_height(fields: str) -> object:
     """A result with a height at the first of a method's `height` paths."""
     result: object = 5000
-    for name in reversed(fields.split(",", maxsplit=1)[0].split(".")):
+    first_path = re.split("[,;]", fields)[0]
+    for name in reversed(first_path.split(".")):
         result = {name: result}
     return result
 

@@ -88,4 +88,6 @@ def varied() -> dict[str, Policy]:
         "varied evm": load_policy("evm", parse(_EVM, file="evm.toml")).policy,
         "hornet": shipped("hornet"),
         "rest": load_policy("http", parse(_REST, file="rest.toml")).policy,
+        "bitcoin": shipped("bitcoin"),
+        "cometbft": shipped("cometbft"),
     }
