@@ -51,6 +51,9 @@ MAX_DISPUTED_HEIGHTS = 3
 MAX_SPOT_INTERVAL = Seconds(12.0)
 """Slow chains get one spot check per block, but at least one in this many seconds."""
 
+MAX_INDEXED_AGE = 32
+"""Blocks after which `PoolState.indexed` is replaced even by a block without logs."""
+
 MAX_SAMPLE_DEPTH = 1000
 """While blocks have no logs or transactions, the last one that had any is checked, until it is this far below the head."""
 
@@ -253,9 +256,13 @@ class PoolState:
         """The state with what a spot check shows about the chain."""
         ejected = self.disputes.ejected
         differs = any(each.mismatch for each in results if each.node_id not in ejected)
-        if results and not differs and any(_activity(spot.activity)):
-            return replace(self, indexed=spot.activity)
         logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
+        if results and not differs and any(_activity(spot.activity)):
+            # Without blooms, a sample may have no logs. It could not tell a lost log index from a late one.
+            age = inf if self.indexed is None else spot.activity.block.height - self.indexed.block.height
+            if 0 <= age < MAX_INDEXED_AGE and not any(each.items for each in logs):
+                return self
+            return replace(self, indexed=spot.activity)
         is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
         if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):
             return replace(self, has_stray_blooms=True)

@@ -81,6 +81,23 @@ def test_late_indexes_eject_no_node(bloom: str, delays: tuple[int, ...]) -> None
     assert not pool.ever_ejected
 
 
+@pytest.mark.parametrize("start", [10, 19])
+def test_without_blooms_a_block_without_logs_does_not_excuse_a_lost_index(start: int) -> None:
+    def has_logs(item: Any) -> bool:
+        return int(item["blockNumber"], 16) % 4 != 0
+
+    def without_some_logs(receipt: Any) -> Any:
+        return receipt if not receipt or has_logs(receipt) else {**receipt, "logs": []}
+
+    pool = pool_with("zero", block_time=1.0)
+    pool.override("eth_getLogs", lambda logs: list(filter(has_logs, logs)), *pool.lab)
+    pool.override("eth_getTransactionReceipt", without_some_logs, *pool.lab)
+    pool.run(start)
+    pool.override("eth_getLogs", lambda _: [], "n0")
+    pool.run(10)
+    assert pool.ever_ejected == {"n0"}
+
+
 def test_a_node_whose_index_has_stopped_is_ejected() -> None:
     pool = pool_with("exact")
     pool.run(10)
