@@ -73,6 +73,11 @@ def avoiding(tried: str) -> dict[str, str]:
     return {TRIED: tried, PICK: f"{random.randrange(1000)} 0"} if tried else {}
 
 
+def policy_of(request: Request) -> str:
+    """The name of the request's policy."""
+    return request.headers[ROUTE].rpartition("/")[2]
+
+
 def heights_of(request: Request) -> Heights:
     """The pool's heights, from the header that `nodegate.haproxy.protocol.wire` formats; -1 stands for unknown."""
     return _parse_heights(request.headers[HEIGHTS])
@@ -139,7 +144,7 @@ class Sender:
     def guard(self) -> Guard:
         """The guard with the request's policy. Raises what `Guards.for_policy` does."""
         assert self.guards is not None
-        return self.guards.for_policy(self.request.headers[ROUTE].rpartition("/")[2])
+        return self.guards.for_policy(policy_of(self.request))
 
     def send(
         self,

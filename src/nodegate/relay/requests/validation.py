@@ -10,14 +10,14 @@ from typing import Any
 
 from nodegate.common.offload import offload
 from nodegate.haproxy.contract.decision import BatchCall, Decision
-from nodegate.haproxy.contract.headers import CLIENT, DECISION, ROUTE
+from nodegate.haproxy.contract.headers import CLIENT, DECISION
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.haproxy.guard.library import Guard, refresh_keys
 from nodegate.relay.guards import Guards
 from nodegate.relay.http.messages import encode
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import parsed_size
-from nodegate.relay.requests.sender import Sender, client_headers, heights_of
+from nodegate.relay.requests.sender import Sender, client_headers, heights_of, policy_of
 
 _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
 """HAProxy has removed the client's, or set these itself for service routes. So they are no sign of a proxy: `Via` is."""
@@ -51,20 +51,16 @@ class Validator:
 
     def url_arguments(self, request: Request, method: str) -> Mapping[str, str]:
         """What `url_calls.to_json_rpc` needs to know about the method that `request` calls."""
-        return self.guards.url_arguments(_policy_of(request), method)
+        return self.guards.url_arguments(policy_of(request), method)
 
     def _guard_for(self, request: Request) -> tuple[Guard, dict[str, Any]]:
         """The guard for a request, and its keyword arguments."""
         if "x-api-key" in request.headers:
             refresh_keys(self._api_keys)
-        guard = self.guards.for_policy(_policy_of(request))
+        guard = self.guards.for_policy(policy_of(request))
         headers = [
             (name, encode(value))
             for name, value in client_headers(request)
             if not _OWN_FORWARDING_HEADERS.match(name)
         ]
         return guard, {"headers": headers, "heights": heights_of(request), "peer": request.headers[CLIENT]}
-
-
-def _policy_of(request: Request) -> str:
-    return request.headers[ROUTE].rpartition("/")[2]
