@@ -10,11 +10,9 @@ from nodegate.common.kind_files import KindFiles, active_kind_files
 from nodegate.common.model import Answer
 from nodegate.common.model.node_errors import Classification
 from nodegate.enforcement.program import program_parts
+from nodegate.haproxy.config.providers.quotas import ERROR_SCAN_BYTES
 from nodegate.haproxy.guard.library import Guard
 from nodegate.nodes.kinds.policies import closed_policy, load_policy
-
-ERROR_SCAN_BYTES = 512
-"""How much of a response is searched for an error."""
 
 
 def classify(kind: str, status: int, body: bytes) -> Classification:
