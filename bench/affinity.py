@@ -75,13 +75,23 @@ def _outcome(cpu: dict[bool, list[float]], spread: dict[str, int]) -> Outcome:
     return Outcome(
         figures=(
             Figure(
-                what="CPU of a getNodeInfo", value=with_it, unit="µs", at_most=MAX_CPU_RATIO * without,
-                ratio=with_it / without, peer="the same without affinity", note=f"{CONNECTIONS} connections, {tool()}",
+                what="CPU of a getNodeInfo",
+                value=with_it,
+                unit="µs",
+                at_most=MAX_CPU_RATIO * without,
+                ratio=with_it / without,
+                peer="the same without affinity",
+                note=f"{CONNECTIONS} connections, {tool()}",
             ),
             Figure(
-                what=f"the busiest of {NODES} nodes, {CLIENTS} clients", value=max(spread.values()) / even,
-                unit="even shares", at_most=MAX_IMBALANCE,
+                what=f"the busiest of {NODES} nodes, {CLIENTS} clients",
+                value=max(spread.values()) / even,
+                unit="even shares",
+                at_most=MAX_IMBALANCE,
             ),
         ),
-        details={"cpu_us": {str(key): [value * 1e6 for value in each] for key, each in cpu.items()}, "requests": spread},
-    )  # fmt: skip
+        details={
+            "cpu_us": {str(key): [value * 1e6 for value in each] for key, each in cpu.items()},
+            "requests": spread,
+        },
+    )

@@ -55,12 +55,18 @@ async def measure(*, peers: bool) -> Outcome:
     way = "HAProxy peers and Consul" if peers else "Consul alone"
     return Outcome(
         figures=(
-            Figure(what=f"blocked by a node to refused by {GATEWAYS} gateways, {way}, slowest of {ROUNDS}",
-                   value=max(durations) * 1000, unit="ms", at_most=1000),
+            Figure(
+                what=f"blocked by a node to refused by {GATEWAYS} gateways, {way}, slowest of {ROUNDS}",
+                value=max(durations) * 1000,
+                unit="ms",
+                at_most=1000,
+            ),
             Figure(what="the same, p50", value=statistics.median(durations) * 1000, unit="ms"),
         ),
-        details={f"blocked_ms_{'peers' if peers else 'consul'}": [round(each * 1000, 1) for each in durations]},
-    )  # fmt: skip
+        details={
+            f"blocked_ms_{'peers' if peers else 'consul'}": [round(each * 1000, 1) for each in durations]
+        },
+    )
 
 
 async def _round(session: aiohttp.ClientSession, firewall: str, daemons: list[Daemon], client: str) -> float:

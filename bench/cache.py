@@ -151,10 +151,16 @@ def _outcome(seen: _Results, node_calls: int) -> Outcome:
         figures=(
             Figure(what="responses with a wrong id", value=counts["other id"], at_most=0, note=of),
             Figure(what="responses to a different call", value=counts["wrong"], at_most=0),
-            Figure(what="heights below one that the client has seen", value=counts["went back"], at_most=0,
-                   note=f"the head moved {len(seen.heights) - 1} times"),
+            Figure(
+                what="heights below one that the client has seen",
+                value=counts["went back"],
+                at_most=0,
+                note=f"the head moved {len(seen.heights) - 1} times",
+            ),
             Figure(what="heights below what the pool had proven", value=counts["old"], at_most=0),
-            Figure(what="calls that reached a node", value=node_calls, note=f"{node_calls / counts['calls']:.0%}"),
+            Figure(
+                what="calls that reached a node", value=node_calls, note=f"{node_calls / counts['calls']:.0%}"
+            ),
         ),
         details={"counts": dict(counts), "heights": sorted(seen.heights)},
-    )  # fmt: skip
+    )

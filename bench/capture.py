@@ -35,17 +35,26 @@ def _measure() -> Outcome:
     whole = pcap(packets)
     seconds = min(_read(whole)[0] for _ in range(ROUNDS))
     figures = [
-        Figure(what="requests a second and core, from a file", value=(REQUESTS + HUNG) / seconds, unit="/s",
-               at_least=20_000, note=f"{len(packets):,} packets, {len(whole) / 1e6:.0f} MB"),
-    ]  # fmt: skip
+        Figure(
+            what="requests a second and core, from a file",
+            value=(REQUESTS + HUNG) / seconds,
+            unit="/s",
+            at_least=20_000,
+            note=f"{len(packets):,} packets, {len(whole) / 1e6:.0f} MB",
+        ),
+    ]
     for share in (0.001, 0.01, 0.05):
         rng = random.Random(11)
         kept: list[Packet] = [packet for packet in packets if rng.random() >= share]
         _, unanswered, hung = _read(pcap(kept))
         figures += [
-            Figure(what=f"false \"never answered\", {share:.1%} of packets lost", value=unanswered - hung, at_most=0),
+            Figure(
+                what=f'false "never answered", {share:.1%} of packets lost',
+                value=unanswered - hung,
+                at_most=0,
+            ),
             Figure(what=f"stalls found of {HUNG}, {share:.1%} lost", value=hung),
-        ]  # fmt: skip
+        ]
     return Outcome(figures=(*figures, *_sockets()))
 
 

@@ -22,9 +22,12 @@ class Child:
     async def start(self) -> None:
         """Start the process without waiting for it to be ready."""
         self._process = await asyncio.create_subprocess_exec(
-            *self._command, limit=MAX_LINE_BYTES, env=clean_environment(),
-            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-        )  # fmt: skip
+            *self._command,
+            limit=MAX_LINE_BYTES,
+            env=clean_environment(),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+        )
 
     async def request(self, line: str = "") -> str:
         """Send a line and return the response. Raises Unavailable if the child has exited."""

@@ -97,16 +97,25 @@ async def _reaction(fillers: int) -> Outcome:
     p50 = statistics.median(quiet) * 1000
     return Outcome(
         figures=(
-            Figure(what=f"check critical to the last response, {services} services, p50", value=p50, unit="ms",
-                   at_most=50, ratio=p50 / FABIO_MS[fillers], peer="Fabio"),
-            Figure(what=f"the same, flapping without a pause, {services} services, p50",
-                   value=statistics.median(flapping) * 1000, unit="ms"),
+            Figure(
+                what=f"check critical to the last response, {services} services, p50",
+                value=p50,
+                unit="ms",
+                at_most=50,
+                ratio=p50 / FABIO_MS[fillers],
+                peer="Fabio",
+            ),
+            Figure(
+                what=f"the same, flapping without a pause, {services} services, p50",
+                value=statistics.median(flapping) * 1000,
+                unit="ms",
+            ),
         ),
         details={
             f"reaction_ms_{services}": [round(each * 1000, 1) for each in quiet],
             f"flapping_ms_{services}": [round(each * 1000, 1) for each in flapping],
         },
-    )  # fmt: skip
+    )
 
 
 async def _round(consul: ConsulAgent, clients: Pollers, quiet: float) -> float:
@@ -139,19 +148,28 @@ async def _registration() -> Outcome:
             await asyncio.sleep(QUIET_SECONDS)
     return Outcome(
         figures=(
-            Figure(what=f"registered to routable on {GATEWAYS} gateways, slowest of {ADDITIONS}", value=max(durations),
-                   unit="s", at_most=1.0),
+            Figure(
+                what=f"registered to routable on {GATEWAYS} gateways, slowest of {ADDITIONS}",
+                value=max(durations),
+                unit="s",
+                at_most=1.0,
+            ),
         ),
         details={"registration_s": [round(each, 3) for each in durations]},
-    )  # fmt: skip
+    )
 
 
 async def _death() -> Outcome:
     """One of three nodes killed at 200 requests a second, with a Consul check every second."""
     async with scene(3) as (consul, labs, (daemon,)):
         for number, lab in enumerate(labs, start=1):
-            check = {"CheckID": f"n{number}-tcp", "TCP": lab.nodes[0].url.removeprefix("http://"), "Interval": "1s",
-                     "Timeout": "1s", "Status": "passing"}  # fmt: skip
+            check = {
+                "CheckID": f"n{number}-tcp",
+                "TCP": lab.nodes[0].url.removeprefix("http://"),
+                "Interval": "1s",
+                "Timeout": "1s",
+                "Status": "passing",
+            }
             register(consul, f"n{number}", lab, check)
         async with Pollers(daemon.url, 1) as clients:
             for node in ("n1", "n2", "n3"):
@@ -166,11 +184,14 @@ async def _death() -> Outcome:
         report = await load.stop()
     return Outcome(
         figures=(
-            Figure(what=f"failed requests when 1 of 3 nodes is killed at {RATE:g}/s (Fabio: 34 to 99)",
-                   value=float(report.failures), at_most=0),
+            Figure(
+                what=f"failed requests when 1 of 3 nodes is killed at {RATE:g}/s (Fabio: 34 to 99)",
+                value=float(report.failures),
+                at_most=0,
+            ),
         ),
         details={"killed": report.document()},
-    )  # fmt: skip
+    )
 
 
 async def _bulk() -> Outcome:
@@ -198,13 +219,22 @@ async def _bulk() -> Outcome:
             await asyncio.sleep(QUIET_SECONDS)
     return Outcome(
         figures=(
-            Figure(what=f"memory with {BULK_SERVICES:,} services", value=memory / MEGABYTE, unit="MB", at_most=400),
+            Figure(
+                what=f"memory with {BULK_SERVICES:,} services",
+                value=memory / MEGABYTE,
+                unit="MB",
+                at_most=400,
+            ),
             Figure(what=f"{BULK_SERVICES:,} services registered at once serve", value=whole, unit="s"),
-            Figure(what=f"one more service among {BULK_SERVICES:,} serves, median", value=statistics.median(durations), unit="s",
-                   at_most=2.0),
+            Figure(
+                what=f"one more service among {BULK_SERVICES:,} serves, median",
+                value=statistics.median(durations),
+                unit="s",
+                at_most=2.0,
+            ),
         ),
         details={"bulk_s": [round(each, 3) for each in durations]},
-    )  # fmt: skip
+    )
 
 
 def _add_services(consul: ConsulAgent, port: int, first: int, count: int) -> None:

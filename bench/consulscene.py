@@ -81,9 +81,13 @@ def port_of(lab: LabProcess) -> int:
 def register(consul: ConsulAgent, name: str, lab: LabProcess, check: dict[str, Any] | None = None) -> None:
     """Register a lab's node as an instance of service `iri`, with a TTL check that passes unless `check` is given."""
     consul.register(
-        "iri", name, Address="127.0.0.1", Port=port_of(lab), Meta={"nodegate-kind": "iri"},
+        "iri",
+        name,
+        Address="127.0.0.1",
+        Port=port_of(lab),
+        Meta={"nodegate-kind": "iri"},
         Check=check or {"CheckID": f"{name}-ttl", "TTL": "600s", "Status": "passing"},
-    )  # fmt: skip
+    )
 
 
 class Pollers:

@@ -101,26 +101,43 @@ async def _measure(daemon: Daemon) -> Outcome:
     return Outcome(
         figures=(
             Figure(
-                what="CPU of 20 viewers of 1,000 nodes", value=median(extra), unit="cores", at_most=0.3,
+                what="CPU of 20 viewers of 1,000 nodes",
+                value=median(extra),
+                unit="cores",
+                at_most=0.3,
                 note=f"{alone:.2f} without them, {watched:.2f} with them",
             ),
             Figure(
-                what="first view after login, NiceGUI loaded, cold Chromium cache", value=median(views),
-                unit="s", at_most=1.5, note=f"{min(views):.2f} to {max(views):.2f} s for {VIEWS}; the daemon's first: {views[0]:.2f} s",
+                what="first view after login, NiceGUI loaded, cold Chromium cache",
+                value=median(views),
+                unit="s",
+                at_most=1.5,
+                note=f"{min(views):.2f} to {max(views):.2f} s for {VIEWS}; the daemon's first: {views[0]:.2f} s",
             ),
-            Figure(what="largest page after the first, all transfers", value=max(sizes) / 1e6, unit="MB", at_most=1.0),
+            Figure(
+                what="largest page after the first, all transfers",
+                value=max(sizes) / 1e6,
+                unit="MB",
+                at_most=1.0,
+            ),
             Figure(what="sent to one viewer", value=median(pushed) / 1000, unit="kB/s"),
             Figure(
-                what="requests per second through the gateway with 20 viewers", value=median(busy for _, busy in rounds),
-                ratio=median(ratios), peer="no viewers", note=f"{min(ratios):.2f} to {max(ratios):.2f} in {ROUNDS} rounds; "
+                what="requests per second through the gateway with 20 viewers",
+                value=median(busy for _, busy in rounds),
+                ratio=median(ratios),
+                peer="no viewers",
+                note=f"{min(ratios):.2f} to {max(ratios):.2f} in {ROUNDS} rounds; "
                 f"the viewers used {median(viewer_cores):.2f} cores of a machine saturated by clients, HAProxy and nodes",
             ),
             Figure(what="memory of the nodegate process", value=memory / 1e6, unit="MB"),
         ),
         details={
-            "sizes": dict(zip(PATHS, sizes, strict=True)), "first views": views, "cores": cores, "requests": rounds,
+            "sizes": dict(zip(PATHS, sizes, strict=True)),
+            "first views": views,
+            "cores": cores,
+            "requests": rounds,
         },
-    )  # fmt: skip
+    )
 
 
 async def _alternate(

@@ -60,9 +60,21 @@ def _audit(hosts: list[Any]) -> float:
     arguments = [word for option in options for word in ("--ssh-option", option)]
     began = time.perf_counter()
     done = subprocess.run(
-        [sys.executable, "-m", "nodegate", "doctor", "--sudo", "--json", *arguments, *(f"ops@{host.address}" for host in hosts)],
-        capture_output=True, text=True, check=False, timeout=120,
-    )  # fmt: skip
+        [
+            sys.executable,
+            "-m",
+            "nodegate",
+            "doctor",
+            "--sudo",
+            "--json",
+            *arguments,
+            *(f"ops@{host.address}" for host in hosts),
+        ],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=120,
+    )
     seconds = time.perf_counter() - began
     audited = json.loads(done.stdout)["hosts"]
     if any(host["error"] is not None or len(host["results"]) < 20 for host in audited):

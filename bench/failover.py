@@ -193,7 +193,9 @@ def _outcome(*, killed: Scenario, frozen: Scenario) -> Outcome:
             _failures("2 of 5 nodes killed", killed),
             Figure(
                 what="first refused connection to out of rotation, the slower one",
-                value=max(death.seconds for death in deaths), unit="s", at_most=MAX_EJECTION_SECONDS,
+                value=max(death.seconds for death in deaths),
+                unit="s",
+                at_most=MAX_EJECTION_SECONDS,
                 note=f"at most; polled every {POLL_INTERVAL * 1000:g} ms",
             ),
             Figure(
@@ -204,12 +206,15 @@ def _outcome(*, killed: Scenario, frozen: Scenario) -> Outcome:
             _slowest(killed),
             _failures("1 of 5 nodes frozen", frozen),
             Figure(
-                what="frozen to out of rotation", value=frozen.deaths[0].out, unit="s", at_most=MAX_FROZEN_SECONDS,
+                what="frozen to out of rotation",
+                value=frozen.deaths[0].out,
+                unit="s",
+                at_most=MAX_FROZEN_SECONDS,
             ),
             _slowest(frozen, at_most=MAX_FROZEN_SECONDS * 1000),
         ),
         details={"killed": asdict(killed), "frozen": asdict(frozen)},
-    )  # fmt: skip
+    )
 
 
 def _failures(what: str, story: Scenario) -> Figure:

@@ -130,10 +130,13 @@ def _figures(of: str, costs: Mapping[int, Cost]) -> list[Figure]:
         figures.append(Figure(what=f"{what}, {first:,} {of}", value=values[first], unit=unit))
         figures += [
             Figure(
-                what=f"{what}, {more:,} {of}", value=values[more], unit=unit,
+                what=f"{what}, {more:,} {of}",
+                value=values[more],
+                unit=unit,
                 at_most=values[fewer] * more / fewer,
-                ratio=ratio(values[more], values[fewer]), peer=f"{fewer:,} {of}",
+                ratio=ratio(values[more], values[fewer]),
+                peer=f"{fewer:,} {of}",
             )
             for fewer, more in pairwise(values)
-        ]  # fmt: skip
+        ]
     return figures

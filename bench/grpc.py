@@ -69,13 +69,18 @@ async def run(options: Options) -> Outcome:
     return Outcome(
         figures=(
             Figure(what="CPU of HAProxy and the relay", value=ours["cores"], unit="cores", note=size),
-            Figure(what="the same beside plain HAProxy", value=ratio(ours["cores"], baseline["cores"]), unit="times", at_most=1.5,
-                   note=f"which had {baseline['calls']:,.0f} calls and {baseline['messages']:,.0f} checkpoints a second"),
+            Figure(
+                what="the same beside plain HAProxy",
+                value=ratio(ours["cores"], baseline["cores"]),
+                unit="times",
+                at_most=1.5,
+                note=f"which had {baseline['calls']:,.0f} calls and {baseline['messages']:,.0f} checkpoints a second",
+            ),
             Figure(what="until the last stream of a dead node has ended", value=late, unit="s", at_most=2),
             Figure(what="what gRPC-Web adds to a call, median", value=added * 1000, unit="ms", at_most=1),
         ),
         details={"plain": baseline, "nodegate": ours},
-    )  # fmt: skip
+    )
 
 
 class Clients:

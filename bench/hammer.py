@@ -85,9 +85,12 @@ async def _with_lab(
     await load.start()
     report = await load.wait()
     return LoadResult(
-        requests=report.ok, seconds=report.seconds, failed=report.failures,
-        p50=report.percentile(0.5) or 0.0, p99=report.p99 or 0.0,
-    )  # fmt: skip
+        requests=report.ok,
+        seconds=report.seconds,
+        failed=report.failures,
+        p50=report.percentile(0.5) or 0.0,
+        p99=report.p99 or 0.0,
+    )
 
 
 async def _with_wrk(
@@ -107,9 +110,20 @@ async def _with_wrk(
         )
     )
     process = await asyncio.create_subprocess_exec(
-        binary, "-t", "1", "-c", str(connections), "-d", f"{max(1, round(seconds))}s", "-s", str(script), url,
-        stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
-    )  # fmt: skip
+        binary,
+        "-t",
+        "1",
+        "-c",
+        str(connections),
+        "-d",
+        f"{max(1, round(seconds))}s",
+        "-s",
+        str(script),
+        url,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
     try:
         async with asyncio.timeout(seconds + 30):
             out, _ = await process.communicate()

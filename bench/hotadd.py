@@ -120,8 +120,11 @@ def _outcome(others: dict[str, Report], added: Phase, removed: Phase) -> Outcome
     return Outcome(
         figures=(
             Figure(
-                what="10,000 nodes added to the running HAProxy", value=added.seconds, unit="s",
-                at_most=MAX_ADD_SECONDS, note=f"{added.cpu:.1f} s of HAProxy's CPU",
+                what="10,000 nodes added to the running HAProxy",
+                value=added.seconds,
+                unit="s",
+                at_most=MAX_ADD_SECONDS,
+                note=f"{added.cpu:.1f} s of HAProxy's CPU",
             ),
             Figure(
                 what="failed client requests, over all of it",
@@ -130,11 +133,14 @@ def _outcome(others: dict[str, Report], added: Phase, removed: Phase) -> Outcome
                 note=f"of {requests:,}",
             ),
             Figure(
-                what="slowest client request while adding", value=busy, unit="ms",
-                ratio=ratio(busy, quiet), peer="the slowest before",
+                what="slowest client request while adding",
+                value=busy,
+                unit="ms",
+                ratio=ratio(busy, quiet),
+                peer="the slowest before",
             ),
             Figure(what="10,000 nodes removed again", value=removed.seconds, unit="s"),
             Figure(what="HAProxy's memory with 10,000 nodes", value=added.memory / 1e6, unit="MB"),
         ),
         details={"clients": reports, "cpu_seconds": {"added": added.cpu, "removed": removed.cpu}},
-    )  # fmt: skip
+    )

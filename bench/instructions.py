@@ -63,9 +63,12 @@ class ProfiledProxy:
 
     async def _since_last(self) -> int:
         process = await asyncio.create_subprocess_exec(
-            "callgrind_control", "--dump", str(self.pid),
-            stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL,
-        )  # fmt: skip
+            "callgrind_control",
+            "--dump",
+            str(self.pid),
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
         await process.wait()
         for file in self.workdir.glob(f"{self.pid}.*"):
             found = re.search(r"^summary: (\d+)$", file.read_text(errors="replace"), re.MULTILINE)
@@ -119,9 +122,14 @@ def _program(workdir: Path) -> Path:
     """The HAProxy that nodegate runs, under callgrind."""
     binary = find_haproxy()
     command = [
-        "env", *(f"{name}={value}" for name, value in (TUNED | dict(binary.environment)).items()),
-        "valgrind", "--tool=callgrind", "--trace-children=yes", f"--callgrind-out-file={workdir}/%p", str(binary.path),
-    ]  # fmt: skip
+        "env",
+        *(f"{name}={value}" for name, value in (TUNED | dict(binary.environment)).items()),
+        "valgrind",
+        "--tool=callgrind",
+        "--trace-children=yes",
+        f"--callgrind-out-file={workdir}/%p",
+        str(binary.path),
+    ]
     program = workdir / "haproxy"
     program.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
     program.chmod(0o755)

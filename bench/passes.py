@@ -109,9 +109,15 @@ CRITERIA = {"main": criteria_of(Iri().criteria, SETTINGS.pool("main"))}
 def reconcile(world: World) -> tuple[FleetHealth, Plan]:
     """The planning part of `Reconciler.reconcile`."""
     facts = ReconcileFacts(
-        now=world.now, settings=SETTINGS, inventory=world.inventory, judgement=world.before, criteria=CRITERIA,
-        observations=world.observations, running=world.running, main=world.running,
-    )  # fmt: skip
+        now=world.now,
+        settings=SETTINGS,
+        inventory=world.inventory,
+        judgement=world.before,
+        criteria=CRITERIA,
+        observations=world.observations,
+        running=world.running,
+        main=world.running,
+    )
     facts = evaluate_health(facts)
     return facts.judgement, plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)
 

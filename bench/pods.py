@@ -82,22 +82,29 @@ async def _measure(daemon: Daemon, slices: list[dict[str, Any]], changed: asynci
             Figure(what=f"memory with {PODS:,} pods", value=after.memory / 1e6, unit="MB", at_most=200),
             Figure(what="CPU until they serve", value=started.cpu, unit="s"),
             Figure(what="CPU while nothing changes", value=after.cores_since(quiet), unit="cores"),
-            Figure(what=f"one more pod among {PODS:,} serves, median", value=statistics.median(durations), unit="s", at_most=1.0),
+            Figure(
+                what=f"one more pod among {PODS:,} serves, median",
+                value=statistics.median(durations),
+                unit="s",
+                at_most=1.0,
+            ),
         ),
         details={"pods_s": [round(each, 3) for each in durations]},
-    )  # fmt: skip
+    )
 
 
 def _slice(first: int, port: int) -> dict[str, Any]:
     """The EndpointSlice of the pods from `first` on."""
     return {
         "metadata": {
-            "name": f"geth-{first}", "namespace": "default", "labels": {"kubernetes.io/service-name": "geth"}
+            "name": f"geth-{first}",
+            "namespace": "default",
+            "labels": {"kubernetes.io/service-name": "geth"},
         },
         "addressType": "IPv4",
         "endpoints": [_endpoint(number) for number in range(first, first + PER_SLICE)],
         "ports": [{"name": "http-rpc", "protocol": "TCP", "port": port}],
-    }  # fmt: skip
+    }
 
 
 def _endpoint(number: int) -> dict[str, Any]:

@@ -125,23 +125,35 @@ def _outcome(before: Snapshot, after: Snapshot, *, started: float, memory: int) 
     return Outcome(
         figures=(
             Figure(
-                what="10,000 nodes every 10 s: lateness of probes, p99", value=_quantile(old, new, LATENESS, 0.99),
-                unit="s", at_most=1.0, note=f"at most; mean {_mean(old, new, LATENESS) * 1000:.0f} ms",
+                what="10,000 nodes every 10 s: lateness of probes, p99",
+                value=_quantile(old, new, LATENESS, 0.99),
+                unit="s",
+                at_most=1.0,
+                note=f"at most; mean {_mean(old, new, LATENESS) * 1000:.0f} ms",
             ),
             Figure(
-                what="probes per second", value=probes / seconds, note=f"{NODES / INTERVAL:,.0f} are due",
+                what="probes per second",
+                value=probes / seconds,
+                note=f"{NODES / INTERVAL:,.0f} are due",
             ),
             Figure(
-                what="CPU of the nodegate process", value=cores["nodegate"], unit="cores", at_most=1.0,
+                what="CPU of the nodegate process",
+                value=cores["nodegate"],
+                unit="cores",
+                at_most=1.0,
                 note="probes, reconciliation, registry, API, metrics",
             ),
-            Figure(what="memory of the nodegate process, largest", value=memory / 1e6, unit="MB", at_most=400.0),
             Figure(
-                what="reconciliation including HAProxy I/O, mean", value=_mean(old, new, RECONCILE_DURATION) * 1000, unit="ms",
+                what="memory of the nodegate process, largest", value=memory / 1e6, unit="MB", at_most=400.0
+            ),
+            Figure(
+                what="reconciliation including HAProxy I/O, mean",
+                value=_mean(old, new, RECONCILE_DURATION) * 1000,
+                unit="ms",
                 note=f"{passes / seconds:.2g} per second",
             ),
             Figure(what="CPU of HAProxy: its own checks, its reports", value=cores["haproxy"], unit="cores"),
             Figure(what="from the start until all 10,000 serve", value=started, unit="s"),
         ),
         details={"seconds": seconds, "cores": cores, "counts": changed},
-    )  # fmt: skip
+    )

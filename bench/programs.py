@@ -94,18 +94,21 @@ async def _alternate(command: tuple[str, ...], *urls: str) -> tuple[Run, ...]:
     return tuple(
         replace(
             sorted(runs, key=lambda run: run.seconds)[ROUNDS // 2],
-            failed=sum(run.failed for run in runs), error=next((run.error for run in runs if run.error), ""),
+            failed=sum(run.failed for run in runs),
+            error=next((run.error for run in runs if run.error), ""),
         )
         for runs in zip(*rounds, strict=True)
-    )  # fmt: skip
+    )
 
 
 async def _run(command: tuple[str, ...], url: str, seconds: float = 0.0) -> Run:
     """Run one round of calls, or with `seconds` as many rounds as fit."""
     process = await asyncio.create_subprocess_exec(
-        *(url if word == "URL" else word for word in command), str(seconds),
-        stdout=asyncio.subprocess.PIPE, env=clean_environment(),
-    )  # fmt: skip
+        *(url if word == "URL" else word for word in command),
+        str(seconds),
+        stdout=asyncio.subprocess.PIPE,
+        env=clean_environment(),
+    )
     out, _ = await process.communicate()
     result: dict[str, Any] = json.loads(out)
     return Run(
@@ -125,7 +128,12 @@ async def _wallets(url: str, seconds: float) -> tuple[float, int]:
         async with aiohttp.ClientSession(connector=connector) as session:
             await asyncio.sleep(WALLET_INTERVAL * number / WALLETS)
             while time.monotonic() < end:
-                call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [f"0x{number:040x}", "latest"]}  # fmt: skip
+                call = {
+                    "jsonrpc": "2.0",
+                    "id": 1,
+                    "method": "eth_getBalance",
+                    "params": [f"0x{number:040x}", "latest"],
+                }
                 began = time.monotonic()
                 async with session.post(url, json=call) as response:
                     failed += "result" not in await response.json()
@@ -160,15 +168,35 @@ def _outcome(
         figures=(
             *(
                 Figure(
-                    what=f"{name}, {CALLS:,} calls at once", value=run.seconds, unit="s",
-                    at_most=MAX_SLOWDOWN * direct.seconds, ratio=ratio(run.seconds, direct.seconds), peer="at the node",
+                    what=f"{name}, {CALLS:,} calls at once",
+                    value=run.seconds,
+                    unit="s",
+                    at_most=MAX_SLOWDOWN * direct.seconds,
+                    ratio=ratio(run.seconds, direct.seconds),
+                    peer="at the node",
                 )
                 for name, (direct, run) in timed.items()
             ),
-            Figure(what="their failed calls", value=sum(run.failed for _, run in timed.values()) + sum(run.failed for run in together), at_most=0),
-            Figure(what=f"p99 of {WALLETS} wallets beside them", value=beside[0], unit="ms", at_most=2 * alone[0],
-                   ratio=ratio(beside[0], alone[0]), peer="alone"),
+            Figure(
+                what="their failed calls",
+                value=sum(run.failed for _, run in timed.values()) + sum(run.failed for run in together),
+                at_most=0,
+            ),
+            Figure(
+                what=f"p99 of {WALLETS} wallets beside them",
+                value=beside[0],
+                unit="ms",
+                at_most=2 * alone[0],
+                ratio=ratio(beside[0], alone[0]),
+                peer="alone",
+            ),
             Figure(what="failed calls of the wallets", value=alone[1] + beside[1], at_most=0),
         ),
-        tables=(Grid(title="Programs", columns=("program", "at the node", "through the gateway", "failed", "error"), rows=rows),),
-    )  # fmt: skip
+        tables=(
+            Grid(
+                title="Programs",
+                columns=("program", "at the node", "through the gateway", "failed", "error"),
+                rows=rows,
+            ),
+        ),
+    )

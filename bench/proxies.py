@@ -84,9 +84,11 @@ class Proxy:
         directory = workdir / re.sub(r"\W+", "-", peer.name)
         directory.mkdir()
         values = {
-            "{port}": str(self._port), "{node}": f"http://127.0.0.1:{node_port}",
-            "{node_port}": str(node_port), "{dir}": str(directory),
-        }  # fmt: skip
+            "{port}": str(self._port),
+            "{node}": f"http://127.0.0.1:{node_port}",
+            "{node_port}": str(node_port),
+            "{dir}": str(directory),
+        }
         values.update(placeholders or {})
         try:
             program, *arguments = shlex.split(peer.command)
@@ -116,8 +118,12 @@ class Proxy:
     async def __aenter__(self) -> Self:
         with self._output.open("wb") as output:
             self._process = await asyncio.create_subprocess_exec(
-                *self._command, env=self._environ, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output,
-            )  # fmt: skip
+                *self._command,
+                env=self._environ,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
         try:
             await until(self._listens, what=f"{self.name} listens on port {self._port}", timeout=20)
         except BaseException:

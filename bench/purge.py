@@ -73,12 +73,15 @@ def _figures(name: str, sweep: PurgeRun, peer: PurgeRun) -> tuple[Figure, ...]:
     return (
         Figure(what=f"purge, {name}", value=sweep.seconds, unit="s", note=f"{sweep.before} resources"),
         Figure(
-            what=f"per deleted resource, {name}", value=sweep.ms_per_resource, unit="ms", peer=PEER if ours else "",
+            what=f"per deleted resource, {name}",
+            value=sweep.ms_per_resource,
+            unit="ms",
+            peer=PEER if ours else "",
             ratio=ratio(sweep.ms_per_resource, peer.ms_per_resource) if ours else None,
         ),
         Figure(what=f"left over, {name}", value=sweep.left, at_most=none),
         Figure(what=f"refused deletions, {name}", value=sweep.refused, at_most=none),
-    )  # fmt: skip
+    )
 
 
 def _timed(facts: dict[str, Any], size: Any, sweep: Callable[[dict[str, str]], None]) -> PurgeRun:

@@ -162,10 +162,21 @@ class Daemon:
     async def _start(self) -> None:
         with self._log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
-                *NODEGATE, "up", "-c", str(self._config), "--state", str(self.state),
-                "--listen", self.url.removeprefix("http://"), "--admin", self._admin,
-                stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log, env=clean_environment(),
-            )  # fmt: skip
+                *NODEGATE,
+                "up",
+                "-c",
+                str(self._config),
+                "--state",
+                str(self.state),
+                "--listen",
+                self.url.removeprefix("http://"),
+                "--admin",
+                self._admin,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                env=clean_environment(),
+            )
         await until(self._ready, what="nodegate is ready", timeout=START_TIMEOUT, interval=0.2)
 
     async def _ready(self) -> bool:

@@ -130,9 +130,15 @@ def _expected(blocks: Iterable[int], logs: int) -> int:
 
 
 def _outcome(
-    heads: int, logs: int, cores: float, parts: Mapping[str, Usage], quiet: dict[str, Any],
-    deaths: Mapping[str, dict[str, Any]], end: dict[str, Any], node_calls: Mapping[str, int],
-) -> Outcome:  # fmt: skip
+    heads: int,
+    logs: int,
+    cores: float,
+    parts: Mapping[str, Usage],
+    quiet: dict[str, Any],
+    deaths: Mapping[str, dict[str, Any]],
+    end: dict[str, Any],
+    node_calls: Mapping[str, int],
+) -> Outcome:
     if not quiet["blocks"]:
         raise Unavailable(f"no client received a block; closed WebSockets: {quiet['closed']}")
     delays = [block["late_ms"] for block in quiet["blocks"].values()]
@@ -144,23 +150,53 @@ def _outcome(
     return Outcome(
         figures=(
             Figure(what="CPU of HAProxy and the relay", value=cores, unit="cores", at_most=1, note=size),
-            Figure(what="memory of both", value=sum(memory.values()), unit="MB", at_most=600,
-                   note=", ".join(f"{name} {value:.0f}" for name, value in memory.items())),
-            Figure(what="from node to client, p99", value=statistics.median(late[1] for late in delays), unit="ms", at_most=100,
-                   note=f"p50 {statistics.median(late[0] for late in delays):.0f} ms; median of {len(delays)} blocks"),
-            Figure(what="lost or duplicate heads", value=abs(end["sent"] - end["received"]) + end["doubled"],
-                   at_most=0, note=f"{end['sent']:,} sent, {end['received']:,} received"),
-            Figure(what="lost logs", value=_expected(settled, logs) - logs_received, at_most=0,
-                   note=f"{logs_received:,} received"),
-            Figure(what="WebSockets that were closed", value=closed.total(), at_most=0,
-                   note=", ".join(f"{why}: {number}" for why, number in closed.items())),
+            Figure(
+                what="memory of both",
+                value=sum(memory.values()),
+                unit="MB",
+                at_most=600,
+                note=", ".join(f"{name} {value:.0f}" for name, value in memory.items()),
+            ),
+            Figure(
+                what="from node to client, p99",
+                value=statistics.median(late[1] for late in delays),
+                unit="ms",
+                at_most=100,
+                note=f"p50 {statistics.median(late[0] for late in delays):.0f} ms; median of {len(delays)} blocks",
+            ),
+            Figure(
+                what="lost or duplicate heads",
+                value=abs(end["sent"] - end["received"]) + end["doubled"],
+                at_most=0,
+                note=f"{end['sent']:,} sent, {end['received']:,} received",
+            ),
+            Figure(
+                what="lost logs",
+                value=_expected(settled, logs) - logs_received,
+                at_most=0,
+                note=f"{logs_received:,} received",
+            ),
+            Figure(
+                what="WebSockets that were closed",
+                value=closed.total(),
+                at_most=0,
+                note=", ".join(f"{why}: {number}" for why, number in closed.items()),
+            ),
             *(
-                Figure(what=f"longest head delay when its node {what}", value=max(block["late_ms"][2] for block in deaths[fault]["blocks"].values()) / 1000,
-                       unit="s", at_most=2)
+                Figure(
+                    what=f"longest head delay when its node {what}",
+                    value=max(block["late_ms"][2] for block in deaths[fault]["blocks"].values()) / 1000,
+                    unit="s",
+                    at_most=2,
+                )
                 for fault, what in (("refuse", "dies"), ("hang", "hangs"))
             ),
-            Figure(what=f"node calls for {CALLS} calls by WebSocket", value=node_calls["WebSocket"], at_most=node_calls["HTTP"],
-                   note="the target is the cost over HTTP"),
+            Figure(
+                what=f"node calls for {CALLS} calls by WebSocket",
+                value=node_calls["WebSocket"],
+                at_most=node_calls["HTTP"],
+                note="the target is the cost over HTTP",
+            ),
         ),
         details={"quiet": quiet, "deaths": deaths, "end": end, "node_calls": node_calls, "memory_mb": memory},
-    )  # fmt: skip
+    )

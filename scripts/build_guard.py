@@ -64,13 +64,28 @@ def build(root: Path, machine: str, folder: Path) -> Path:
     with tempfile.TemporaryDirectory() as cache:
         subprocess.run(
             [
-                sys.executable, "-m", "ziglang", "build-lib", "-dynamic", "-OReleaseSafe", "-fstrip", "-lc",
-                "-fallow-shlib-undefined", "-target", f"{machine}-linux-gnu.{GLIBC}", "-mcpu=baseline",
-                f"-femit-bin={output}", "--cache-dir", cache, "--global-cache-dir", cache,
-                str(root / SOURCES / "guard.zig"), str(root / SOURCES / "shim.c"),
+                sys.executable,
+                "-m",
+                "ziglang",
+                "build-lib",
+                "-dynamic",
+                "-OReleaseSafe",
+                "-fstrip",
+                "-lc",
+                "-fallow-shlib-undefined",
+                "-target",
+                f"{machine}-linux-gnu.{GLIBC}",
+                "-mcpu=baseline",
+                f"-femit-bin={output}",
+                "--cache-dir",
+                cache,
+                "--global-cache-dir",
+                cache,
+                str(root / SOURCES / "guard.zig"),
+                str(root / SOURCES / "shim.c"),
             ],
             check=True,
-        )  # fmt: skip
+        )
     output.replace(library)
     return library
 

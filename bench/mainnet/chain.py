@@ -93,26 +93,43 @@ def _position(block: int, index: int) -> dict[str, str]:
 def _transaction(block: int, index: int) -> dict[str, str]:
     noise = [_digest(block, index, field) for field in range(4)]
     return _position(block, index) | {
-        "hash": _hash(block, index), "from": "0x" + noise[0][:40], "to": "0x" + _digest(index % 40)[:40],
-        "nonce": hex(index), "value": "0x0", "gas": "0x186a0", "gasPrice": "0x3b9aca00", "type": "0x2", "chainId": "0x1",
-        "input": "0xa9059cbb" + noise[1][:40].zfill(64) * 4, "v": "0x1", "r": "0x" + noise[2], "s": "0x" + noise[3],
-    }  # fmt: skip
+        "hash": _hash(block, index),
+        "from": "0x" + noise[0][:40],
+        "to": "0x" + _digest(index % 40)[:40],
+        "nonce": hex(index),
+        "value": "0x0",
+        "gas": "0x186a0",
+        "gasPrice": "0x3b9aca00",
+        "type": "0x2",
+        "chainId": "0x1",
+        "input": "0xa9059cbb" + noise[1][:40].zfill(64) * 4,
+        "v": "0x1",
+        "r": "0x" + noise[2],
+        "s": "0x" + noise[3],
+    }
 
 
 def _log(block: int, index: int) -> dict[str, object]:
     noise = _digest("log", block, index)
     return _position(block, index) | {
-        "transactionHash": _hash(block, index), "logIndex": hex(index), "address": "0x" + _digest(index % 40)[:40],
-        "topics": ["0x" + _digest(index % 5), "0x" + noise[:40].zfill(64)], "data": "0x" + noise[40:].zfill(64),
+        "transactionHash": _hash(block, index),
+        "logIndex": hex(index),
+        "address": "0x" + _digest(index % 40)[:40],
+        "topics": ["0x" + _digest(index % 5), "0x" + noise[:40].zfill(64)],
+        "data": "0x" + noise[40:].zfill(64),
         "removed": False,
-    }  # fmt: skip
+    }
 
 
 def _receipt(block: int, index: int) -> dict[str, object]:
     return _position(block, index) | {
-        "transactionHash": _hash(block, index), "status": "0x1", "gasUsed": "0xcf08",
-        "cumulativeGasUsed": hex(53_000 * (index + 1)), "logsBloom": "0x" + "0010" * 128, "logs": [_log(block, index)],
-    }  # fmt: skip
+        "transactionHash": _hash(block, index),
+        "status": "0x1",
+        "gasUsed": "0xcf08",
+        "cumulativeGasUsed": hex(53_000 * (index + 1)),
+        "logsBloom": "0x" + "0010" * 128,
+        "logs": [_log(block, index)],
+    }
 
 
 @lru_cache(maxsize=1024)
@@ -126,13 +143,22 @@ def _block(number: int, full: bool) -> str:
         }
         for each in range(16)
     ]
-    return _compact({
-        "number": hex(number), "hash": _hash(number), "parentHash": _hash(max(0, number - 1)),
-        "timestamp": hex(GENESIS_TIME + BLOCK_SECONDS * number), "stateRoot": "0x" + _digest("state", number),
-        "gasLimit": "0x2255100", "gasUsed": "0xb1eb80", "baseFeePerGas": "0x3b9aca00", "logsBloom": "0x" + "ff" * 256,
-        "transactions": [(_transaction if full else _hash)(number, index) for index in _indexes(number)],
-        "uncles": [], "withdrawals": withdrawals,
-    })  # fmt: skip
+    return _compact(
+        {
+            "number": hex(number),
+            "hash": _hash(number),
+            "parentHash": _hash(max(0, number - 1)),
+            "timestamp": hex(GENESIS_TIME + BLOCK_SECONDS * number),
+            "stateRoot": "0x" + _digest("state", number),
+            "gasLimit": "0x2255100",
+            "gasUsed": "0xb1eb80",
+            "baseFeePerGas": "0x3b9aca00",
+            "logsBloom": "0x" + "ff" * 256,
+            "transactions": [(_transaction if full else _hash)(number, index) for index in _indexes(number)],
+            "uncles": [],
+            "withdrawals": withdrawals,
+        }
+    )
 
 
 @lru_cache(maxsize=1024)

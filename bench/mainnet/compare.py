@@ -112,9 +112,14 @@ class Session:
         await workload(traffic)
         cpu, requests = Usage.of_family(proxy.pid).cpu - before.cpu, len(traffic.latencies)
         return Result(
-            requests=requests, node_calls=await self.nodes.take_calls(), wrong=traffic.count_wrong(),
-            cpu=1000 * cpu / requests, p50=traffic.percentile(50), p90=traffic.percentile(90), p99=traffic.percentile(99),
-        )  # fmt: skip
+            requests=requests,
+            node_calls=await self.nodes.take_calls(),
+            wrong=traffic.count_wrong(),
+            cpu=1000 * cpu / requests,
+            p50=traffic.percentile(50),
+            p90=traffic.percentile(90),
+            p99=traffic.percentile(99),
+        )
 
 
 async def run(options: Options) -> Outcome:

@@ -214,10 +214,14 @@ class GatewayContext:
         return self.conditions.now(
             snapshot,
             lambda: condition_of(
-                snapshot, self.alerting.current_facts, self.clock.now(), rules, cluster=self.gateways().faults,
+                snapshot,
+                self.alerting.current_facts,
+                self.clock.now(),
+                rules,
+                cluster=self.gateways().faults,
                 subscriptions=None if relay is None or relay.ok else relay.text,
             ),
-        )  # fmt: skip
+        )
 
     def key_notes(self) -> tuple[str, ...]:
         """Notes on pools that need no API key while others do, or that cannot check a required one."""
@@ -229,9 +233,13 @@ class GatewayContext:
     def status(self) -> StatusDocument:
         condition = self.condition()
         return status_document(
-            self.snapshot(), now=self.clock.now(), version=__version__, state=condition.state,
-            faults=condition.faults, cluster=self.gateways(),
+            self.snapshot(),
+            now=self.clock.now(),
+            version=__version__,
+            state=condition.state,
+            faults=condition.faults,
+            cluster=self.gateways(),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
             notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes()),
-        )  # fmt: skip
+        )

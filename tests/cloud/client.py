@@ -69,11 +69,13 @@ def make_servers(facts: Facts, user: str, network_name: str, servers: Mapping[st
         network, subnet = make_network(connection, network_name)
         made = [
             connection.compute.create_server(
-                name=name, flavor_id=flavor, networks=[{"uuid": network.id, "fixed_ip": f"{subnet}.{last}"}],
+                name=name,
+                flavor_id=flavor,
+                networks=[{"uuid": network.id, "fixed_ip": f"{subnet}.{last}"}],
                 block_device_mapping_v2=[disk],
             )
             for name, last in servers.items()
-        ]  # fmt: skip
+        ]
         for server in made:
             connection.compute.wait_for_server(server, interval=0.3, wait=300)
     return subnet

@@ -20,7 +20,7 @@ from support import free_port, until_sync
 from support.shared import Facts
 
 DATABASES = ("keystone", "neutron", "placement", "nova_api", "nova_cell0", "nova_cell1")
-PATIENCE = 600.0
+STARTUP_TIMEOUT = 600.0
 """Seconds that a server may take to start: it loads thousands of modules while other work may have the machine."""
 SERVE = Path(__file__).with_name("serve.py")
 MANAGE = Path(__file__).with_name("manage.py")
@@ -42,9 +42,14 @@ def missing() -> str:
 def start(folder: Path) -> Facts:
     """Start everything in `folder`; returns the OS_* variables of three users and the pids."""
     place = Place(
-        environment=environment(), folder=folder, socket=folder / "mysql.sock", keystone=free_port(),
-        neutron=free_port(), placement=free_port(), nova=free_port(),
-    )  # fmt: skip
+        environment=environment(),
+        folder=folder,
+        socket=folder / "mysql.sock",
+        keystone=free_port(),
+        neutron=free_port(),
+        placement=free_port(),
+        nova=free_port(),
+    )
     for name in ("fernet", "credential", "state", "lock"):
         (folder / name).mkdir()
     pids = [_mariadb(folder, place.socket)]
@@ -84,26 +89,43 @@ def stop(facts: Facts) -> None:
 def rc(place: Place, user: str, project: str) -> dict[str, str]:
     """The variables of an rc file."""
     return {
-        "OS_AUTH_URL": place.url(place.keystone), "OS_USERNAME": user, "OS_PASSWORD": "secret",
-        "OS_PROJECT_NAME": project, "OS_PROJECT_DOMAIN_NAME": "Default", "OS_USER_DOMAIN_NAME": "Default",
-        "OS_IDENTITY_API_VERSION": "3", "OS_REGION_NAME": "regionOne",
-    }  # fmt: skip
+        "OS_AUTH_URL": place.url(place.keystone),
+        "OS_USERNAME": user,
+        "OS_PASSWORD": "secret",
+        "OS_PROJECT_NAME": project,
+        "OS_PROJECT_DOMAIN_NAME": "Default",
+        "OS_USER_DOMAIN_NAME": "Default",
+        "OS_IDENTITY_API_VERSION": "3",
+        "OS_REGION_NAME": "regionOne",
+    }
 
 
 def _mariadb(folder: Path, socket: Path) -> int:
     data = folder / "mysql"
     run(
-        "mariadb-install-db", "--no-defaults", "--user=root", f"--datadir={data}",
-        "--auth-root-authentication-method=normal", "--skip-test-db",
-    )  # fmt: skip
+        "mariadb-install-db",
+        "--no-defaults",
+        "--user=root",
+        f"--datadir={data}",
+        "--auth-root-authentication-method=normal",
+        "--skip-test-db",
+    )
     command = (
-        "mariadbd", "--no-defaults", "--user=root", f"--datadir={data}", f"--socket={socket}", f"--pid-file={folder}/mysql.pid",
-        "--skip-networking", "--innodb-flush-log-at-trx-commit=0", "--innodb-buffer-pool-size=256M", "--max-connections=300",
+        "mariadbd",
+        "--no-defaults",
+        "--user=root",
+        f"--datadir={data}",
+        f"--socket={socket}",
+        f"--pid-file={folder}/mysql.pid",
+        "--skip-networking",
+        "--innodb-flush-log-at-trx-commit=0",
+        "--innodb-buffer-pool-size=256M",
+        "--max-connections=300",
         f"--log-error={folder}/mysql.err",
         "--loose-innodb-snapshot-isolation=OFF",  # on since 11.6, and fails Keystone when a user logs in twice at once
-    )  # fmt: skip
+    )
     pid = spawn(command, folder, folder / "mysql.out", dict(os.environ))
-    until_sync(lambda: _sql_answers(socket), within=PATIENCE, what="MariaDB answers", every=0.1)
+    until_sync(lambda: _sql_answers(socket), within=STARTUP_TIMEOUT, what="MariaDB answers", every=0.1)
     return pid
 
 
@@ -136,9 +158,24 @@ def _databases(place: Place) -> None:
             ["fernet_setup", "--keystone-user", "root", "--keystone-group", "root"],
             ["credential_setup", "--keystone-user", "root", "--keystone-group", "root"],
             [
-                "bootstrap", "--bootstrap-username", "admin", "--bootstrap-password", "secret", "--bootstrap-project-name",
-                "admin", "--bootstrap-role-name", "admin", "--bootstrap-service-name", "keystone", "--bootstrap-region-id",
-                "regionOne", *(part for kind in ("public", "internal", "admin") for part in (f"--bootstrap-{kind}-url", keystone)),
+                "bootstrap",
+                "--bootstrap-username",
+                "admin",
+                "--bootstrap-password",
+                "secret",
+                "--bootstrap-project-name",
+                "admin",
+                "--bootstrap-role-name",
+                "admin",
+                "--bootstrap-service-name",
+                "keystone",
+                "--bootstrap-region-id",
+                "regionOne",
+                *(
+                    part
+                    for kind in ("public", "internal", "admin")
+                    for part in (f"--bootstrap-{kind}-url", keystone)
+                ),
             ],
         ],
         "nova-manage": [
@@ -147,7 +184,7 @@ def _databases(place: Place) -> None:
             ["db", "sync"],
             ["cell_v2", "create_cell", "--name", "cell1"],
         ],
-    }  # fmt: skip
+    }
 
     with ThreadPoolExecutor() as pool:
         done = [pool.submit(_manage, place, tool, *commands) for tool, commands in steps.items()]
@@ -173,8 +210,10 @@ def _python(place: Place, program: str, *arguments: str, rc: Mapping[str, str] |
 def quiet() -> dict[str, str]:
     """The environment of the servers. They keep what they compile, for it is not compiled at their installation."""
     return os.environ | {
-        "PYTHONWARNINGS": "ignore", "PYTHONDONTWRITEBYTECODE": "", "OS_NOVA_DISABLE_EVENTLET_PATCHING": "1",
-    }  # fmt: skip
+        "PYTHONWARNINGS": "ignore",
+        "PYTHONDONTWRITEBYTECODE": "",
+        "OS_NOVA_DISABLE_EVENTLET_PATCHING": "1",
+    }
 
 
 def _serve(place: Place, service: str, port: int, *, threads: int, processes: int = 1) -> int:
@@ -210,7 +249,7 @@ def answers_at(url: str) -> None:
             return False
         return True
 
-    until_sync(answers, within=PATIENCE, what=f"{url} answers", every=0.1)
+    until_sync(answers, within=STARTUP_TIMEOUT, what=f"{url} answers", every=0.1)
 
 
 TABLES = """
@@ -248,8 +287,9 @@ def _catalogue(place: Place) -> None:
 def _discover(place: Place) -> None:
     until_sync(
         lambda: "Found 1" in _manage(place, "nova-manage", ["cell_v2", "discover_hosts", "--verbose"]),
-        within=PATIENCE, what="Nova knows its compute host",
-    )  # fmt: skip
+        within=STARTUP_TIMEOUT,
+        what="Nova knows its compute host",
+    )
 
 
 def kill(pids: list[int]) -> None:

@@ -90,9 +90,10 @@ def fill(facts: Facts, user: str, size: Size = Size(), *, workers: int = 4) -> N
                 for what in ("parent", "sub")
             )
             network.create_trunk(
-                name=f"t{number}-{mark}", port_id=parent.id,
+                name=f"t{number}-{mark}",
+                port_id=parent.id,
                 sub_ports=[{"port_id": sub.id, "segmentation_type": "vlan", "segmentation_id": 100 + number}],
-            )  # fmt: skip
+            )
         _extras(network, mark, nets[0], routed, common)
 
 
@@ -123,6 +124,10 @@ def _extras(
     network.create_port(network_id=common["common"], name=f"on-common-{mark}")
     forwarded = network.create_ip(floating_network_id=common["outside"])
     network.create_floating_ip_port_forwarding(
-        forwarded, internal_port_id=routed[-1].id, internal_ip_address=routed[-1].fixed_ips[0]["ip_address"],
-        internal_port=22, external_port=2222, protocol="tcp",
-    )  # fmt: skip
+        forwarded,
+        internal_port_id=routed[-1].id,
+        internal_ip_address=routed[-1].fixed_ips[0]["ip_address"],
+        internal_port=22,
+        external_port=2222,
+        protocol="tcp",
+    )

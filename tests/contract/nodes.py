@@ -69,9 +69,11 @@ class AnyOptions(Kind):
 def installed(*kinds: Adapter) -> Iterator[None]:
     """Packages bring these kinds of nodes, and no other one is there."""
     points = {
-        each.kind: (SimpleNamespace(name=each.kind, value="tests", dist=None, load=lambda each=each: lambda: each),)
+        each.kind: (
+            SimpleNamespace(name=each.kind, value="tests", dist=None, load=lambda each=each: lambda: each),
+        )
         for each in kinds
-    }  # fmt: skip
+    }
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(protocols, "installed_plugins", lambda: points)
         patch.setattr(protocols, "built_in_kind_files", dict)

@@ -169,8 +169,13 @@ class Wall:
         self.local = MemoryFirewall(clock)
         self.boot = 1
         self.bans = SharedBans(
-            self.local, KeyValues(client), me=me, living=lambda: ("a", "b"), incarnation=lambda: self.boot, clock=clock
-        )  # fmt: skip
+            self.local,
+            KeyValues(client),
+            me=me,
+            living=lambda: ("a", "b"),
+            incarnation=lambda: self.boot,
+            clock=clock,
+        )
 
     def banned(self) -> set[str]:
         return {ban.client for ban in self.local.counts.bans}
@@ -246,9 +251,13 @@ def known_by(name: str, folder: Path) -> KnownGateways:
 def membership(client: ConsulClient, name: str, service: str, folder: Path, **changes: Any) -> Membership:
     member = Member(id=name, address="", port=1, version="1", started_at=Instant(1.0), **changes)
     return Membership(
-        client, ClusterSettings(service=service, address="192.0.2.1"), None,
-        describe=lambda: member, health=lambda: "", gateways=known_by(name, folder),
-    )  # fmt: skip
+        client,
+        ClusterSettings(service=service, address="192.0.2.1"),
+        None,
+        describe=lambda: member,
+        health=lambda: "",
+        gateways=known_by(name, folder),
+    )
 
 
 async def until_alive(membership: Membership, *names: str) -> None:
@@ -346,10 +355,13 @@ class ExchangingGateway:
 
         self.link = Link(address, own)
         self.exchange = Exchange(
-            self.shared_probes, link=self.link, addresses=lambda: others,
+            self.shared_probes,
+            link=self.link,
+            addresses=lambda: others,
             on_report=lambda name, report: self.reports.append(report),
-            statuses=lambda: ({f"down-at-{me}": "down"}, me), clock=SetClock(),
-        )  # fmt: skip
+            statuses=lambda: ({f"down-at-{me}": "down"}, me),
+            clock=SetClock(),
+        )
 
     @property
     def nodes(self) -> set[str]:

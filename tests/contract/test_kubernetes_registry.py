@@ -199,11 +199,16 @@ async def test_5000_nodes_with_keys_and_10000_api_keys_fit(store: KubernetesStor
     await registry.put_all(nodes)
     rotated = (
         KeyRecord(
-            name=f"customer-{secrets.token_hex(8)}", settings=KeySettings(), hash=secrets.token_hex(32), ends_with="abcd",
-            created_at=time.time(), previous_hash=secrets.token_hex(32), previous_expires_at=time.time(),
+            name=f"customer-{secrets.token_hex(8)}",
+            settings=KeySettings(),
+            hash=secrets.token_hex(32),
+            ends_with="abcd",
+            created_at=time.time(),
+            previous_hash=secrets.token_hex(32),
+            previous_expires_at=time.time(),
         )
         for _ in range(10_000)
-    )  # fmt: skip
+    )
     values = {api_keys.PREFIX + record.name: record.model_dump_json().encode() for record in rotated}
     assert await registry.keys.put_missing(values) == 10_000
     assert await registry.keys.put_missing(values) == 0
@@ -389,9 +394,15 @@ async def migrating(store: KubernetesStore, name: str, port: int, seed: int, *, 
         store.folder / name, me=name, forget_after=Seconds(60), clock=clock, changed=lambda: None
     )
     replication = Replication(
-        replica, Link(f"127.0.0.1:{port}", secret), seeds=[f"127.0.0.1:{seed}"], exchange=f"127.0.0.1:{port}",
-        describe=leases.describe, health=leases.health, gateways=known, clock=clock,
-    )  # fmt: skip
+        replica,
+        Link(f"127.0.0.1:{port}", secret),
+        seeds=[f"127.0.0.1:{seed}"],
+        exchange=f"127.0.0.1:{port}",
+        describe=leases.describe,
+        health=leases.health,
+        gateways=known,
+        clock=clock,
+    )
     return Migration(leases, replication, clock)
 
 

@@ -53,9 +53,7 @@ class InDns:
 
     def show(self, addresses: Sequence[str]) -> None:
         records = {(f"n{number}.example.", "A"): [address] for number, address in enumerate(addresses)}
-        self.names.records = {
-            ("rpc.example.", "SRV"): [f"0 1 8545 {name}" for name, _ in records], **records
-        }  # fmt: skip
+        self.names.records = {("rpc.example.", "SRV"): [f"0 1 8545 {name}" for name, _ in records], **records}
 
     def break_(self) -> None:
         self.names.records = {}
@@ -99,9 +97,14 @@ class InDocker:
 
     def show(self, addresses: Sequence[str]) -> None:
         self.engine.containers = [
-            {**self.geth, "Id": one, "Names": [f"/{one}"], "NetworkSettings": {"Networks": {"n": {"IPAddress": one}}}}
+            {
+                **self.geth,
+                "Id": one,
+                "Names": [f"/{one}"],
+                "NetworkSettings": {"Networks": {"n": {"IPAddress": one}}},
+            }
             for one in addresses
-        ]  # fmt: skip
+        ]
         self.engine.events.put_nowait(DOCKER["events"][-1])
 
     def break_(self) -> None:

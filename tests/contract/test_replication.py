@@ -42,9 +42,12 @@ class Copy:
         self.keys = ReplicatedKeys(self.folder / f"{self.name}.db", self.clock)
         self.registry = ReplicatedRegistry(self.keys, self.clock)
         self.gateways = KnownGateways(
-            self.folder / f"{self.name}.json", me=self.name, forget_after=Seconds(3600.0), clock=self.clock,
+            self.folder / f"{self.name}.json",
+            me=self.name,
+            forget_after=Seconds(3600.0),
+            clock=self.clock,
             changed=lambda: None,
-        )  # fmt: skip
+        )
         own = self.places[self.name]
 
         async def secret() -> bytes:
@@ -52,10 +55,15 @@ class Copy:
 
         self.link = Link(own, secret)
         self.replication = Replication(
-            self.keys, self.link, seeds=tuple(self.places.values()), exchange=own,
-            describe=lambda: Member(id=self.name, address="", port=1, peers=":7"), health=lambda: "",
-            gateways=self.gateways, clock=self.clock,
-        )  # fmt: skip
+            self.keys,
+            self.link,
+            seeds=tuple(self.places.values()),
+            exchange=own,
+            describe=lambda: Member(id=self.name, address="", port=1, peers=":7"),
+            health=lambda: "",
+            gateways=self.gateways,
+            clock=self.clock,
+        )
 
     @property
     def living(self) -> set[str]:
@@ -110,8 +118,9 @@ async def test_who_was_away_gets_what_he_missed_before_he_decides_anything(copie
         await two.registry.put(a_node("n2"))
         await two.replication.start()
         assert {name: found.intent for name, found in by_id(await two.registry.read()).items()} == {
-            "n1": Intent.DRAIN, "n2": Intent.SERVE,
-        }  # fmt: skip
+            "n1": Intent.DRAIN,
+            "n2": Intent.SERVE,
+        }
 
 
 async def test_of_two_words_on_one_thing_the_later_one_counts_everywhere(copies: list[Copy]) -> None:

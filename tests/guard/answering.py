@@ -102,8 +102,15 @@ class Answers:
         assert self._policy
 
     def see(
-        self, reached: int, *, generation: int = 1, level: bool = True, affine: bool = False, block: int = 0, paid: bool = False
-    ) -> None:  # fmt: skip
+        self,
+        reached: int,
+        *,
+        generation: int = 1,
+        level: bool = True,
+        affine: bool = False,
+        block: int = 0,
+        paid: bool = False,
+    ) -> None:
         """What nodegate tells of the pool: the height that nodes have reached, and how long a block lasts (ms)."""
         seen = _Seen(generation, reached, 600, block, level, affine, paid)
         _library().cache_update_pool(_text(self.pool), ctypes.byref(seen), self.now)
@@ -136,8 +143,15 @@ class Answers:
         return bytes(body)
 
     def ask(
-        self, body: bytes, *, near: str = "0", client: str = "192.0.2.1", method: str = "", path: str = "/", headers: bytes = b""
-    ) -> Told:  # fmt: skip
+        self,
+        body: bytes,
+        *,
+        near: str = "0",
+        client: str = "192.0.2.1",
+        method: str = "",
+        path: str = "/",
+        headers: bytes = b"",
+    ) -> Told:
         """A request."""
         asker = "|".join((near, client, self.pool, method, path, "")).encode() + headers
         out = ctypes.create_string_buffer(LONGEST)

@@ -118,7 +118,9 @@ _BLOCKS = st.one_of(
 )
 _READS = st.builds(
     lambda method, block: {
-        "jsonrpc": "2.0", "id": 1, "method": method,
+        "jsonrpc": "2.0",
+        "id": 1,
+        "method": method,
         "params": {
             "eth_call": [{}, block],
             "eth_getStorageAt": ["0x" + "a" * 40, "0x1", block],
@@ -126,9 +128,11 @@ _READS = st.builds(
             "eth_getLogs": [{"fromBlock": block, "toBlock": "0x1388"}],
         }.get(method, ["0x" + "a" * 40, block]),
     },
-    st.sampled_from(["eth_getBalance", "eth_call", "eth_getStorageAt", "eth_getBlockByNumber", "eth_getLogs"]),
+    st.sampled_from(
+        ["eth_getBalance", "eth_call", "eth_getStorageAt", "eth_getBlockByNumber", "eth_getLogs"]
+    ),
     _BLOCKS,
-)  # fmt: skip
+)
 """Calls that read a block, or its state."""
 
 

@@ -35,14 +35,19 @@ def pool_heights(height: int, nodes: dict[str, int]) -> PoolHeights:
         nodes=tuple(
             NodeHeight(
                 server=Server(
-                    backend="pool_main", name=name, address="192.0.2.1", port=1, weight=1, state=ServerState.READY
+                    backend="pool_main",
+                    name=name,
+                    address="192.0.2.1",
+                    port=1,
+                    weight=1,
+                    state=ServerState.READY,
                 ),
                 height=each,
                 preferred=not name.startswith("backup"),
             )
             for name, each in nodes.items()
         ),
-    )  # fmt: skip
+    )
 
 
 class Pool(Answers):

@@ -245,10 +245,18 @@ async def test_follow_prints_what_happens_and_survives_a_restart_of_the_gateway(
             url = gateway.admin
             token = (gateway.state / "token").read_text().strip()
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "nodegate", "events", "--follow", "--json", "--admin", url,
-                env={**os.environ, "NODEGATE_TOKEN": token}, stdout=asyncio.subprocess.PIPE,
+                sys.executable,
+                "-m",
+                "nodegate",
+                "events",
+                "--follow",
+                "--json",
+                "--admin",
+                url,
+                env={**os.environ, "NODEGATE_TOKEN": token},
+                stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.DEVNULL,
-            )  # fmt: skip
+            )
             try:
                 assert process.stdout is not None
                 first = await asyncio.wait_for(process.stdout.readline(), PATIENCE)

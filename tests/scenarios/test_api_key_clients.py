@@ -70,8 +70,11 @@ async def test_calls_that_the_gateway_repeats_splits_or_serves_from_disk_count_o
                 for body in (block, logs, NONCE, batch, rpc("eth_sendRawTransaction", "0x" + "00" * 30_000)):
                     assert await outcome(session, url, body) == ""
             assert await calls_by_method(gateway) == {
-                "eth_getBlockByNumber": 8, "eth_getLogs": 4, NONCE["method"]: 4 * 401, "eth_sendRawTransaction": 4,
-            }  # fmt: skip
+                "eth_getBlockByNumber": 8,
+                "eth_getLogs": 4,
+                NONCE["method"]: 4 * 401,
+                "eth_sendRawTransaction": 4,
+            }
 
 
 async def test_a_grpc_call_counts_once_and_revocation_ends_a_stream() -> None:

@@ -196,9 +196,14 @@ async def test_each_call_counts_once_on_every_path_and_survives_the_death_of_bot
             await socket.send_json(rpc("eth_getFilterLogs", response["result"]))
             assert (await socket.receive_json())["result"] == []
         expected = {
-            "net_version": 5, NONCE["method"]: 309, "eth_getLogs": 1, "web3_clientVersion": 1, "eth_chainId": 5,
-            "eth_newFilter": 1, "eth_getFilterLogs": 1,
-        }  # fmt: skip
+            "net_version": 5,
+            NONCE["method"]: 309,
+            "eth_getLogs": 1,
+            "web3_clientVersion": 1,
+            "eth_chainId": 5,
+            "eth_newFilter": 1,
+            "eth_getFilterLogs": 1,
+        }
         assert await calls_by_method(gateway) == expected
 
         await gateway.api("PATCH", "/api/v1/keys/acme", {"calls_per_day": sum(expected.values()) + 50})
@@ -239,8 +244,12 @@ async def test_revocation_expiry_and_rotation_close_only_the_websockets_of_that_
         messages["graced"].cancel()
         urls["new"] = f"{gateway.url}/{graced['secret']}"
         assert {name: await outcome(session, url) for name, url in urls.items()} == {
-            "revoked": "key-revoked", "expired": "key-expired", "rotated": "key-unknown", "graced": "", "new": "",
-        }  # fmt: skip
+            "revoked": "key-revoked",
+            "expired": "key-expired",
+            "rotated": "key-unknown",
+            "graced": "",
+            "new": "",
+        }
         assert "ngk_" not in repr(node.requests)
 
         async def events() -> list[Any]:

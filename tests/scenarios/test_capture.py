@@ -40,11 +40,35 @@ def oracle(data: bytes, place: Path) -> tuple[Counter[str], Counter[str]]:
     """What tshark says: requests, and requests without an answer, by command."""
     place.write_bytes(data)
     done = subprocess.run(
-        ["tshark", "-n", "-r", place, "-d", f"tcp.port=={PORT},http", "-o", "tcp.reassemble_out_of_order:TRUE",
-         "-Y", "http", "-T", "fields", "-E", "occurrence=a", "-e", "frame.number", "-e", "http.request.method",
-         "-e", "http.request_in", "-e", "json.path_with_value"],
-        capture_output=True, text=True, timeout=PATIENCE, check=False,
-    )  # fmt: skip
+        [
+            "tshark",
+            "-n",
+            "-r",
+            place,
+            "-d",
+            f"tcp.port=={PORT},http",
+            "-o",
+            "tcp.reassemble_out_of_order:TRUE",
+            "-Y",
+            "http",
+            "-T",
+            "fields",
+            "-E",
+            "occurrence=a",
+            "-e",
+            "frame.number",
+            "-e",
+            "http.request.method",
+            "-e",
+            "http.request_in",
+            "-e",
+            "json.path_with_value",
+        ],
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=False,
+    )
     asked: dict[str, str] = {}
     answered: set[str] = set()
     for line in done.stdout.splitlines():
@@ -116,8 +140,10 @@ def host() -> Iterator[Host]:
 def start(stack: ExitStack, host: Host, *command: object, **options: Any) -> subprocess.Popen[str]:
     process = subprocess.Popen(
         ["ip", "netns", "exec", host.name, *map(str, command)],
-        stdout=subprocess.PIPE, text=True, **options,
-    )  # fmt: skip
+        stdout=subprocess.PIPE,
+        text=True,
+        **options,
+    )
 
     def end() -> None:
         process.kill()
@@ -162,8 +188,22 @@ def test_the_stall_of_an_attacked_node_is_found_by_tcpdump_and_live_and_in_its_s
         ready(node.stdout)
         log, copy = tmp_path / "tcpdump.log", tmp_path / "copy.pcap"
         trouble = stack.enter_context(log.open("w"))
-        dump = start(stack, host, "tcpdump", "-i", "lo", "-U", "-s", 0, "-B", 16384, "-w", "-", f"tcp port {PORT}",
-                     stderr=trouble)  # fmt: skip
+        dump = start(
+            stack,
+            host,
+            "tcpdump",
+            "-i",
+            "lo",
+            "-U",
+            "-s",
+            0,
+            "-B",
+            16384,
+            "-w",
+            "-",
+            f"tcp port {PORT}",
+            stderr=trouble,
+        )
         tee = start(stack, host, "tee", copy, stdin=dump.stdout)
         piped = start(stack, host, *NODEGATE, "capture", "-", "--json", stdin=tee.stdout)
         for process in (dump, tee):
@@ -195,8 +235,9 @@ def test_the_stall_of_an_attacked_node_is_found_by_tcpdump_and_live_and_in_its_s
         stack.callback(gauge.close)
         until_sync(
             lambda: gauge.read()[0].sockets.owed >= len(stuck),
-            within=PATIENCE, what="the sockets in the node's own network say that answers are owed",
-        )  # fmt: skip
+            within=PATIENCE,
+            what="the sockets in the node's own network say that answers are owed",
+        )
         live.send_signal(signal.SIGINT)
         # tcpdump gives packets on within a second or two, and at its end none that it still has.
         until_sync(

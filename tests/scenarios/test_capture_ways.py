@@ -76,8 +76,10 @@ def capturing(host: netlab.Host, *arguments: str) -> Iterator[subprocess.Popen[s
     """`nodegate capture` in the host, once it listens."""
     process = subprocess.Popen(
         ["ip", "netns", "exec", host.name, *NODEGATE, "capture", *arguments, "--json"],
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
     try:
         until_sync(lambda: host.sniffers() or process.poll() is not None, within=PATIENCE, what="it listens")
         yield process

@@ -84,8 +84,10 @@ async def test_the_high_availability_guide_verifies_and_consul_dns_drops_a_stopp
         addresses = {each.host.address for each in live}
         await until(
             lambda: set(machine.host.run("sh", "-c", dig).stdout.split()) == addresses,
-            within=PATIENCE, what=f"Consul DNS returns {addresses}", every=0.3,
-        )  # fmt: skip
+            within=PATIENCE,
+            what=f"Consul DNS returns {addresses}",
+            every=0.3,
+        )
 
     for machine in cluster.machines:
         output = await _until_exit_code(machine, listing, 0)
@@ -105,9 +107,17 @@ def _allow_dns(cluster: Cluster) -> None:
         (f"token/{ANONYMOUS}", {"Policies": [{"Name": "dns"}]}),
     ):
         done = cluster.machines[0].host.run(
-            "curl", "-sS", "--fail-with-body", "-X", "PUT", "-H", f"X-Consul-Token: {cluster.token}",
-            "-d", json.dumps(document), f"http://127.0.0.1:8500/v1/acl/{path}",
-        )  # fmt: skip
+            "curl",
+            "-sS",
+            "--fail-with-body",
+            "-X",
+            "PUT",
+            "-H",
+            f"X-Consul-Token: {cluster.token}",
+            "-d",
+            json.dumps(document),
+            f"http://127.0.0.1:8500/v1/acl/{path}",
+        )
         assert done.returncode == 0, done
 
 

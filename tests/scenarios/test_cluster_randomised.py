@@ -102,12 +102,27 @@ def registers(spare_url: str) -> list[Register]:
 
     return [
         Register("intent", intent, "nodes", of_node("n1", "intent")),
-        Register("weight", lambda n: (n % 250 + 1, "PATCH", "nodes/n1?wait=0", {"weight": n % 250 + 1}), "nodes", of_node("n1", "weight")),
+        Register(
+            "weight",
+            lambda n: (n % 250 + 1, "PATCH", "nodes/n1?wait=0", {"weight": n % 250 + 1}),
+            "nodes",
+            of_node("n1", "weight"),
+        ),
         Register("node", spare, "nodes", of_node("spare", "kind")),
         Register("ban", ban, "bans", lambda found: any(row["client"] == CLIENT for row in found["bans"])),
-        Register("policy", lambda n: (POLICY.format(n), "PUT", "policies/iri", {"toml": POLICY.format(n)}), "policies/iri", lambda found: found["toml"]),
-        Register("API key", lambda n: (n, "PATCH", "keys/valid", {"calls_per_day": n}), "keys/valid", lambda found: found["calls_per_day"]),
-    ]  # fmt: skip
+        Register(
+            "policy",
+            lambda n: (POLICY.format(n), "PUT", "policies/iri", {"toml": POLICY.format(n)}),
+            "policies/iri",
+            lambda found: found["toml"],
+        ),
+        Register(
+            "API key",
+            lambda n: (n, "PATCH", "keys/valid", {"calls_per_day": n}),
+            "keys/valid",
+            lambda found: found["calls_per_day"],
+        ),
+    ]
 
 
 class ConsulStore:
@@ -323,11 +338,22 @@ async def new_bed(store: str) -> AsyncIterator[Bed]:
             if store == "consul":
                 ports = Ports.free()
                 joins = [f"{host.address}:{ports.serf_lan}" for host in hosts]
-                config = {"bootstrap_expect": 3, "retry_join": joins, "retry_interval": "1s", "performance": {"raft_multiplier": 2}}  # fmt: skip
+                config = {
+                    "bootstrap_expect": 3,
+                    "retry_join": joins,
+                    "retry_interval": "1s",
+                    "performance": {"raft_multiplier": 2},
+                }
                 agents = [
-                    ConsulAgent(address=host.address, ports=ports, durable=True, config=config, prefix=("ip", "netns", "exec", host.name))
+                    ConsulAgent(
+                        address=host.address,
+                        ports=ports,
+                        durable=True,
+                        config=config,
+                        prefix=("ip", "netns", "exec", host.name),
+                    )
                     for host in hosts
-                ]  # fmt: skip
+                ]
                 for agent in agents:
                     stack.callback(agent.stop)
                 faults = ConsulStore(agents)
@@ -337,7 +363,11 @@ async def new_bed(store: str) -> AsyncIterator[Bed]:
                 server = stack.enter_context(ApiServer(host=net.address))
                 cluster = server.cluster()
                 faults = KubernetesStore(cluster)
-                outside.spawn("socat", "TCP-LISTEN:6443,fork,reuseaddr,nodelay,backlog=128", f"TCP:{net.address}:{server.port},nodelay")  # fmt: skip
+                outside.spawn(
+                    "socat",
+                    "TCP-LISTEN:6443,fork,reuseaddr,nodelay,backlog=128",
+                    f"TCP:{net.address}:{server.port},nodelay",
+                )
                 kubeconfig = cluster.kubeconfig_for(f"{outside.address}:6443")
                 table = f'[registry]\nurl = "{cluster.url}"\nkubeconfig = "{kubeconfig}"\n'
                 tables = {host.address: table for host in hosts}

@@ -41,9 +41,12 @@ async def test_a_reload_replaces_nodes_and_listeners_without_losing_a_request() 
             done = await gateway.cli("reload", "--json")
             assert done.code == 0, done.err
             assert set(done.json["changes"]) == {
-                f'gateway.health: none -> "{health}"', "mail.sender: changed",
-                "nodes.iri-1: removed", "nodes.iri-2: removed", "nodes.iri-3: added",
-            }  # fmt: skip
+                f'gateway.health: none -> "{health}"',
+                "mail.sender: changed",
+                "nodes.iri-1: removed",
+                "nodes.iri-2: removed",
+                "nodes.iri-3: added",
+            }
             assert await gateway.readyz() == 200
             async with aiohttp.ClientSession() as client, client.get(f"http://{health}/") as response:
                 assert response.status == 200

@@ -133,9 +133,14 @@ async def test_a_service_that_others_registered_serves_obeys_its_check_and_takes
         await lab.start(2)
         for number, node in enumerate(lab.nodes):
             agent.register(
-                "their-iri", f"their/{number}", Address="127.0.0.1", Port=port_of(node), Meta={"nodegate-kind": "iri"},
-                Check={"CheckID": f"c{number}", "TTL": "600s", "Status": "passing"}, Weights={"Passing": 7, "Warning": 1},
-            )  # fmt: skip
+                "their-iri",
+                f"their/{number}",
+                Address="127.0.0.1",
+                Port=port_of(node),
+                Meta={"nodegate-kind": "iri"},
+                Check={"CheckID": f"c{number}", "TTL": "600s", "Status": "passing"},
+                Weights={"Passing": 7, "Warning": 1},
+            )
         async with Gateway(toml=toml(agent)) as gateway:
             await gateway.until_serving("their-0", "their-1")
             assert {row["source"] for row in (await gateway.nodes()).values()} == {"service"}

@@ -51,9 +51,13 @@ def start_empty(servers: ConsulServers) -> None:
 
 def register(agent: ConsulAgent, port: int) -> None:
     agent.register(
-        "shop", "shop-1", Address="127.0.0.1", Port=port, Tags=["urlprefix-shop.example.org/"],
+        "shop",
+        "shop-1",
+        Address="127.0.0.1",
+        Port=port,
+        Tags=["urlprefix-shop.example.org/"],
         Check={"CheckID": "shop", "TTL": "600s", "Status": "passing"},
-    )  # fmt: skip
+    )
 
 
 async def lost_on_all(gateways: list[Gateway], *names: str) -> None:
@@ -61,7 +65,7 @@ async def lost_on_all(gateways: list[Gateway], *names: str) -> None:
         await gateway.until_status(
             lambda status: status["registry"]["ok"] and status["registry"]["lost"] == sorted(names),
             f"{names} are lost, and nothing else",
-        )  # fmt: skip
+        )
 
 
 async def test_servers_without_their_data_take_neither_nodes_nor_routes_along(servers: ConsulServers) -> None:

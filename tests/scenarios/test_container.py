@@ -162,7 +162,9 @@ def test_a_container_that_cannot_keep_its_state_says_so(image: Buildah, tmp_path
     volume = f"{tmp_path}:/var/lib/nodegate:ro"
     said = subprocess.run(
         image.command("run", "--isolation", "chroot", "--volume", volume, container, "--", "nodegate", "up"),
-        capture_output=True, text=True, check=False,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert said.returncode == 4
     assert "nodegate: state directory /var/lib/nodegate is on a read-only file system" in said.stderr

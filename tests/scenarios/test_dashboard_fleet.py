@@ -111,9 +111,11 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
             await expect(owner.page.get_by_role("heading", level=1)).to_have_text("My nodes")
     assert await stage.first.nodes() == {}
     await until(
-        lambda: len(re.findall("is registered and is waiting for approval", said(stage.told))) >= len(MEMBERS),
+        lambda: (
+            len(re.findall("is registered and is waiting for approval", said(stage.told))) >= len(MEMBERS)
+        ),
         what="the operator is told of both",
-    )  # fmt: skip
+    )
     friend, stranger = (node.url for node in stage.lab.nodes)
     async with stage.logged_in() as window:
         page = window.page

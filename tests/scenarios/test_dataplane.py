@@ -379,9 +379,13 @@ async def test_clients_cannot_forge_who_they_are(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
     forged = {
-        "X-Request-Id": "forged", "X-Forwarded-For": "192.0.2.66", "Forwarded": "for=192.0.2.66",
-        "X-Real-IP": "192.0.2.66", "X-Forwarded-Proto": "https", "X-Forwarded-Host": "forged",
-    }  # fmt: skip
+        "X-Request-Id": "forged",
+        "X-Forwarded-For": "192.0.2.66",
+        "Forwarded": "for=192.0.2.66",
+        "X-Real-IP": "192.0.2.66",
+        "X-Forwarded-Proto": "https",
+        "X-Forwarded-Host": "forged",
+    }
     async with rig.client() as client:
         response = await client.send(headers=forged)
     seen = node.requests[0].headers
@@ -888,9 +892,14 @@ async def test_a_killed_nodegate_leaves_haproxy_serving_and_the_next_one_adopts_
     rig = Rig()
     document = json.dumps({"gateway": {"listen": list(rig.settings.gateway.listen)}})
     parent = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", PARENT, document, str(rig.state),
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-    )  # fmt: skip
+        sys.executable,
+        "-c",
+        PARENT,
+        document,
+        str(rig.state),
+        stdin=asyncio.subprocess.PIPE,
+        stdout=asyncio.subprocess.PIPE,
+    )
     assert parent.stdout is not None
     assert b"started" in await parent.stdout.readline()
     said = await rig.ensure()

@@ -85,8 +85,11 @@ class Pair:
         ]
         return subprocess.run(
             [sys.executable, "-m", "nodegate", "doctor", *keys, *usual, "--ssh-port", str(port), *arguments],
-            capture_output=True, text=True, check=False, timeout=120,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=120,
+        )
 
     def results(self, *arguments: str, port: int = 22) -> dict[str, dict[str, Any]]:
         """Rule → its result on the audited host."""

@@ -115,9 +115,14 @@ async def test_the_guide_migrates_a_service_from_fabio_and_then_off_consul(
     fabio = await Node(name="fabio", answer=lambda _: http(table.encode())).start()
     services.nodes["fabio"] = fabio
     port = free_port()
-    guide = Page.read("guides/migrate-from-fabio.md").replace({
-        "*:9990": f"127.0.0.1:{port}", ":9990": f":{port}", ":9998": f":{fabio.port}", ":8500": f":{agent.ports.http}",
-    })  # fmt: skip
+    guide = Page.read("guides/migrate-from-fabio.md").replace(
+        {
+            "*:9990": f"127.0.0.1:{port}",
+            ":9990": f":{port}",
+            ":9998": f":{fabio.port}",
+            ":8500": f":{agent.ports.http}",
+        }
+    )
     (toml,) = guide.blocks("toml")
     (request,) = guide.section("Switch the clients").commands()
     (command,) = guide.section("Leave Consul").commands()
@@ -260,11 +265,19 @@ async def test_api_routes_speaks_fabios_form_and_the_token_is_never_shown(
         rows = await gateway.api("GET", "/api/routes")
         assert rows == [
             {
-                "service": "web", "host": "abc.example", "path": "/a", "src": "abc.example/a", "dst": place,
-                "opts": "strip=/a", "cmd": "route add", "rate1": 0, "pct99": 0, **wanted[place],
+                "service": "web",
+                "host": "abc.example",
+                "path": "/a",
+                "src": "abc.example/a",
+                "dst": place,
+                "opts": "strip=/a",
+                "cmd": "route add",
+                "rate1": 0,
+                "pct99": 0,
+                **wanted[place],
             }
             for place in sorted(wanted, reverse=True)
-        ]  # fmt: skip
+        ]
         raw = await text_of(gateway, "/api/routes?raw")
         first = f'route add web abc.example/a {places["web-1"]} weight 0.2500 tags "blue" opts "strip=/a"'
         assert first in raw.splitlines()
@@ -320,8 +333,11 @@ def registered(agent: ConsulAgent, document: str) -> None:
     file.write_text(document)
     done = subprocess.run(
         [agent.binary, "services", "register", f"-http-addr={agent.url}", str(file)],
-        check=False, capture_output=True, text=True, timeout=PATIENCE,
-    )  # fmt: skip
+        check=False,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+    )
     assert done.returncode == 0, done.stderr
 
 

@@ -331,9 +331,17 @@ async def test_a_node_that_dies_while_its_check_passes_costs_no_request(rig: Fab
 
 async def test_no_tag_of_one_service_touches_another(rig: FabioRig) -> None:
     bad = [
-        "urlprefix-/x weight=abc", "urlprefix-/x weight=30%", "urlprefix-", 'say "hi"', 'urlprefix-/q host="x"',
-        "urlprefix-/p[x", "urlprefix-[/bad", "urlprefix-:9000 proto=tcp", "urlprefix-/g proto=grpc", " urlprefix-/lead",
-    ]  # fmt: skip
+        "urlprefix-/x weight=abc",
+        "urlprefix-/x weight=30%",
+        "urlprefix-",
+        'say "hi"',
+        'urlprefix-/q host="x"',
+        "urlprefix-/p[x",
+        "urlprefix-[/bad",
+        "urlprefix-:9000 proto=tcp",
+        "urlprefix-/g proto=grpc",
+        " urlprefix-/lead",
+    ]
     found = await rig.serve({"bad-1": bad, "good-1": ["urlprefix-/good"]})
     assert (await rig.get("/good")).node == "good-1"
     assert (await rig.get("/lead")).node == "bad-1"
@@ -394,9 +402,13 @@ async def test_doubled_slashes_reach_the_node_where_they_change_no_route(rig: Fa
 async def test_forwarding_headers_are_ours_unless_the_sender_is_trusted(rig: FabioRig) -> None:
     await rig.serve({"web-1": ["urlprefix-/"]})
     claims = {
-        "X_Forwarded_For": "1.2.3.4", "X_Real_Ip": "1.2.3.4", "X_Forwarded_Proto": "https", "Forwarded": "for=1.2.3.4",
-        "X_Forwarded_Host": "evil", "X_Forwarded_Port": "1",
-    }  # fmt: skip
+        "X_Forwarded_For": "1.2.3.4",
+        "X_Real_Ip": "1.2.3.4",
+        "X_Forwarded_Proto": "https",
+        "Forwarded": "for=1.2.3.4",
+        "X_Forwarded_Host": "evil",
+        "X_Forwarded_Port": "1",
+    }
     sent = (await rig.get("abc.com:8080/", **claims)).sent
     assert sent["x-forwarded-for"] == sent["x-real-ip"] == "127.0.0.1"
     assert (sent["x-forwarded-proto"], sent["x-forwarded-host"], sent["x-forwarded-port"]) == (
@@ -413,10 +425,13 @@ async def test_a_trusted_proxys_word_is_kept_and_extended() -> None:
         await rig.serve({"web-1": ["urlprefix-/"]})
         sent = (
             await rig.get(
-                "abc.com/", X_Forwarded_For="1.2.3.4", X_Forwarded_Proto="https", Forwarded="for=1.2.3.4; proto=https",
+                "abc.com/",
+                X_Forwarded_For="1.2.3.4",
+                X_Forwarded_Proto="https",
+                Forwarded="for=1.2.3.4; proto=https",
                 X_Real_Ip="1.2.3.4",
             )
-        ).sent  # fmt: skip
+        ).sent
         assert sent["x-forwarded-for"] == "1.2.3.4, 127.0.0.1"
         assert (sent["x-real-ip"], sent["x-forwarded-proto"]) == ("1.2.3.4", "https")
         assert sent["forwarded"] == "for=1.2.3.4; proto=https; by=127.0.0.1; httpproto=http/1.1"
@@ -434,11 +449,15 @@ async def test_what_a_trusted_proxy_says_of_the_scheme_in_one_header_counts_for_
         for given, proto, scheme in (
             ({"X_Forwarded_Proto": "https"}, "https", "https"),
             ({"Forwarded": "for=1.2.3.4; proto=https"}, "https", "https"),
-            ({"Forwarded": 'for="[::1]";Proto="HTTPS";httpproto=http/1.1, for=1.2.3.4;proto=http'}, "https", "https"),
+            (
+                {"Forwarded": 'for="[::1]";Proto="HTTPS";httpproto=http/1.1, for=1.2.3.4;proto=http'},
+                "https",
+                "https",
+            ),
             ({"Forwarded": "for=1.2.3.4;httpproto=http/2"}, "http", None),
             ({"Forwarded": "for=1.2.3.4;proto=wss"}, "https", "wss"),
             ({}, "http", "http"),
-        ):  # fmt: skip
+        ):
             sent = (await rig.get("/", **given)).sent
             assert (given, sent["x-forwarded-proto"]) == (given, proto)
             assert scheme is None or f"proto={scheme}" in sent["forwarded"].replace('"', "").lower()

@@ -79,8 +79,11 @@ async def test_a_rate_is_applied_under_load_explained_and_taken_back_without_a_r
             assert "without a reload" in said.err
             answers = [await ask(gateway, BALANCES) for _ in range(4)]
             assert [(answer.status, answer.rule) for answer in answers] == [
-                (200, None), (200, None), (429, "rate"), (429, "rate"),
-            ]  # fmt: skip
+                (200, None),
+                (200, None),
+                (429, "rate"),
+                (429, "rate"),
+            ]
             await logged(gateway, answers[-1].id)
             refused = (await done(gateway, "why", answers[-1].id, "--json")).json
             assert refused["rule"] == "rate"

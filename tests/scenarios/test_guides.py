@@ -214,8 +214,10 @@ async def test_add_drain_and_remove_nodes() -> None:
         async with operating([first]) as operator:
             await operator.run(*commands)
             await operator.gateway.until_node(
-                "eu-3", lambda row: row["serving"] and (row["weight"], row["labels"]) == (50, {"region": "eu"}), "serves"
-            )  # fmt: skip
+                "eu-3",
+                lambda row: row["serving"] and (row["weight"], row["labels"]) == (50, {"region": "eu"}),
+                "serves",
+            )
             await operator.run(remove)
 
             async def is_removed() -> bool:
@@ -261,8 +263,12 @@ async def test_migrate_from_erpc(monkeypatch: pytest.MonkeyPatch) -> None:
         LabProvider(ethereum.url, terms) as provider,
     ):
         page = Page.read("guides/migrate-from-erpc.md").replace(
-            {NODE_URLS[0]: ethereum.url, NODE_URLS[1]: base.url, PROVIDER_URL: provider.url.removesuffix(f"/{terms.key}")}
-        )  # fmt: skip
+            {
+                NODE_URLS[0]: ethereum.url,
+                NODE_URLS[1]: base.url,
+                PROVIDER_URL: provider.url.removesuffix(f"/{terms.key}"),
+            }
+        )
         async with operating(toml=page.blocks("toml")[0]) as operator:
             operator.write("erpc.yaml", *page.blocks("yaml"))
             import_nodes, list_nodes, request = page.commands()

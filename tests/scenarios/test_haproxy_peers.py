@@ -140,7 +140,11 @@ async def test_a_rolling_upgrade_reaches_the_derived_certificate_without_a_split
             stack.push_async_callback(proxy.driver.stop)
             await proxy.driver.ensure(proxy.shape)
         # Gateway a is upgraded; then b is; then a learns of that.
-        for proxy, after in ((one, sharing("a", "b", "a")), (two, sharing("b", "a", "ab")), (one, sharing("a", "b", "ab"))):  # fmt: skip
+        for proxy, after in (
+            (one, sharing("a", "b", "a")),
+            (two, sharing("b", "a", "ab")),
+            (one, sharing("a", "b", "ab")),
+        ):
             proxy.share(after)
             await proxy.reload()
             for each in (one, two):

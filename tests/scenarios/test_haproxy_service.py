@@ -29,10 +29,17 @@ class Service:
     async def start(self) -> None:
         with (self._gateway.home / "haproxy.log").open("ab") as log:
             self.process = await asyncio.create_subprocess_exec(
-                *NODEGATE, "haproxy", "--config", str(self._gateway.config), "--state", str(self._gateway.state),
+                *NODEGATE,
+                "haproxy",
+                "--config",
+                str(self._gateway.config),
+                "--state",
+                str(self._gateway.state),
                 env={**os.environ, "NODEGATE_GATEWAY__LISTEN": self._gateway.listen},
-                stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log,
-            )  # fmt: skip
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
 
     async def stop(self) -> int:
         """As `systemctl stop` does."""

@@ -25,8 +25,12 @@ def words_on(config: Path, binary: Binary) -> str:
     """What HAProxy says when it reads that configuration."""
     done = subprocess.run(
         [binary.path, "-c", "-f", config],
-        env=binary.full_environment(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True,
-    )  # fmt: skip
+        env=binary.full_environment(),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=True,
+    )
     return done.stdout.strip()
 
 

@@ -230,8 +230,10 @@ async def test_nodes_behind_one_name_based_proxy_are_told_apart_by_name() -> Non
                 await served_by(stream, "again", *ids(lab.nodes))
             unharmed(stream.report())
             assert {node.id for node in lab.nodes if lab.node(node.id).requests[GET_NODE_INFO]} == {
-                "iri-1", "iri-2", "iri-3",
-            }  # fmt: skip
+                "iri-1",
+                "iri-2",
+                "iri-3",
+            }
 
 
 async def test_over_tls_the_name_in_the_handshake_and_in_the_header_are_the_nodes(tmp_path: Path) -> None:

@@ -70,9 +70,14 @@ class Provider:
     def encodings(request: web.Request) -> list[str]:
         in_json = json.dumps(KEY)[1:-1]
         return [
-            KEY, request.raw_path.split("/")[2], quote(KEY, safe=""), quote(request.raw_path.split("/")[2]),
-            in_json.replace("/", "\\/"), in_json.replace("&", "\\u0026"), KEY.replace("&", "&amp;"),
-        ]  # fmt: skip
+            KEY,
+            request.raw_path.split("/")[2],
+            quote(KEY, safe=""),
+            quote(request.raw_path.split("/")[2]),
+            in_json.replace("/", "\\/"),
+            in_json.replace("&", "\\u0026"),
+            KEY.replace("&", "&amp;"),
+        ]
 
     async def stream(self, request: web.Request) -> web.StreamResponse:
         """The key is cut at each of its positions, and the response ends with a part of it."""

@@ -83,9 +83,11 @@ async def test_changes_are_shared_and_refused_while_the_api_server_is_down(serve
         await ban(b, "192.0.2.9")
         await add_key(a, "acme")
         expected = {
-            "nodes": {"n1": "serve", "n2": "drain"}, "policy": await apply_policy(a, 7), "bans": {"192.0.2.9"},
+            "nodes": {"n1": "serve", "n2": "drain"},
+            "policy": await apply_policy(a, 7),
+            "bans": {"192.0.2.9"},
             "gateways": {"a", "b"},
-        }  # fmt: skip
+        }
         await until_state(expected, a, b)
 
         async def has_key() -> bool:

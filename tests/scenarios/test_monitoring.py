@@ -36,8 +36,11 @@ def asked_for() -> set[str]:
         if file.path.endswith(".json"):
             board = json.loads(file.text)
             texts += [target["expr"] for panel in board["panels"] for target in panel["targets"]]
-            texts += [query["query"]["query"].replace("(", " ").replace(",", " ")
-                      for query in board["templating"]["list"] if query["type"] == "query"]  # fmt: skip
+            texts += [
+                query["query"]["query"].replace("(", " ").replace(",", " ")
+                for query in board["templating"]["list"]
+                if query["type"] == "query"
+            ]
     return {name for text in texts for name in NAME.findall(text)}
 
 
@@ -54,9 +57,13 @@ async def prometheus(gateway: Gateway, home: Path) -> AsyncIterator[str]:
     address = f"127.0.0.1:{free_port()}"
     with (home / "log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
-            "prometheus", f"--config.file={home / 'prometheus.yml'}", f"--storage.tsdb.path={home / 'data'}",
-            f"--web.listen-address={address}", stdout=log, stderr=log,
-        )  # fmt: skip
+            "prometheus",
+            f"--config.file={home / 'prometheus.yml'}",
+            f"--storage.tsdb.path={home / 'data'}",
+            f"--web.listen-address={address}",
+            stdout=log,
+            stderr=log,
+        )
     try:
         yield f"http://{address}"
     finally:

@@ -37,9 +37,15 @@ async def typed(command: str, gateway: Gateway, *, check: bool = True) -> str:
     """The output of a guide's command, run in the gateway's directory."""
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     done = await asyncio.to_thread(
-        subprocess.run, ["bash", "-o", "pipefail", "-c", command], cwd=gateway.home, text=True, timeout=PATIENCE,
-        env={**os.environ, "PATH": path, "NODEGATE_STATE": str(gateway.state)}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-    )  # fmt: skip
+        subprocess.run,
+        ["bash", "-o", "pipefail", "-c", command],
+        cwd=gateway.home,
+        text=True,
+        timeout=PATIENCE,
+        env={**os.environ, "PATH": path, "NODEGATE_STATE": str(gateway.state)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+    )
     assert done.returncode == 0 or not check, f"{command}: {done.stdout}"
     return done.stdout
 
@@ -158,10 +164,17 @@ async def test_alerts_reach_email_slack_a_webhook_and_a_command(tmp_path: Path) 
     )
     with smtp, receiver() as web:
         async with Gateway() as gateway:
-            page = alerts_guide(gateway).section("Email, Slack, webhooks and commands").replace({
-                '"smtp.example.org:587"': f'"localhost:{smtp.port}"\ntls_ca = "{tmp_path}/ca.pem"',
-                "https://alerts.example.org": web.url, "/usr/local/bin/page": str(pager),
-            })  # fmt: skip
+            page = (
+                alerts_guide(gateway)
+                .section("Email, Slack, webhooks and commands")
+                .replace(
+                    {
+                        '"smtp.example.org:587"': f'"localhost:{smtp.port}"\ntls_ca = "{tmp_path}/ca.pem"',
+                        "https://alerts.example.org": web.url,
+                        "/usr/local/bin/page": str(pager),
+                    }
+                )
+            )
             *_, store_url, reload, test = alerts_guide(gateway).section("Telegram").commands()
             for name, secret in {
                 "mail-password": "password",
@@ -191,10 +204,16 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
     for folder in (etc, providers):
         folder.mkdir(parents=True)
     async with Gateway() as gateway:
-        page = Page.read("guides/prometheus-grafana.md").replace({
-            "sudo ": "", " -o prometheus": "", "/etc/": f"{tmp_path}/etc/", "/var/lib/": f"{tmp_path}/var/lib/",
-            "127.0.0.1:9780": gateway.admin, "127.0.0.1:9090": address,
-        })  # fmt: skip
+        page = Page.read("guides/prometheus-grafana.md").replace(
+            {
+                "sudo ": "",
+                " -o prometheus": "",
+                "/etc/": f"{tmp_path}/etc/",
+                "/var/lib/": f"{tmp_path}/var/lib/",
+                "127.0.0.1:9780": gateway.admin,
+                "127.0.0.1:9090": address,
+            }
+        )
         token, render, check, _restart = page.section("Configure Prometheus").commands()
         for command in (token, f"{render} --interval 1"):
             await typed(command, gateway)
@@ -202,8 +221,11 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
         config.write_text(config.read_text().replace("/etc/prometheus", str(etc)))
         assert "1 rule files found" in await typed(check, gateway)
         prometheus = await asyncio.create_subprocess_exec(
-            "prometheus", f"--config.file={config}", f"--storage.tsdb.path={tmp_path / 'data'}", f"--web.listen-address={address}"
-        )  # fmt: skip
+            "prometheus",
+            f"--config.file={config}",
+            f"--storage.tsdb.path={tmp_path / 'data'}",
+            f"--web.listen-address={address}",
+        )
         try:
             query, *expected = page.section("Verify").blocks("console")[0].splitlines()
 

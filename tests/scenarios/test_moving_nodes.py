@@ -134,8 +134,11 @@ async def test_what_was_wanted_survives_a_kill_of_nodegate_and_of_haproxy() -> N
             await gateway.until_serving("iri-1", "iri-4")
             rows = await gateway.nodes()
             assert {name: row["intent"] for name, row in rows.items()} == {
-                "iri-1": "serve", "iri-2": "drain", "iri-3": "drain", "iri-4": "serve",
-            }  # fmt: skip
+                "iri-1": "serve",
+                "iri-2": "drain",
+                "iri-3": "drain",
+                "iri-4": "serve",
+            }
             async with gateway.load() as stream:
                 await flowing(stream, 60)
             unharmed(stream.report())

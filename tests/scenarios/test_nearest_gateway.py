@@ -62,9 +62,17 @@ async def test_clients_get_the_nearest_gateway_that_serves(tmp_path: Path) -> No
 
     async def dig(network: str) -> str:
         process = await asyncio.create_subprocess_exec(
-            "dig", "+short", "+time=3", "+tries=1", f"+subnet={network}", "-p", str(port), "@127.0.0.1", HOST,
+            "dig",
+            "+short",
+            "+time=3",
+            "+tries=1",
+            f"+subnet={network}",
+            "-p",
+            str(port),
+            "@127.0.0.1",
+            HOST,
             stdout=asyncio.subprocess.PIPE,
-        )  # fmt: skip
+        )
         said, _ = await process.communicate()
         return said.decode().strip() if process.returncode == 0 else ""  # it prints its errors there, too
 
@@ -77,11 +85,27 @@ async def test_clients_get_the_nearest_gateway_that_serves(tmp_path: Path) -> No
             await near.until_serving(lab.nodes[0].id)
             await far.until_serving(lab.nodes[0].id)
             rendered = await run(
-                "render", "dns", "--host", HOST, "--nameserver", "ns1.example.org",
-                "--gateway", f"frankfurt={FRANKFURT}@50.1,8.7", "--gateway", f"virginia={VIRGINIA}@39.0,-77.5",
-                "--network", f"{OFFICE}=virginia", "--database", str(places(tmp_path / "places.mmdb")),
-                "--health-port", str(health), "--listen", f"127.0.0.1:{port}", "--output", str(tmp_path),
-            )  # fmt: skip
+                "render",
+                "dns",
+                "--host",
+                HOST,
+                "--nameserver",
+                "ns1.example.org",
+                "--gateway",
+                f"frankfurt={FRANKFURT}@50.1,8.7",
+                "--gateway",
+                f"virginia={VIRGINIA}@39.0,-77.5",
+                "--network",
+                f"{OFFICE}=virginia",
+                "--database",
+                str(places(tmp_path / "places.mmdb")),
+                "--health-port",
+                str(health),
+                "--listen",
+                f"127.0.0.1:{port}",
+                "--output",
+                str(tmp_path),
+            )
             assert rendered.code == 0, rendered.err
             nearest = {BERLIN: FRANKFURT, BOSTON: VIRGINIA, OFFICE: VIRGINIA, UNKNOWN: FRANKFURT}
             async with gdnsd(tmp_path):

@@ -97,8 +97,9 @@ async def test_the_gateway_is_told_who_dies_and_comes_back_also_when_it_was_away
             watch = ("neighbours", "watch", "--node", node.url, "-i", "0.3", "--grace", "3s")
             process = await asyncio.create_subprocess_exec(
                 *(*NODEGATE, *watch, "--tell", node.id, "--state", str(gateway.state)),
-                stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL,
-            )  # fmt: skip
+                stdout=asyncio.subprocess.DEVNULL,
+                stderr=asyncio.subprocess.DEVNULL,
+            )
 
             async def told(kind: str) -> list[dict[str, Any]]:
                 found = await gateway.api("GET", f"/api/v1/events?kind={kind}&node={node.id}")

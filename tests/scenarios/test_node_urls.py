@@ -84,9 +84,15 @@ async def test_a_provider_gets_its_query_and_its_websocket_url_and_the_key_stays
         Gateway(toml=AFFINE) as gateway,
     ):
         added = await gateway.cli(
-            "nodes", "add", f"http://{http}/rpc?network=eth&dkey={SECRET}", "--id", "paid", "--wait",
-            "-o", f"websocket_url=ws://{socket}/ws?dkey={SECRET}",
-        )  # fmt: skip
+            "nodes",
+            "add",
+            f"http://{http}/rpc?network=eth&dkey={SECRET}",
+            "--id",
+            "paid",
+            "--wait",
+            "-o",
+            f"websocket_url=ws://{socket}/ws?dkey={SECRET}",
+        )
         assert added.code == 0, added.err
         call = {"jsonrpc": "2.0", "id": 1, "method": "eth_gasPrice", "params": []}
         async with session.post(gateway.url, json=call) as response:

@@ -139,11 +139,22 @@ def test_nova_that_fails_half_way_leaves_the_file_and_the_next_run_completes(
     try:
         watch = subprocess.Popen(
             [
-                sys.executable, "-m", "nodegate", "openstack", "hosts", "--network", undercloud.network,
-                "--file", str(file), "--watch", "1",
+                sys.executable,
+                "-m",
+                "nodegate",
+                "openstack",
+                "hosts",
+                "--network",
+                undercloud.network,
+                "--file",
+                str(file),
+                "--watch",
+                "1",
             ],
-            env=os.environ | undercloud.rc | {"OS_API_TIMEOUT": "10"}, stderr=subprocess.PIPE, text=True,
-        )  # fmt: skip
+            env=os.environ | undercloud.rc | {"OS_API_TIMEOUT": "10"},
+            stderr=subprocess.PIPE,
+            text=True,
+        )
         assert watch.stderr is not None
         assert "keeping" in watch.stderr.readline()
         assert "does not respond" in watch.stderr.readline()
@@ -162,8 +173,12 @@ def test_the_resolver_finds_the_names_in_a_mounted_hosts_file(undercloud: Underc
     script = 'mount --bind "$1" /etc/hosts && "$2" -m nodegate openstack hosts --network "$3" && getent hosts compute10'
     done = subprocess.run(
         ["unshare", "-m", "bash", "-c", script, "inside", str(file), sys.executable, undercloud.network],
-        capture_output=True, text=True, check=False, env=os.environ | undercloud.rc, timeout=120,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+        env=os.environ | undercloud.rc,
+        timeout=120,
+    )
     assert done.returncode == 0, done.stderr
     assert done.stdout.split()[:2] == [f"{undercloud.subnet}.30", "compute10"]
 

@@ -103,10 +103,21 @@ def test_a_full_tenant_is_swept_and_nothing_of_anybody_else(
 
     shown = document(tenant.purge("--dry-run", "--json", state=tmp_path))
     assert shown["counts"] == {
-        "port-forwarding": 1, "floating-ip": 3, "trunk": 1, "route": 2, "router-interface": 2, "router": 2, "port": 9,
-        "subnet": 4, "network": 4, "rbac-policy": 1, "security-group": 3, "subnet-pool": 1, "address-scope": 1,
+        "port-forwarding": 1,
+        "floating-ip": 3,
+        "trunk": 1,
+        "route": 2,
+        "router-interface": 2,
+        "router": 2,
+        "port": 9,
+        "subnet": 4,
+        "network": 4,
+        "rbac-policy": 1,
+        "security-group": 3,
+        "subnet-pool": 1,
+        "address-scope": 1,
         "address-group": 1,
-    }  # fmt: skip
+    }
     assert tenant.left()["networks"] == 4, "a dry run deletes nothing"
 
     wrong = tenant.purge(state=tmp_path, said="another-project\n")

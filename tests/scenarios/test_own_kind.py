@@ -33,11 +33,23 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> str:
     """PYTHONPATH of a folder that has the examples' packages."""
     target = tmp_path_factory.mktemp("installed")
     subprocess.run(
-        [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-deps",
-         "--no-build-isolation", "--target", str(target),
-         str(EXAMPLES / "node-kind"), str(EXAMPLES / "node-source"), str(EXAMPLES / "alert-channel")],
+        [
+            sys.executable,
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--disable-pip-version-check",
+            "--no-deps",
+            "--no-build-isolation",
+            "--target",
+            str(target),
+            str(EXAMPLES / "node-kind"),
+            str(EXAMPLES / "node-source"),
+            str(EXAMPLES / "alert-channel"),
+        ],
         check=True,
-    )  # fmt: skip
+    )
     return os.pathsep.join(filter(None, [str(target), os.environ.get("PYTHONPATH", "")]))
 
 
@@ -59,10 +71,13 @@ async def counter(heights: list[int], branch: str = "a") -> tuple[web.AppRunner,
     app = web.Application()
     app.add_routes(
         [
-            web.get("/status", status), web.get("/numbers/{number}", number), web.get("/reset", status),
-            web.get("/inventory", inventory), web.get("/hashes/{height}", block_hash),
+            web.get("/status", status),
+            web.get("/numbers/{number}", number),
+            web.get("/reset", status),
+            web.get("/inventory", inventory),
+            web.get("/hashes/{height}", block_hash),
         ]
-    )  # fmt: skip
+    )
     runner = web.AppRunner(app)
     await runner.setup()
     port = free_port()

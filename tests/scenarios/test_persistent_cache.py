@@ -219,7 +219,12 @@ async def test_nothing_is_stored_that_is_not_final_or_could_be_a_fault() -> None
     }
     async with CacheRig(trust_single_node=True) as rig:
         node = await rig.chain_node()
-        for call in (block(FINALIZED + 1), receipt, rpc("debug_traceTransaction", hash_of(HEAD - 1, 0)), get_logs(FINALIZED, HEAD)):  # fmt: skip
+        for call in (
+            block(FINALIZED + 1),
+            receipt,
+            rpc("debug_traceTransaction", hash_of(HEAD - 1, 0)),
+            get_logs(FINALIZED, HEAD),
+        ):
             await reaching(rig, node, call)
         for method, (call, result) in faulty.items():
             node.faults[method] = lambda _, result=result: result
@@ -380,7 +385,10 @@ async def test_calls_over_a_websocket_use_the_cache() -> None:
 async def test_finalized_beacon_data_is_cached_in_each_format() -> None:
     def respond(request: Request) -> bytes:
         if request.headers.get("accept") == "application/octet-stream":
-            return http(bytes(range(256)) * 400, headers="Content-Type: application/octet-stream\r\nEth-Consensus-Version: fulu\r\n")  # fmt: skip
+            return http(
+                bytes(range(256)) * 400,
+                headers="Content-Type: application/octet-stream\r\nEth-Consensus-Version: fulu\r\n",
+            )
         document = {
             "finalized": "ff" not in request.path,
             "data": [] if "blobs" in request.path else {"at": request.path},

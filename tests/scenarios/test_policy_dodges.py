@@ -114,7 +114,11 @@ async def test_ipv4_clients_of_an_ipv6_listener_are_found_in_ipv4_networks() -> 
     toml = '[client]\nallowed = ["127.0.0.0/8"]\ndenied = ["127.0.0.9/32"]\n'
     async with PolicyRig(toml, gateway={"listen": [f"[::]:{port}"]}) as rig:
         await rig.serve()
-        for target, source, expected in (("127.0.0.1", "127.0.0.1", b"HTTP/1.1 200"), ("127.0.0.1", "127.0.0.9", b"network-denied"), ("::1", "::1", b"network-not-allowed")):  # fmt: skip
+        for target, source, expected in (
+            ("127.0.0.1", "127.0.0.1", b"HTTP/1.1 200"),
+            ("127.0.0.1", "127.0.0.9", b"network-denied"),
+            ("::1", "::1", b"network-not-allowed"),
+        ):
             reader, writer = await asyncio.open_connection(target, port, local_addr=(source, 0))
             writer.write(
                 b"POST / HTTP/1.1\r\nHost: x\r\nX-IOTA-API-Version: 1\r\nContent-Length: 25\r\n\r\n" + INFO
@@ -226,7 +230,13 @@ def literal(name: bytes, value: bytes) -> bytes:
 
 
 async def test_bodies_that_never_end_hold_few_buffers_of_one_connection() -> None:
-    fields = ((b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/"), (b":authority", b"x"), (b"x-iota-api-version", b"1"))  # fmt: skip
+    fields = (
+        (b":method", b"POST"),
+        (b":scheme", b"http"),
+        (b":path", b"/"),
+        (b":authority", b"x"),
+        (b"x-iota-api-version", b"1"),
+    )
     head = b"".join(literal(*field) for field in fields)
     async with PolicyRig("") as rig, rig.client() as client:
         await rig.serve()

@@ -109,10 +109,23 @@ async def test_a_client_is_treated_alike_whether_or_not_proxies_are_trusted(kind
     assert [status for status, *_ in answers[:2]] == [200, 200]
     assert "*" in [origin for _, _, origin in answers]
     assert lines[0] == {
-        "client": ME, "key": "-", "pool": "main", "kind": kind, "http": "POST", "path": "/",
-        "method": method, "class": "read", "lane": "read", "cost": 1, "verdict": "served", "rule": "-",
-        "reason": "-", "status": 200, "node": "one", "retries": "0",
-    }  # fmt: skip
+        "client": ME,
+        "key": "-",
+        "pool": "main",
+        "kind": kind,
+        "http": "POST",
+        "path": "/",
+        "method": method,
+        "class": "read",
+        "lane": "read",
+        "cost": 1,
+        "verdict": "served",
+        "rule": "-",
+        "reason": "-",
+        "status": 200,
+        "node": "one",
+        "retries": "0",
+    }
 
 
 async def test_a_dear_call_goes_into_its_own_lane() -> None:

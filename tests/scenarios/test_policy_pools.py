@@ -115,9 +115,13 @@ async def test_what_one_pools_document_opens_or_closes_stays_as_it_was_in_the_ot
         for name in ("getNodeInfo", "getTips", "getReport")
     }
     assert said == {
-        ("main", "getNodeInfo"): "", ("main", "getTips"): "", ("main", "getReport"): "method-unknown",
-        ("private", "getNodeInfo"): "", ("private", "getTips"): "method-denied", ("private", "getReport"): "",
-    }  # fmt: skip
+        ("main", "getNodeInfo"): "",
+        ("main", "getTips"): "",
+        ("main", "getReport"): "method-unknown",
+        ("private", "getNodeInfo"): "",
+        ("private", "getTips"): "method-denied",
+        ("private", "getReport"): "",
+    }
     asked = {
         pool: [json.loads(each.body)["command"] for each in nodes[pool].requests]
         for pool in ("main", "private")

@@ -182,8 +182,10 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
         await until(gone, what="the banned owner's node is gone")
         said = await gateway.cli("events", "--kind", "registered", "--kind", "registration", "--json")
         assert [(event["kind"], event["data"]["state"]) for event in said.json["events"]] == [
-            ("registered", "waiting"), ("registration", "approved"), ("registration", "banned"),
-        ]  # fmt: skip
+            ("registered", "waiting"),
+            ("registration", "approved"),
+            ("registration", "banned"),
+        ]
         count = len(mails.mails)
         await register(page, base, node.url, OWNER)  # the banned see what everybody sees, and get no mail
         assert "well" in await heading(page)

@@ -52,9 +52,13 @@ async def test_providers_serve_like_other_nodes_and_their_keys_are_seen_nowhere(
         assert said.code == 0, said.err
         assert TYPED not in said.out + said.err
         named = {
-            "id": "named", "kind": "evm", "url": f"https://eth.example.org:{second.port}/v3", "address": "127.0.0.1",
-            "headers": {"Authorization": "Bearer {key}"}, "key": f"file:{file}",
-        }  # fmt: skip
+            "id": "named",
+            "kind": "evm",
+            "url": f"https://eth.example.org:{second.port}/v3",
+            "address": "127.0.0.1",
+            "headers": {"Authorization": "Bearer {key}"},
+            "key": f"file:{file}",
+        }
         await gateway.api("POST", "/api/v1/nodes", named)
         await gateway.until_serving("typed", "named")
         pids = gateway.haproxy_pids

@@ -26,7 +26,7 @@ from support.publicnode import (
     pid_of,
     ssh_has_moved_and_root_is_refused,
     traffic_outlives_nodegate,
-)  # fmt: skip
+)
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(3600)]
 
@@ -55,8 +55,9 @@ def test_the_guide_makes_a_bare_host_a_public_node_and_another_one_its_partner(t
         _a_removed_administrator_is_gone_and_the_node_healed(bed)
         again = bed.provision("fleet.toml")
         assert {name: (host["outcome"], host["changes"]) for name, host in again.items()} == {
-            "node1": ("same", []), "node2": ("same", []),
-        }  # fmt: skip
+            "node1": ("same", []),
+            "node2": ("same", []),
+        }
         _partners_share_an_address(pair)
 
 
@@ -105,8 +106,13 @@ def _the_guide_is_true(bed: Bed) -> None:
     found = _audit(bed, doctor)
     assert found["fail"] <= {"haproxy-fixes"}  # fails once the newest package of HAProxy is some months old
     assert {
-        "node-runs", "node-answers", "gateway-runs", "gateway-answers", "upgrades", "kernel-network",
-    } <= found["pass"]  # fmt: skip
+        "node-runs",
+        "node-answers",
+        "gateway-runs",
+        "gateway-answers",
+        "upgrades",
+        "kernel-network",
+    } <= found["pass"]
     assert "is set" in bed.typed(password, "a password for the test\n").stdout
     page = "curl --silent --retry 9 --retry-connrefused --location http://127.0.0.1:9780/"
     assert "password" in bed.typed(f"{tunnel} & {page}; kill $!").stdout

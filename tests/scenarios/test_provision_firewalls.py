@@ -84,9 +84,14 @@ class Site:
 
     def nodegate(self, *arguments: str) -> Any:
         done = subprocess.run(
-            [sys.executable, "-m", "nodegate", *arguments, "--json"], cwd=self.folder, stdin=subprocess.DEVNULL,
-            capture_output=True, text=True, check=False, timeout=900,
-        )  # fmt: skip
+            [sys.executable, "-m", "nodegate", *arguments, "--json"],
+            cwd=self.folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=900,
+        )
         assert done.stdout, done.stderr
         return json.loads(done.stdout)["hosts"][0]
 
@@ -154,8 +159,11 @@ def test_the_owners_firewall_is_configured_rolled_back_and_survives_a_reboot(
     assert site.host.ssh("sudo", "whoami", port=SSH).stdout == "root\n"
     site.listen(PEER, OWNERS, UNLISTED)
     assert {client: site.open_ports(client, *PORTS) for client in site.clients} == {
-        "gateway": {SSH, API, PEER, OWNERS}, "public": {SSH, PEER, OWNERS}, "tor": {SSH}, "banned": set(),
-    }  # fmt: skip
+        "gateway": {SSH, API, PEER, OWNERS},
+        "public": {SSH, PEER, OWNERS},
+        "tor": {SSH},
+        "banned": set(),
+    }
     assert site.provision()["changes"] == []
     results = site.audit(SSH)
     print(*(f"{state:8}{rule:24}{reason}" for rule, (state, reason) in results.items()), sep="\n")

@@ -166,11 +166,25 @@ def router(host: netlab.Host, folder: Path) -> Iterator[Path]:
         assert done.returncode == 0, done.stderr
     with overlay(folder / "router", base()) as root:
         host.spawn(
-            "chroot", root, "dnsmasq", "--keep-in-foreground", "--log-facility=-", "--log-dhcp", "--conf-file=/dev/null",
-            "--user=root", "--pid-file=", "--no-resolv", "--no-hosts", "--interface=eth0", "--bind-interfaces",
-            "--enable-ra", f"--dhcp-range={first + 200},{first + 220},2m", f"--dhcp-range={PREFIX}100,{PREFIX}1ff,64,2m",
-            f"--address=/time.example/{host.address}", log=log,
-        )  # fmt: skip
+            "chroot",
+            root,
+            "dnsmasq",
+            "--keep-in-foreground",
+            "--log-facility=-",
+            "--log-dhcp",
+            "--conf-file=/dev/null",
+            "--user=root",
+            "--pid-file=",
+            "--no-resolv",
+            "--no-hosts",
+            "--interface=eth0",
+            "--bind-interfaces",
+            "--enable-ra",
+            f"--dhcp-range={first + 200},{first + 220},2m",
+            f"--dhcp-range={PREFIX}100,{PREFIX}1ff,64,2m",
+            f"--address=/time.example/{host.address}",
+            log=log,
+        )
         try:
             yield log
         finally:
@@ -286,9 +300,13 @@ def _starts_with_its_files_and_options(debian: hostlab.Debian, folder: Path, kin
     for name, text in FILES.items():
         (folder / name).write_text(text)
     drafted = draft(
-        address=debian.address, first_user="root", user="ops", key="ops", kind=kind,
+        address=debian.address,
+        first_user="root",
+        user="ops",
+        key="ops",
+        kind=kind,
         neighbours=PEERS if kind == "hornet" else (),
-    )  # fmt: skip
+    )
     document = drafted["fleet.toml"].partition("[gateway]")[0].replace('key = "ops"\n', "")
     texts, variables = written(folder, document)
     node = variables["nodehost_node"]

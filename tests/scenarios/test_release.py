@@ -41,8 +41,13 @@ def shell(script: str, folder: Path, **variables: str) -> str:
     """The output of a script that must succeed. The tools of the tests' environment are in its PATH."""
     environ = {**os.environ, "PATH": f"{TOOLS}:{os.environ['PATH']}", **variables}
     done = subprocess.run(
-        ["bash", "-e", "-o", "pipefail", "-c", script], cwd=folder, env=environ, capture_output=True, text=True, check=False
-    )  # fmt: skip
+        ["bash", "-e", "-o", "pipefail", "-c", script],
+        cwd=folder,
+        env=environ,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     assert done.returncode == 0, f"{script}: {done.stdout}{done.stderr}"
     return done.stdout
 

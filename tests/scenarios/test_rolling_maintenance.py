@@ -45,8 +45,12 @@ async def test_five_nodes_are_restarted_one_after_the_other_without_a_failed_req
                 await flowing(stream)
                 assert json.loads(await operator.run(f"{preview} --json"))["left"] == ids(lab.nodes)
                 assert json.loads(await operator.run(f"{roll} --json")) == {
-                    "done": ids(lab.nodes), "left": [], "drained": None, "skipped": [], "error": None,
-                }  # fmt: skip
+                    "done": ids(lab.nodes),
+                    "left": [],
+                    "drained": None,
+                    "skipped": [],
+                    "error": None,
+                }
                 await served_by(stream, *ids(lab.nodes))
                 remote = "root@127.0.0.1 apt-get install --yes geth && systemctl restart geth"
                 assert (gateway.home / "ssh.log").read_text().splitlines() == [remote] * 5

@@ -95,8 +95,10 @@ async def test_a_dead_node_is_replaced_and_the_replacement_goes_when_it_is_back(
         assert "3 healthy, 3 wanted" in said.out
         told = await stage.until_told("scaled", 3)
         assert [(row["data"]["action"], row["data"]["node"]) for row in told] == [
-            ("start", name), ("drain", name), ("stop", name),
-        ]  # fmt: skip
+            ("start", name),
+            ("drain", name),
+            ("stop", name),
+        ]
         assert {row["subject"] for row in told} == {"pool/main"}
         # Two, unless the machine was so busy that the first probes of the others took too long.
         assert re.fullmatch(f"pool main: {name} was started: [012] healthy nodes?, 3 wanted", told[0]["text"])

@@ -65,9 +65,17 @@ async def a_lab(count: int) -> AsyncIterator[Lab]:
 
 @asynccontextmanager
 async def gateways(
-    consul: ConsulAgent | None, names: str = "ab", *, lab: Lab | None = None, interval: float = 0.25, exchange: bool = False,
-    strict: bool = False, node: Node | None = None, tables: str = "", policy: str | None = None,
-) -> AsyncIterator[list[Gateway]]:  # fmt: skip
+    consul: ConsulAgent | None,
+    names: str = "ab",
+    *,
+    lab: Lab | None = None,
+    interval: float = 0.25,
+    exchange: bool = False,
+    strict: bool = False,
+    node: Node | None = None,
+    tables: str = "",
+    policy: str | None = None,
+) -> AsyncIterator[list[Gateway]]:
     """Gateways of one cluster, each of which knows all others. Without `consul` they keep the registry themselves. With
     `node` that is the only one; `tables` of the settings may have a {port}."""
     places = [f"127.0.0.1:{free_port()}" for _ in names]
@@ -78,9 +86,14 @@ async def gateways(
             more = f'exchange = "{place}"\n' if exchange or consul is None else ""
             more += 'secret_file = "secret"\n' if consul is None else ""
             toml = SETTINGS.format(
-                registry=registry, name=name, peers=free_port(), more=more, interval=interval,
-                tables=tables.format(port=free_port()), kind=node.kind if node else "iri",
-            )  # fmt: skip
+                registry=registry,
+                name=name,
+                peers=free_port(),
+                more=more,
+                interval=interval,
+                tables=tables.format(port=free_port()),
+                kind=node.kind if node else "iri",
+            )
             nodes = [node] if node else lab.nodes if lab else ()
             gateway = Gateway(nodes, toml=toml, strict=strict, policy=policy, start=False)
             (gateway.home / "secret").write_text("which all of them have\n")

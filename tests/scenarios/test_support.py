@@ -57,9 +57,16 @@ url = "https://own.example/in/{SECRETS["address"]}"
         (gateway.state / "passwd.log").symlink_to("/etc/passwd")
         bundle = tmp_path / "bundle.tar.gz"
         said = await run(
-            "support", "--state", str(gateway.state), "--config", str(gateway.config), "--output", str(bundle), "--json",
+            "support",
+            "--state",
+            str(gateway.state),
+            "--config",
+            str(gateway.config),
+            "--output",
+            str(bundle),
+            "--json",
             environ={"NODEGATE_ODD_TOKEN": SECRETS["environment"]},
-        )  # fmt: skip
+        )
         assert said.code == 0, said.err
     found = texts(bundle)
     everything = "\n".join(found.values())
@@ -73,8 +80,17 @@ url = "https://own.example/in/{SECRETS["address"]}"
         token,
     ]
     assert not [secret for secret in planted if secret in everything]
-    assert {"MANIFEST.json", "versions.json", "nodegate.toml", "daemon/status.json", "daemon/plan.json", "daemon/events.json",
-            "daemon/metrics.txt", "state/LISTING", "doctor.json"} <= set(found)  # fmt: skip
+    assert {
+        "MANIFEST.json",
+        "versions.json",
+        "nodegate.toml",
+        "daemon/status.json",
+        "daemon/plan.json",
+        "daemon/events.json",
+        "daemon/metrics.txt",
+        "state/LISTING",
+        "doctor.json",
+    } <= set(found)
     assert any(name.endswith("haproxy.cfg") for name in found)
     assert json.loads(found["daemon/status.json"])
     manifest = json.loads(found["MANIFEST.json"])

@@ -80,8 +80,18 @@ async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request
 
 async def test_who_sells_access_learns_of_a_request_what_other_nodes_do_but_not_where_it_comes_from() -> None:
     sold, place = await Node(name="sold").start(), "203.0.113.77"
-    told = ("CF-Connecting-IP", "CF-Connecting-IPv6", "True-Client-IP", "X-Client-IP", "X-Azure-ClientIP",
-            "X-Remote-Addr", "X-Original-Forwarded-For", "X-Forwarded-For", "X-Real-IP", "Forwarded")  # fmt: skip
+    told = (
+        "CF-Connecting-IP",
+        "CF-Connecting-IPv6",
+        "True-Client-IP",
+        "X-Client-IP",
+        "X-Azure-ClientIP",
+        "X-Remote-Addr",
+        "X-Original-Forwarded-For",
+        "X-Forwarded-For",
+        "X-Real-IP",
+        "Forwarded",
+    )
     try:
         async with Gateway(toml=QUICK) as gateway:
             url = f"http://127.0.0.1:{sold.port}/v1/0123456789abcdef0123456789abcdef"

@@ -46,9 +46,14 @@ async def test_clients_speak_http_1_and_2_over_tls(
                 await flowing(stream)
             unharmed(stream.report())
             process = await asyncio.create_subprocess_exec(
-                Path(sys.executable).with_name("node"), HTTP2_CLIENT, gateway.url, file, "20",
-                stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-            )  # fmt: skip
+                Path(sys.executable).with_name("node"),
+                HTTP2_CLIENT,
+                gateway.url,
+                file,
+                "20",
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+            )
             async with asyncio.timeout(PATIENCE):
                 out, err = await process.communicate()
             assert process.returncode == 0, err.decode()

@@ -82,14 +82,16 @@ def test_without_a_terminal_it_says_what_to_use_instead() -> None:
 
 
 def test_without_textual_it_says_how_to_install_it() -> None:
-    hidden = "import sys, importlib.abc\n" \
-        "class Hide(importlib.abc.MetaPathFinder):\n" \
-        "    def find_spec(self, name, path=None, target=None):\n" \
-        "        if name.split('.')[0] == 'textual': raise ModuleNotFoundError(name=name)\n" \
-        "sys.meta_path.insert(0, Hide())\n" \
-        "from nodegate.cli import main\n" \
-        "sys.argv[1:] = ['top']\n" \
-        "main()\n"  # fmt: skip
+    hidden = (
+        "import sys, importlib.abc\n"
+        "class Hide(importlib.abc.MetaPathFinder):\n"
+        "    def find_spec(self, name, path=None, target=None):\n"
+        "        if name.split('.')[0] == 'textual': raise ModuleNotFoundError(name=name)\n"
+        "sys.meta_path.insert(0, Hide())\n"
+        "from nodegate.cli import main\n"
+        "sys.argv[1:] = ['top']\n"
+        "main()\n"
+    )
     controller, terminal = pty.openpty()
     try:
         done = subprocess.run(

@@ -44,14 +44,24 @@ class AcmeServer:
         others = ("-http01", "", "-https01", "", "-tlsalpn01", "", "-management", "127.0.0.1:8055")
         self.host.spawn("pebble-challtestsrv", *names, *others, log=self.folder / "names.log")
         settings = {
-            "listenAddress": f"{self.host.address}:{PORT}", "managementListenAddress": f"127.0.0.1:{ROOTS}",
-            "certificate": str(own), "privateKey": str(own), "httpPort": 80, "tlsPort": 443, "ocspResponderURL": "",
-        }  # fmt: skip
+            "listenAddress": f"{self.host.address}:{PORT}",
+            "managementListenAddress": f"127.0.0.1:{ROOTS}",
+            "certificate": str(own),
+            "privateKey": str(own),
+            "httpPort": 80,
+            "tlsPort": 443,
+            "ocspResponderURL": "",
+        }
         (self.folder / "pebble.json").write_text(json.dumps({"pebble": settings}))
         self.host.spawn(
-            "pebble", "-config", self.folder / "pebble.json", "-dnsserver", "127.0.0.1:8053",
-            log=self.folder / "pebble.log", environ={"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"},
-        )  # fmt: skip
+            "pebble",
+            "-config",
+            self.folder / "pebble.json",
+            "-dnsserver",
+            "127.0.0.1:8053",
+            log=self.folder / "pebble.log",
+            environ={"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"},
+        )
         until_sync(lambda: self._root().returncode == 0, what="the ACME server answers", every=0.1)
 
     def be_asked_by(self, debian: Debian) -> None:

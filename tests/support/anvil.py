@@ -60,8 +60,10 @@ class Anvil:
         """Start it on its port, from the first block on, and wait until it answers."""
         self.process = await asyncio.create_subprocess_exec(
             *self.command(),
-            stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL,
-        )  # fmt: skip
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
         try:
             await until(self._answers, what=f"{self.id} answers")
         except BaseException:
@@ -163,9 +165,12 @@ async def ask(peer: Anvil, calls: Sequence[tuple[object, ...]]) -> None:
 async def cast(*arguments: str) -> Any:
     """What cast prints as JSON; it ends well."""
     process = await asyncio.create_subprocess_exec(
-        _FOUNDRY / "cast-linux-amd64" / "bin" / "cast", *arguments, "--json",
-        stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
+        _FOUNDRY / "cast-linux-amd64" / "bin" / "cast",
+        *arguments,
+        "--json",
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
     out, err = await asyncio.wait_for(process.communicate(), PATIENCE)
     assert process.returncode == 0, err.decode()
     return json.loads(out)

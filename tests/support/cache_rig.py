@@ -222,13 +222,18 @@ def facts_of(settings: Any, nodes: Collection[model.Node], consensus: Consensus)
         name: NodeHealth(node_id=name, status=model.Status.UP, since=now, height=HEAD) for name in names
     }
     observations = {
-        name: model.Observation(node_id=name, at=now, duration=Seconds(0), latency=Seconds(0), outcome=model.Reading(height=HEAD))
+        name: model.Observation(
+            node_id=name, at=now, duration=Seconds(0), latency=Seconds(0), outcome=model.Reading(height=HEAD)
+        )
         for name in names
-    }  # fmt: skip
+    }
     return ReconcileFacts(
-        now=now, settings=settings, inventory=model.Inventory(nodes=tuple(nodes), index=0, read_at=now), observations=observations,
+        now=now,
+        settings=settings,
+        inventory=model.Inventory(nodes=tuple(nodes), index=0, read_at=now),
+        observations=observations,
         judgement=FleetHealth(verdicts=health, pools={"main": PoolView(pool="main", consensus=consensus)}),
-    )  # fmt: skip
+    )
 
 
 def block(number: int, id: object = 1) -> dict[str, Any]:

@@ -139,9 +139,16 @@ class Traffic:
         return Connection(client, self.port, server, server_port, seq, ack, self.packets)
 
     def exchange(
-        self, client: str, calls: Sequence[Call], *, start: float = 1000.0, server: str = "192.0.2.1",
-        between: float = 0.005, close: bool = True, name: Callable[[Call], str] | None = None,
-    ) -> float:  # fmt: skip
+        self,
+        client: str,
+        calls: Sequence[Call],
+        *,
+        start: float = 1000.0,
+        server: str = "192.0.2.1",
+        between: float = 0.005,
+        close: bool = True,
+        name: Callable[[Call], str] | None = None,
+    ) -> float:
         """A client's connection with one call after the other; a call without an answer is the last."""
         line = self.connection(client, server=server)
         line.open(start)
@@ -189,9 +196,14 @@ def ethernet(packet: bytes, *tags: int) -> bytes:
 
 
 def pcap(
-    packets: Iterable[Packet], *, link: int = 1, wrap: Callable[[bytes], bytes] = ethernet, order: str = "<",
-    nanoseconds: bool = False, snaplen: int = 262144,
-) -> bytes:  # fmt: skip
+    packets: Iterable[Packet],
+    *,
+    link: int = 1,
+    wrap: Callable[[bytes], bytes] = ethernet,
+    order: str = "<",
+    nanoseconds: bool = False,
+    snaplen: int = 262144,
+) -> bytes:
     """A classic capture file."""
     magic, unit = (0xA1B23C4D, 1e9) if nanoseconds else (0xA1B2C3D4, 1e6)
     parts = [struct.pack(order + "IHHiIII", magic, 2, 4, 0, 0, snaplen, link)]
@@ -205,9 +217,13 @@ def pcap(
 
 
 def pcapng(
-    packets: Iterable[Packet], *, link: int = 1, wrap: Callable[[bytes], bytes] = ethernet, order: str = "<",
+    packets: Iterable[Packet],
+    *,
+    link: int = 1,
+    wrap: Callable[[bytes], bytes] = ethernet,
+    order: str = "<",
     resolution: int | None = None,
-) -> bytes:  # fmt: skip
+) -> bytes:
     """A capture in the newer format; `resolution` is the power of ten of its clock, None: not said (6)."""
     options = b"" if resolution is None else struct.pack(order + "HHBxxxHH", 9, 1, resolution, 0, 0)
     parts = [

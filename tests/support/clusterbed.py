@@ -243,9 +243,14 @@ def _configure(machine: Machine, net: Net, key: str, authority: Authority, token
     for name in ("cert.pem", "key.pem"):
         (tls / name).write_text(both)
     host = ConsulHost(
-        node=f"c{machine.number}", bind=machine.host.address, join=[host.address for host in net.hosts], key=key,
-        servers=3, tls=str(tls), data=str(machine.folder / "data"),
-    )  # fmt: skip
+        node=f"c{machine.number}",
+        bind=machine.host.address,
+        join=[host.address for host in net.hosts],
+        key=key,
+        servers=3,
+        tls=str(tls),
+        data=str(machine.folder / "data"),
+    )
     for file in render_consul(host):
         (machine.folder / file.path).write_text(file.text)
     tokens = {"acl": {"tokens": {"master": token, "agent": token}}, "retry_interval": "1s"}

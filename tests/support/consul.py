@@ -123,9 +123,19 @@ class ConsulAgent:
         mode = () if self.durable else ("-dev",)
         with (self.home / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [*self.prefix, str(self.binary), "agent", *mode, "-config-file", str(self.home / "agent.json")],
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-            )  # fmt: skip
+                [
+                    *self.prefix,
+                    str(self.binary),
+                    "agent",
+                    *mode,
+                    "-config-file",
+                    str(self.home / "agent.json"),
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
 
     def start(self, *, ready: bool = True) -> None:
         """Start, or start again on the same ports and data; with `ready` wait until it serves."""
@@ -202,8 +212,13 @@ class ConsulAgent:
             "advertise_addr": self.address,
             "client_addr": self.address,
             "ports": {
-                "http": ports.http, "dns": ports.dns, "server": ports.server, "serf_lan": ports.serf_lan,
-                "serf_wan": ports.serf_wan, "grpc": -1, "https": ports.https if self.tls else -1,
+                "http": ports.http,
+                "dns": ports.dns,
+                "server": ports.server,
+                "serf_lan": ports.serf_lan,
+                "serf_wan": ports.serf_wan,
+                "grpc": -1,
+                "https": ports.https if self.tls else -1,
             },
             "disable_update_check": True,
             "enable_script_checks": True,
@@ -211,7 +226,7 @@ class ConsulAgent:
             "log_level": "warn",
             "performance": {"raft_multiplier": 1},
             "limits": {"http_max_conns_per_client": 200},
-        }  # fmt: skip
+        }
         if self.durable:
             document |= {"server": True, "bootstrap_expect": 1, "data_dir": str(self.home / "data")}
         if self.acl:
@@ -219,8 +234,10 @@ class ConsulAgent:
             document["acl"] = {"enabled": True, "default_policy": "deny", "tokens": tokens}
         if self.tls:
             document |= {
-                "ca_file": str(self.tls.ca), "cert_file": str(self.tls.certificate), "key_file": str(self.tls.key),
-            }  # fmt: skip
+                "ca_file": str(self.tls.ca),
+                "cert_file": str(self.tls.certificate),
+                "key_file": str(self.tls.key),
+            }
         return document | self.config
 
     # The API

@@ -196,9 +196,13 @@ def call(command: str, **more: Any) -> bytes:
 def server(node: Node, pool: str = "main", **more: Any) -> Server:
     """`node` as a ready server."""
     values = {
-        "backend": f"pool_{pool}", "name": node.name, "address": "127.0.0.1", "port": node.port,
-        "weight": 100, "state": ServerState.READY,
-    }  # fmt: skip
+        "backend": f"pool_{pool}",
+        "name": node.name,
+        "address": "127.0.0.1",
+        "port": node.port,
+        "weight": 100,
+        "state": ServerState.READY,
+    }
     return Server(**(values | more))
 
 

@@ -40,9 +40,13 @@ def _fetch(folder: Path, package: str, release: str) -> str:
     (work / "sources.list").write_text(f"deb [signed-by={KEYRING}] {uri} {release} main\n")
     (work / "status").touch()  # nothing is installed there: apt has to name all libraries
     options = [
-        f"Dir::Etc::sourcelist={work}/sources.list", "Dir::Etc::sourceparts=-", f"Dir::State::lists={work}/lists",
-        f"Dir::State::status={work}/status", f"Dir::Cache={work}/cache", "APT::Sandbox::User=root",
-    ]  # fmt: skip
+        f"Dir::Etc::sourcelist={work}/sources.list",
+        "Dir::Etc::sourceparts=-",
+        f"Dir::State::lists={work}/lists",
+        f"Dir::State::status={work}/status",
+        f"Dir::Cache={work}/cache",
+        "APT::Sandbox::User=root",
+    ]
     apt = ["apt-get", "-qq", *(word for option in options for word in ("-o", option))]
     fetch = [*apt, "install", "--yes", "--no-install-recommends", "--download-only", package]
     draft = folder / "root.new"

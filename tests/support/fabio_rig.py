@@ -33,9 +33,16 @@ def instance(
 ) -> Instance:
     """One instance `SERVICE-NUMBER` with a passing check."""
     return Instance(
-        service=service, id=f"{service}-{number}", node="consul-1", address=more.pop("address", "127.0.0.1"),
-        port=port, tags=tags, checks=tuple(checks), datacenter=more.pop("datacenter", "dc1"), **more,
-    )  # fmt: skip
+        service=service,
+        id=f"{service}-{number}",
+        node="consul-1",
+        address=more.pop("address", "127.0.0.1"),
+        port=port,
+        tags=tags,
+        checks=tuple(checks),
+        datacenter=more.pop("datacenter", "dc1"),
+        **more,
+    )
 
 
 def shared(found: CatalogNodes, down: Sequence[str] = ()) -> SharedRoutes:
@@ -70,12 +77,15 @@ class FabioRig(Rig):
         self.shape = self.driver.static_config(pools, {}, self.guarded, plan.routes)
         self.wanted = {
             (f"pool_{node.pool}", node.id): Server(
-                backend=f"pool_{node.pool}", name=node.id, address="127.0.0.1",
-                port=self.running[node.id].port, weight=node.weight,
+                backend=f"pool_{node.pool}",
+                name=node.id,
+                address="127.0.0.1",
+                port=self.running[node.id].port,
+                weight=node.weight,
                 state=ServerState.MAINT if node.id in down else ServerState.READY,
             )
             for node in plan.inventory.nodes
-        }  # fmt: skip
+        }
         if before.config_hash != self.shape.config_hash:
             self.reloads += 1
             refused = await self.reload()

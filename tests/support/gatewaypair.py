@@ -153,8 +153,14 @@ def become_a_pair(bed: Bed, consul: Path) -> Pair:
 
     (folder / "server").mkdir()
     host = ConsulHost(
-        node="server", bind=server.address, join=(server.address,), key=GOSSIP, servers=1, data=str(folder / "data"), tls=None,
-    )  # fmt: skip
+        node="server",
+        bind=server.address,
+        join=(server.address,),
+        key=GOSSIP,
+        servers=1,
+        data=str(folder / "data"),
+        tls=None,
+    )
     for file in render_consul(host):
         (folder / "server" / file.path).write_text(file.text)
     (folder / "server" / "token.hcl").write_text(f'acl {{ tokens {{ master = "{MASTER}" }} }}\n')

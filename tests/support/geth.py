@@ -38,9 +38,21 @@ class Geth(Anvil):
     def command(self) -> Sequence[str]:
         assert BINARY is not None
         return (
-            BINARY, "--dev", "--datadir", self._data.name, "--ipcdisable", "--port", "0", "--authrpc.port", "0",
-            "--http", "--http.port", str(self.port), "--http.api", "eth,net,web3,debug,txpool",
-        )  # fmt: skip
+            BINARY,
+            "--dev",
+            "--datadir",
+            self._data.name,
+            "--ipcdisable",
+            "--port",
+            "0",
+            "--authrpc.port",
+            "0",
+            "--http",
+            "--http.port",
+            str(self.port),
+            "--http.api",
+            "eth,net,web3,debug,txpool",
+        )
 
 
 async def console(url: str, expression: str) -> Any:

@@ -43,11 +43,20 @@ def _make_base(place: Path, suite: str, packages: tuple[str, ...]) -> None:
     shutil.rmtree(part, ignore_errors=True)
     CACHE.mkdir(parents=True, exist_ok=True)
     run(
-        "mmdebstrap", "--variant=minbase", "--dpkgopt=force-unsafe-io", "--dpkgopt=path-exclude=/usr/share/man/*",
-        "--dpkgopt=path-exclude=/usr/share/doc/*", "--dpkgopt=path-exclude=/usr/share/locale/*",
+        "mmdebstrap",
+        "--variant=minbase",
+        "--dpkgopt=force-unsafe-io",
+        "--dpkgopt=path-exclude=/usr/share/man/*",
+        "--dpkgopt=path-exclude=/usr/share/doc/*",
+        "--dpkgopt=path-exclude=/usr/share/locale/*",
         "--essential-hook=mkdir -p $1/usr/share/man/man1",  # Java's packages link pages into it
-        f"--include={','.join(packages)}", "--format=directory", suite, str(part), *mirror(), timeout=900,
-    )  # fmt: skip
+        f"--include={','.join(packages)}",
+        "--format=directory",
+        suite,
+        str(part),
+        *mirror(),
+        timeout=900,
+    )
     run("chroot", str(part), "useradd", "-m", "-s", "/bin/bash", USER)
     (part / "etc/hostname").unlink(missing_ok=True)
     (part / "etc/machine-id").write_text("")

@@ -57,20 +57,41 @@ class Debian:
     def ssh_options(self, port: int = 22, key: Path | None = None) -> list[str]:
         """Options for ssh (and Ansible's `ssh_args`): the key, no questions, no known hosts."""
         return [
-            "-i", str(key or self.key), "-p", str(port), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
-            "-o", "BatchMode=yes", "-o", "LogLevel=ERROR", "-o", "ConnectTimeout=20",
-        ]  # fmt: skip
+            "-i",
+            str(key or self.key),
+            "-p",
+            str(port),
+            "-o",
+            "StrictHostKeyChecking=no",
+            "-o",
+            "UserKnownHostsFile=/dev/null",
+            "-o",
+            "BatchMode=yes",
+            "-o",
+            "LogLevel=ERROR",
+            "-o",
+            "ConnectTimeout=20",
+        ]
 
     def ssh(
-        self, *command: str, user: str = USER, port: int = 22, key: Path | None = None, text: str | None = None,
+        self,
+        *command: str,
+        user: str = USER,
+        port: int = 22,
+        key: Path | None = None,
+        text: str | None = None,
         timeout: float = PATIENCE,
-    ) -> subprocess.CompletedProcess[str]:  # fmt: skip
+    ) -> subprocess.CompletedProcess[str]:
         """Run a command over SSH, with `text` as its input; `key` None: the host's own."""
         return subprocess.run(
             ["ssh", *self.ssh_options(port, key), f"{user}@{self.address}", *command],
-            input=text, stdin=subprocess.DEVNULL if text is None else None,
-            capture_output=True, text=True, check=False, timeout=timeout,
-        )  # fmt: skip
+            input=text,
+            stdin=subprocess.DEVNULL if text is None else None,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=timeout,
+        )
 
     def inside(
         self, *command: str, text: str | None = None, timeout: float = PATIENCE
@@ -79,9 +100,13 @@ class Debian:
         words = [f"{name}={value}" for name, value in ENVIRON.items()]
         return subprocess.run(
             ["nsenter", "-t", str(self.leader), "-a", "-r", "--", "env", "-i", *words, *command],
-            input=text, stdin=subprocess.DEVNULL if text is None else None,
-            capture_output=True, text=True, check=False, timeout=timeout,
-        )  # fmt: skip
+            input=text,
+            stdin=subprocess.DEVNULL if text is None else None,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=timeout,
+        )
 
     def must(self, *command: str, text: str | None = None) -> str:
         """`inside`, and the output; fails the test when the command fails."""
@@ -173,12 +198,31 @@ def _booted(root: Path, net: netlab.Host) -> Iterator[int]:
     """Boot `root` in the namespace; gives its PID 1, and powers it off."""
     with _own_cgroup(net.name) as prefix, (root.parent / "console.log").open("wb") as console:
         process = subprocess.Popen(
-            [*prefix, "systemd-nspawn", "-q", "-D", str(root), "-M", net.name, "--register=no", "--keep-unit",
-             f"--network-namespace-path=/run/netns/{net.name}", "--capability=CAP_NET_ADMIN", "--resolv-conf=off",
-             "--console=pipe", "--boot"],
-            stdin=subprocess.DEVNULL, stdout=console, stderr=console, start_new_session=True,
-            env={**os.environ, "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"},  # the kernel's settings of its own network
-        )  # fmt: skip
+            [
+                *prefix,
+                "systemd-nspawn",
+                "-q",
+                "-D",
+                str(root),
+                "-M",
+                net.name,
+                "--register=no",
+                "--keep-unit",
+                f"--network-namespace-path=/run/netns/{net.name}",
+                "--capability=CAP_NET_ADMIN",
+                "--resolv-conf=off",
+                "--console=pipe",
+                "--boot",
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=console,
+            stderr=console,
+            start_new_session=True,
+            env={
+                **os.environ,
+                "SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network",
+            },  # the kernel's settings of its own network
+        )
         leader = 0
         try:
             leader = until_sync(lambda: _child(process), within=BOOT, what=f"PID 1 of {net.name}")

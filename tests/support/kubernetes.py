@@ -79,13 +79,21 @@ class ApiServer:
             return
         pem = self.folder / "server.pem"
         process = self.process = self._spawn(
-            self._binaries[0], f"--bind-address={self.host}", f"--secure-port={self.port}",
-            f"--advertise-address={self.host}", "--endpoint-reconciler-type=none", f"--etcd-servers={self._etcd_url}",
-            f"--tls-cert-file={pem}", f"--tls-private-key-file={pem}", "--authorization-mode=RBAC",
-            f"--token-auth-file={self.folder / 'tokens.csv'}", "--service-cluster-ip-range=10.96.0.0/24",
-            f"--service-account-issuer=https://{SERVER_NAME}", f"--service-account-key-file={pem}",
+            self._binaries[0],
+            f"--bind-address={self.host}",
+            f"--secure-port={self.port}",
+            f"--advertise-address={self.host}",
+            "--endpoint-reconciler-type=none",
+            f"--etcd-servers={self._etcd_url}",
+            f"--tls-cert-file={pem}",
+            f"--tls-private-key-file={pem}",
+            "--authorization-mode=RBAC",
+            f"--token-auth-file={self.folder / 'tokens.csv'}",
+            "--service-cluster-ip-range=10.96.0.0/24",
+            f"--service-account-issuer=https://{SERVER_NAME}",
+            f"--service-account-key-file={pem}",
             f"--service-account-signing-key-file={pem}",
-        )  # fmt: skip
+        )
 
         def ready() -> bool:
             assert process.poll() is None, (self.folder / "log").read_text()[-3000:]
@@ -211,9 +219,11 @@ class KubernetesCluster:
             "tls-server-name": SERVER_NAME,
         }
         document = {
-            "current-context": "test", "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            "clusters": [{"name": "test", "cluster": cluster}], "users": [{"name": "test", "user": {"token": self.token}}],
-        }  # fmt: skip
+            "current-context": "test",
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": self.token}}],
+        }
         path = self.server.folder / f"{self.name}-{address}.kubeconfig"
         path.write_text(json.dumps(document))
         return path

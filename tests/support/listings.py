@@ -57,10 +57,11 @@ async def kubernetes_api(folder: Path) -> AsyncIterator[KubernetesApi]:
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     (folder / "token").write_text("first\n")
     config = {
-        "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u"}}],
+        "current-context": "c",
+        "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u"}}],
         "clusters": [{"name": "k", "cluster": {"server": f"http://127.0.0.1:{runner.addresses[0][1]}"}}],
         "users": [{"name": "u", "user": {"tokenFile": "token"}}],
-    }  # fmt: skip
+    }
     (folder / "kubeconfig").write_text(json.dumps(config))
     yield api
     await runner.cleanup()
@@ -117,11 +118,15 @@ class NameServer:
 
     def __init__(self) -> None:
         self.records: dict[tuple[str, str], list[str]] = {
-            ("rpc.example.", "SRV"): ["0 50 8545 geth-0.example.", "0 50 8545 geth-1.example.", "5 10 9545 spare.example."],
+            ("rpc.example.", "SRV"): [
+                "0 50 8545 geth-0.example.",
+                "0 50 8545 geth-1.example.",
+                "5 10 9545 spare.example.",
+            ],
             ("geth-0.example.", "A"): ["192.0.2.1"],
             ("geth-1.example.", "A"): ["192.0.2.2"],
             ("spare.example.", "AAAA"): ["2001:db8::3"],
-        }  # fmt: skip
+        }
 
     async def answer(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while size := await reader.read(2):

@@ -65,9 +65,22 @@ class HostLab:
         self._log = folder / f"{host.name}-lab.log"
         base = 24265 if public else NODES
         self._process = host.spawn(
-            sys.executable, "-m", "nodegate", "lab", "nodes", "--count", str(count), "--base-port", str(base),
-            "--interval", "0.5", "--control", "0", "--json", log=self._log,
-        )  # fmt: skip
+            sys.executable,
+            "-m",
+            "nodegate",
+            "lab",
+            "nodes",
+            "--count",
+            str(count),
+            "--base-port",
+            str(base),
+            "--interval",
+            "0.5",
+            "--control",
+            "0",
+            "--json",
+            log=self._log,
+        )
         place = host.address if public else "127.0.0.1"
         self.urls = [f"http://{place}:{NODES + number}" for number in range(count)]
         self.relays = [self._relay(number) for number in range(count)] if public else []
@@ -147,8 +160,9 @@ async def flows(seen: Watching, count: int = 20, *, within: float = 20.0) -> Non
         goal, failed = seen.answered + count, len(seen.failed)
         await until(
             lambda: seen.answered >= goal or len(seen.failed) > failed,  # noqa: B023 -- asked at once
-            within=within, what=f"{count} answers in a row; {seen.kinds()}",
-        )  # fmt: skip
+            within=within,
+            what=f"{count} answers in a row; {seen.kinds()}",
+        )
         if len(seen.failed) == failed:
             return
 
@@ -163,10 +177,14 @@ class Keepalived:
         self.host = host
         self._shared = net.shared
         vrrp = Vrrp(
-            addresses=(f"{net.shared}/24",), interface="eth0", own=host.address, priority=priority,
+            addresses=(f"{net.shared}/24",),
+            interface="eth0",
+            own=host.address,
+            priority=priority,
             peers=tuple(other.address for other in net.hosts if other is not host),
-            health=f"127.0.0.1:{HEALTH}", **options,
-        )  # fmt: skip
+            health=f"127.0.0.1:{HEALTH}",
+            **options,
+        )
         for file in render_keepalived(vrrp, directory=str(self.home)):
             path = self.home / Path(file.path).name
             path.write_text(file.text)
@@ -176,10 +194,22 @@ class Keepalived:
     def start(self) -> Popen[bytes]:
         """keepalived, as its unit would start it, but with files of its own: all hosts of a test have one /run."""
         self.process = self.host.spawn(
-            "keepalived", "--dont-fork", "--log-console", "--log-detail", "--use-file", self.home / "keepalived.conf",
-            "--pid", self.home / "pid", "--vrrp_pid", self.home / "vrrp.pid",
-            "--checkers_pid", self.home / "checkers.pid", "--bfd_pid", self.home / "bfd.pid", log=self.home / "log",
-        )  # fmt: skip
+            "keepalived",
+            "--dont-fork",
+            "--log-console",
+            "--log-detail",
+            "--use-file",
+            self.home / "keepalived.conf",
+            "--pid",
+            self.home / "pid",
+            "--vrrp_pid",
+            self.home / "vrrp.pid",
+            "--checkers_pid",
+            self.home / "checkers.pid",
+            "--bfd_pid",
+            self.home / "bfd.pid",
+            log=self.home / "log",
+        )
         return self.process
 
     async def kill(self) -> None:

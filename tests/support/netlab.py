@@ -49,8 +49,12 @@ class Host:
         """Run a command in the host to its end."""
         return subprocess.run(
             [TOOL, "netns", "exec", self.name, *command],
-            capture_output=True, text=True, check=False, timeout=PATIENCE, **options,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=PATIENCE,
+            **options,
+        )
 
     def spawn(
         self, *command: str | Path, log: Path | None = None, environ: Mapping[str, str] | None = None
@@ -59,9 +63,12 @@ class Host:
         output = subprocess.DEVNULL if log is None else log.open("ab")
         process = subprocess.Popen(
             [TOOL, "netns", "exec", self.name, *command],
-            stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
             env={**os.environ, **(environ or {})},
-        )  # fmt: skip
+        )
         if not isinstance(output, int):
             output.close()
         self.started.append(process)

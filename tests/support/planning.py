@@ -29,7 +29,11 @@ def facts_of(nodes: Iterable[Node] = (), running: Routing | None = None, **field
     """What is known of `nodes` while HAProxy does what `running` says."""
     running = running or Routing(config_hash="s")
     known = ReconcileFacts(
-        now=NOW, settings=Settings(), inventory=Inventory(nodes=tuple(nodes), index=1, read_at=NOW),
-        judgement=FleetHealth(), running=running, main=main_lane(running),
-    )  # fmt: skip
+        now=NOW,
+        settings=Settings(),
+        inventory=Inventory(nodes=tuple(nodes), index=1, read_at=NOW),
+        judgement=FleetHealth(),
+        running=running,
+        main=main_lane(running),
+    )
     return replace(known, **fields)

@@ -123,8 +123,14 @@ class PolicyRig(Rig):
         return await self.policies.put(self.kind, parse(f'kind = "{self.kind}"\n{toml}', file="new.toml"))
 
     async def ask(
-        self, body: bytes | str = "getNodeInfo", by: str = "192.0.2.1", *, path: str = "/", method: str = "POST", **headers: str
-    ) -> Response:  # fmt: skip
+        self,
+        body: bytes | str = "getNodeInfo",
+        by: str = "192.0.2.1",
+        *,
+        path: str = "/",
+        method: str = "POST",
+        **headers: str,
+    ) -> Response:
         """One request on a connection of its own, from the client `by`."""
         data = body if isinstance(body, bytes) else call(body)
         given = {"X-Forwarded-For": by, **VERSION} | {k.replace("_", "-"): v for k, v in headers.items()}

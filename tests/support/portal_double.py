@@ -47,9 +47,12 @@ class Rig:
 
     def open(self) -> None:
         table: dict[str, object] = {
-            "listen": "127.0.0.1:9790", "public_url": BASE, "networks": ["127.0.0.0/8"], "client_checks": 100,
+            "listen": "127.0.0.1:9790",
+            "public_url": BASE,
+            "networks": ["127.0.0.0/8"],
+            "client_checks": 100,
             "nodes_per_address": 5,
-        }  # fmt: skip
+        }
         settings = Settings.model_validate(
             {
                 "portal": {**table, **self.portal},
@@ -71,11 +74,13 @@ class Rig:
         }
         inventory = self.registry.inventory()
         return Snapshot(
-            at=self.clock.now(), started_at=T0, judgement=FleetHealth(verdicts=verdicts),
+            at=self.clock.now(),
+            started_at=T0,
+            judgement=FleetHealth(verdicts=verdicts),
             inventory=type(inventory)(
                 nodes=inventory.nodes, index=inventory.index, read_at=Instant(self.clock.now() + 1)
             ),
-        )  # fmt: skip
+        )
 
     async def post(self) -> list[EmailMessage]:
         """Send what is due; the mails of this round."""
@@ -96,9 +101,17 @@ class Rig:
 
 
 WAITING = Registration(
-    id="r1", email="O@example.org", url="http://192.0.2.1:14265", address="192.0.2.1", counted_as="192.0.2.1",
-    kind="iri", pool="main", state=State.WAITING, created_at=T0, confirmed_at=T0,
-)  # fmt: skip
+    id="r1",
+    email="O@example.org",
+    url="http://192.0.2.1:14265",
+    address="192.0.2.1",
+    counted_as="192.0.2.1",
+    kind="iri",
+    pool="main",
+    state=State.WAITING,
+    created_at=T0,
+    confirmed_at=T0,
+)
 
 
 @asynccontextmanager

@@ -58,9 +58,13 @@ async def told_by(program: str, *arguments: str, within: float = PATIENCE) -> An
     python = program.endswith(".py")
     interpreter = Path(sys.executable) if python else NODE
     process = await asyncio.create_subprocess_exec(
-        interpreter, (PYTHON if python else JS) / program, *arguments,
-        stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-    )  # fmt: skip
+        interpreter,
+        (PYTHON if python else JS) / program,
+        *arguments,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
     try:
         async with asyncio.timeout(within):
             out, err = await process.communicate()

@@ -61,9 +61,14 @@ class Bed:
     def nodegate(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run nodegate in the folder, as an operator does."""
         return subprocess.run(
-            [sys.executable, "-m", "nodegate", *arguments], cwd=self.folder, stdin=subprocess.DEVNULL,
-            capture_output=True, text=True, check=False, timeout=INSTALLS,
-        )  # fmt: skip
+            [sys.executable, "-m", "nodegate", *arguments],
+            cwd=self.folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=INSTALLS,
+        )
 
     def provision(self, *arguments: str, code: int = 0) -> dict[str, dict[str, Any]]:
         """Provision with --json; the report of each host."""

@@ -87,9 +87,10 @@ def _ended_well(bed: Bed, *command: str) -> str:
 
 def _asked(address: str) -> bool:
     request = urllib.request.Request(
-        f"http://{address}:{CLIENTS}/", data=b'{"command": "getNodeInfo"}',
+        f"http://{address}:{CLIENTS}/",
+        data=b'{"command": "getNodeInfo"}',
         headers={"X-IOTA-API-Version": "1", "Content-Type": "application/json"},
-    )  # fmt: skip
+    )
     try:
         with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
             return "latestMilestoneIndex" in json.load(answer)

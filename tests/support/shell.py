@@ -51,9 +51,12 @@ class Operator:
                 done = await run(*shlex.split(command, comments=True)[1:], environ=environ)
                 return done.code, done.out, done.err
             shell = await asyncio.create_subprocess_shell(
-                command, env=os.environ | environ,
-                stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-            )  # fmt: skip
+                command,
+                env=os.environ | environ,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+            )
         out, err = await asyncio.wait_for(shell.communicate(), PATIENCE)
         return shell.returncode, out.decode(), err.decode()
 

@@ -160,6 +160,9 @@ def _pip_option(name: str) -> str:
         return given
     done = subprocess.run(
         [sys.executable, "-m", "pip", "config", "get", f"global.{name}"],
-        capture_output=True, text=True, check=False, timeout=60,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
     return done.stdout.strip().strip("'\"") if done.returncode == 0 else ""

@@ -88,9 +88,14 @@ def consul(node: Node) -> Node:
         "services"
     ]
     instance = Instance(
-        service=service["name"], id=service["id"], node="agent", address=service["address"], port=service["port"],
-        meta=service["meta"], weights_passing=service["weights"]["passing"],
-    )  # fmt: skip
+        service=service["name"],
+        id=service["id"],
+        node="agent",
+        address=service["address"],
+        port=service["port"],
+        meta=service["meta"],
+        weights_passing=service["weights"]["passing"],
+    )
     (found,) = import_services([instance], FabioSettings()).nodes
     assert found.intent is Intent.SERVE  # Consul has no word for another one, which the command says
     return replace(found, intent=node.intent)

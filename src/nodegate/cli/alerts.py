@@ -140,44 +140,72 @@ def _listings(document: AlertsDocument, rules: bool) -> Iterator[Listing]:
         yield Listing(
             ("SEVERITY", "STATE", "RULE", "SUBJECT", "SINCE", "TEXT"),
             (
-                (word(row.severity), "silenced" if row.silenced_until else "muted" if row.muted else row.state,
-                 row.rule, row.subject, ago(row.since), row.text)
+                (
+                    word(row.severity),
+                    "silenced" if row.silenced_until else "muted" if row.muted else row.state,
+                    row.rule,
+                    row.subject,
+                    ago(row.since),
+                    row.text,
+                )
                 for row in document.alerts
             ),
             below=("TEXT",),
             spare=("STATE", "SINCE"),
-        )  # fmt: skip
+        )
     if document.silences:
         yield Listing(
             ("SILENCE", "RULE", "SUBJECT", "UNTIL", "REASON"),
             (
-                (f"{row.id} on {row.gateway}" if row.gateway else row.id, row.rule, row.subject, row.until, row.reason)
+                (
+                    f"{row.id} on {row.gateway}" if row.gateway else row.id,
+                    row.rule,
+                    row.subject,
+                    row.until,
+                    row.reason,
+                )
                 for row in document.silences
             ),
             below=("REASON",),
-        )  # fmt: skip
+        )
     if document.channels:
         yield Listing(
             ("CHANNEL", "KIND", "FROM", "WAITING", "SENT", "DROPPED", "FAILING FOR", "ERROR"),
             (
-                (row.name, row.kind, word(row.severity), row.waiting, row.delivered, row.dropped,
-                 ago(row.failing_since), row.error)
+                (
+                    row.name,
+                    row.kind,
+                    word(row.severity),
+                    row.waiting,
+                    row.delivered,
+                    row.dropped,
+                    ago(row.failing_since),
+                    row.error,
+                )
                 for row in document.channels
             ),
             below=("ERROR",),
             spare=("DROPPED",),
-        )  # fmt: skip
+        )
     if rules:
         yield Listing(
             ("RULE", "SEVERITY", "ON", "VALUE", "HOLD S", "REPEAT S", "NODE KINDS", "CHANNELS"),
             (
-                (row.name, word(row.severity), ", ".join(row.on), _condition(row.above, row.below), f"{row.hold_seconds:g}",
-                 f"{row.repeat_seconds:g}", ", ".join(row.node_kinds), ", ".join(row.channels) or "all")
+                (
+                    row.name,
+                    word(row.severity),
+                    ", ".join(row.on),
+                    _condition(row.above, row.below),
+                    f"{row.hold_seconds:g}",
+                    f"{row.repeat_seconds:g}",
+                    ", ".join(row.node_kinds),
+                    ", ".join(row.channels) or "all",
+                )
                 for row in document.rules
             ),
             below=("ON",),
             spare=("NODE KINDS", "CHANNELS", "REPEAT S"),
-        )  # fmt: skip
+        )
 
 
 def _condition(above: float | None, below: float | None) -> str:

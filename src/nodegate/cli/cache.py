@@ -26,9 +26,17 @@ def show(*, context: typer.Context, options: JsonOptions) -> None:
     if document.pools:
         figures = ("HIT RATE", "CALLS SAVED", "MONEY SAVED", "ENTRIES", "SIZE")
         pools = (
-            (row.pool, row.cache, row.hit_rate or None, f"{row.hits:,}", row.money or None, f"{row.entries:,}", format_size(row.bytes))
+            (
+                row.pool,
+                row.cache,
+                row.hit_rate or None,
+                f"{row.hits:,}",
+                row.money or None,
+                f"{row.entries:,}",
+                format_size(row.bytes),
+            )
             for row in document.pools
-        )  # fmt: skip
+        )
         output.show(output.Listing(("POOL", "CACHE", *figures), pools, right=figures, spare=("ENTRIES",)))
         output.console().print()
     if document.methods:

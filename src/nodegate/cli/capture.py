@@ -92,8 +92,13 @@ def capture(
 
 
 def _run(
-    analysis: Analysis, source: FrameSource, report: Callable[[], Report], *, seconds: float | None, quiet: bool
-) -> None:  # fmt: skip
+    analysis: Analysis,
+    source: FrameSource,
+    report: Callable[[], Report],
+    *,
+    seconds: float | None,
+    quiet: bool,
+) -> None:
     """Read until end of input, `seconds` or Ctrl-C. A terminal shows live progress."""
     view = None
     if not quiet and sys.stderr.isatty():
@@ -201,14 +206,17 @@ def _requests_listing(singles: Sequence[RequestRow]) -> Listing:
         ("SECONDS", "COMMAND", "CLIENT", "STATE", "BODY"),
         (
             (
-                f"{each.seconds:,.3f}", each.command, each.client, each.status or each.state,
+                f"{each.seconds:,.3f}",
+                each.command,
+                each.client,
+                each.status or each.state,
                 each.body if len(each.body) <= MAX_BODY_CHARS else f"{each.body[: MAX_BODY_CHARS - 1]}…",
             )
             for each in singles
         ),
         right=("SECONDS",),
         below=("BODY",),
-    )  # fmt: skip
+    )
 
 
 def _time(seconds: float | None) -> str | None:

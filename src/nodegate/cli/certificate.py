@@ -34,7 +34,7 @@ def get(
     ] = None,
     config: Config = CONFIG,
     state: State = None,
-) -> None:  # fmt: skip
+) -> None:
     """Get a certificate from Let's Encrypt with certbot, which also renews it.
 
     By running this command you accept the CA's terms of service. The names must resolve to this host, and its port
@@ -47,11 +47,12 @@ def get(
 def install(
     *,
     files: Annotated[
-        list[Path], Argument(metavar="FILE", help="Certificate chain and private key in PEM format, in one file or two.")
+        list[Path],
+        Argument(metavar="FILE", help="Certificate chain and private key in PEM format, in one file or two."),
     ],
     config: Config = CONFIG,
     state: State = None,
-) -> None:  # fmt: skip
+) -> None:
     """Validate your own certificate and install it for the gateway."""
     _print_result(install_own(files, _paths(config, state)))
 

@@ -304,8 +304,17 @@ def _line(text: str) -> str:
 def _document(report: CheckReport) -> dict[str, Any]:
     observation, outcome = report.observation, report.observation.outcome
     names = (
-        "app", "version", "software_version", "chain", "height", "claimed_tip", "lag", "peers", "exposed", "features",
-    )  # fmt: skip
+        "app",
+        "version",
+        "software_version",
+        "chain",
+        "height",
+        "claimed_tip",
+        "lag",
+        "peers",
+        "exposed",
+        "features",
+    )
     reported = {name: getattr(outcome, name, None) for name in names}
     height, tip = reported["height"], reported["claimed_tip"]
     return {

@@ -89,8 +89,12 @@ def _clients(document: ClientsDocument) -> Listing:
         ("CLIENT", "KIND", *numbers, "BANNED UNTIL", *(["OPEN"] if some_open else [])),
         (
             (
-                row.client, row.kind,
-                *map(number, (row.cost_1m, row.cost_10s, row.requests, row.rate_10s, row.concurrent, row.refused)),
+                row.client,
+                row.kind,
+                *map(
+                    number,
+                    (row.cost_1m, row.cost_10s, row.requests, row.rate_10s, row.concurrent, row.refused),
+                ),
                 row.banned_until,
                 *([None if row.open is None else row.open.text] if some_open else []),
             )
@@ -99,4 +103,4 @@ def _clients(document: ClientsDocument) -> Listing:
         right=numbers,
         below=("OPEN",),
         spare=("IN 10 S", "KIND", "COST 10 S", "AT ONCE", "REQUESTS"),
-    )  # fmt: skip
+    )

@@ -28,17 +28,22 @@ LISTEN = "*:14267"
 
 
 def init(
-    file: Annotated[
-        Path, Argument(metavar="FILE", help="Configuration file to write.")
-    ] = Path("nodegate.toml"),
+    file: Annotated[Path, Argument(metavar="FILE", help="Configuration file to write.")] = Path(
+        "nodegate.toml"
+    ),
     node: Annotated[
         list[str] | None,
-        Option(metavar="[KIND=]URL", help="URL of a node. Its kind is detected unless you give it, as in evm=URL. Repeatable.")
+        Option(
+            metavar="[KIND=]URL",
+            help="URL of a node. Its kind is detected unless you give it, as in evm=URL. Repeatable.",
+        ),
     ] = None,
     listen: Annotated[str, Option(metavar="HOST:PORT", help="Listen address for clients.")] = LISTEN,
-    alerts: Annotated[str, Option(metavar="URL", help="Webhook URL for alerts, such as a Slack webhook.")] = "",
+    alerts: Annotated[
+        str, Option(metavar="URL", help="Webhook URL for alerts, such as a Slack webhook.")
+    ] = "",
     force: Annotated[bool, Option("--force", help="Overwrite FILE if it exists.")] = False,
-) -> None:  # fmt: skip
+) -> None:
     """Write a first configuration file.
 
     Prompts for the nodes, the listen address and an alert webhook, and probes the nodes to detect their kinds and

@@ -171,11 +171,16 @@ def list_keys(*, options: JsonOptions) -> None:
         return
     rows = (
         (
-            row.name, row.status, _secret(row), views.of_quota(row.calls_today, row.calls_per_day),
-            views.of_quota(row.calls_this_month, row.calls_per_month), _expires(row), row.note,
+            row.name,
+            row.status,
+            _secret(row),
+            views.of_quota(row.calls_today, row.calls_per_day),
+            views.of_quota(row.calls_this_month, row.calls_per_month),
+            _expires(row),
+            row.note,
         )
         for row in document.keys
-    )  # fmt: skip
+    )
     names = ("NAME", "STATE", "SECRET", "TODAY", "THIS MONTH", "EXPIRES", "NOTE")
     output.show(output.Listing(names, rows, right=names[3:5], below=("NOTE",), spare=("EXPIRES", "SECRET")))
 
@@ -200,14 +205,22 @@ def show(*, name: Name, options: JsonOptions) -> None:
         if units
     ]
     facts = {
-        "name": row.name, "state": row.status, "note": row.note, "secret": _secret(row),
-        "old secret works until": row.previous_expires_at, "created": row.created_at, "revoked": row.revoked_at,
-        "expires": _expires(row) or "never", "calls today": views.of_quota(row.calls_today, row.calls_per_day),
+        "name": row.name,
+        "state": row.status,
+        "note": row.note,
+        "secret": _secret(row),
+        "old secret works until": row.previous_expires_at,
+        "created": row.created_at,
+        "revoked": row.revoked_at,
+        "expires": _expires(row) or "never",
+        "calls today": views.of_quota(row.calls_today, row.calls_per_day),
         "calls this month": views.of_quota(row.calls_this_month, row.calls_per_month),
-        "rate limit": ", ".join(rates) or "the policy's budget", "pools": ", ".join(row.pools) or "all",
-        "methods": ", ".join(row.methods) or "all", "origins": ", ".join(row.origins) or "all",
+        "rate limit": ", ".join(rates) or "the policy's budget",
+        "pools": ", ".join(row.pools) or "all",
+        "methods": ", ".join(row.methods) or "all",
+        "origins": ", ".join(row.origins) or "all",
         "quorum": row.quorum if row.quorum > 1 else None,
-    }  # fmt: skip
+    }
     output.console().print(output.facts_table({label: value for label, value in facts.items() if value}))
 
 
@@ -279,11 +292,13 @@ def _print_usage(document: views.UsageDocument, *, chart: bool) -> None:
     highest = max((row.calls for row in document.rows), default=1)
     rows = [
         (
-            *(getattr(row, name) for name in document.by), output.number(row.calls), output.number(row.units),
+            *(getattr(row, name) for name in document.by),
+            output.number(row.calls),
+            output.number(row.units),
             *(["█" * max(1, round(CHART_WIDTH * row.calls / highest))] if chart else []),
         )
         for row in document.rows
-    ]  # fmt: skip
+    ]
     if rows:
         names = (*map(str.upper, document.by), "CALLS", "UNITS", *([""] if chart else []))
         output.show(output.Listing(names, rows, right=("CALLS", "UNITS")))

@@ -32,20 +32,20 @@ STYLES = {"same": "green", "changed": "yellow"}
 
 def provision(
     *,
-    document: Annotated[
-        Path, Argument(metavar="FILE", help="File that describes the hosts.")
-    ] = Path("fleet.toml"),
-    init: Annotated[bool, Option("--init", help="Prompt for the details of one host, and write FILE.")] = False,
+    document: Annotated[Path, Argument(metavar="FILE", help="File that describes the hosts.")] = Path(
+        "fleet.toml"
+    ),
+    init: Annotated[
+        bool, Option("--init", help="Prompt for the details of one host, and write FILE.")
+    ] = False,
     check: Annotated[bool, Option("--check", help="Change nothing; show what would change.")] = False,
     diff: Annotated[bool, Option("--diff", help="Show the changes to files as diffs.")] = False,
-    limit: Annotated[
-        list[str] | None, Option(metavar="HOST", help="Only this host. Repeatable.")
-    ] = None,
+    limit: Annotated[list[str] | None, Option(metavar="HOST", help="Only this host. Repeatable.")] = None,
     ask_sudo_password: Annotated[
         bool, Option("--ask-sudo-password", help="Prompt for the hosts' sudo password.")
     ] = False,
     json_: AsJson = False,
-) -> None:  # fmt: skip
+) -> None:
     """Set up and harden fresh Debian and Ubuntu hosts for running nodes.
 
     A second run changes nothing. A timer on the host rolls back SSH and firewall changes unless a new login
@@ -146,10 +146,14 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
             for text in report.diffs:
                 screen.print(Text(clean(text.expandtabs(4))))
     rows = (
-        (report.name, Text(report.outcome.value, STYLES.get(report.outcome.value, "bold red")), len(report.changes),
-         Text(clean(report.message)))
+        (
+            report.name,
+            Text(report.outcome.value, STYLES.get(report.outcome.value, "bold red")),
+            len(report.changes),
+            Text(clean(report.message)),
+        )
         for report in reports
-    )  # fmt: skip
+    )
     screen.print(table(("HOST", "OUTCOME", "WOULD CHANGE" if check else "CHANGED", ""), rows, fold=""))
     for report in reports:
         if report.has_moved:

@@ -40,11 +40,17 @@ def show(
         return
     rows = [
         (
-            row.id, f"{row.state}, paused" if row.paused else row.state, row.email, row.node, row.url, row.address,
-            row.weight, row.ended_at or row.confirmed_at or row.created_at,
+            row.id,
+            f"{row.state}, paused" if row.paused else row.state,
+            row.email,
+            row.node,
+            row.url,
+            row.address,
+            row.weight,
+            row.ended_at or row.confirmed_at or row.created_at,
         )
         for row in document.registrations
-    ]  # fmt: skip
+    ]
     if rows:
         names = ("ID", "STATE", "OWNER", "NODE", "URL", "ADDRESS", "WEIGHT", "SINCE")
         spare = ("WEIGHT", "ADDRESS", "SINCE")

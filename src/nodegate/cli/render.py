@@ -63,13 +63,18 @@ def keepalived(
     *,
     address: Annotated[
         list[str],
-        Option(metavar="IP/PREFIX", help="Virtual IP with its prefix length, such as 192.0.2.100/24. Repeatable.")
+        Option(
+            metavar="IP/PREFIX", help="Virtual IP with its prefix length, such as 192.0.2.100/24. Repeatable."
+        ),
     ],
     interface: Annotated[str, Option(help="Network interface for the virtual IP, such as eth0.")],
     own: Annotated[str, Option(metavar="IP", help="This gateway's own address on that interface.")],
     peer: Annotated[list[str], Option(metavar="IP", help="Another gateway's own address. Repeatable.")],
     priority: Annotated[
-        int, Option(help="VRRP priority, 1 to 254 and different on each gateway. The highest holds the virtual IP.")
+        int,
+        Option(
+            help="VRRP priority, 1 to 254 and different on each gateway. The highest holds the virtual IP."
+        ),
     ] = 100,
     router_id: Annotated[
         int, Option(help="VRRP router ID, 1 to 255: the same on all gateways, and unique on the network.")
@@ -81,27 +86,42 @@ def keepalived(
         bool, Option("--preempt/--no-preempt", help="Let a recovered gateway take the virtual IP back.")
     ] = False,
     ready: Annotated[int, Option(help="Minimum healthy nodes for a gateway to keep the virtual IP.")] = 1,
-    pool: Annotated[str | None, Option(help="Count only the nodes of this pool (default: all pools).")] = None,
-    name: Annotated[str, Option(help="Name of the VRRP instance, and of this host in keepalived's log.")] = "nodegate",
-    script_user: Annotated[
-        str, Option(help="User that runs the health script.")
-    ] = "root",
+    pool: Annotated[
+        str | None, Option(help="Count only the nodes of this pool (default: all pools).")
+    ] = None,
+    name: Annotated[
+        str, Option(help="Name of the VRRP instance, and of this host in keepalived's log.")
+    ] = "nodegate",
+    script_user: Annotated[str, Option(help="User that runs the health script.")] = "root",
     health: Annotated[
-        str | None, Option(metavar="HOST:PORT", help="Address of `gateway.health` (default: from the configuration file).")
+        str | None,
+        Option(
+            metavar="HOST:PORT", help="Address of `gateway.health` (default: from the configuration file)."
+        ),
     ] = None,
     config: ConfigFile = None,
     output: Output = None,
-) -> None:  # fmt: skip
+) -> None:
     """Generate a keepalived configuration for a virtual IP (VRRP).
 
     The files include a health script and a systemd drop-in. The gateway must have `gateway.health` set. Firewalls
     between the gateways must allow IP protocol 112.
     """
     vrrp = Vrrp(
-        addresses=address, interface=interface, own=own, peers=peer, priority=priority, router_id=router_id,
-        advert=advert, preempt=preempt, ready=ready, pool=pool, name=name, script_user=script_user,
+        addresses=address,
+        interface=interface,
+        own=own,
+        peers=peer,
+        priority=priority,
+        router_id=router_id,
+        advert=advert,
+        preempt=preempt,
+        ready=ready,
+        pool=pool,
+        name=name,
+        script_user=script_user,
         health=_health(health, config),
-    )  # fmt: skip
+    )
     deliver(render_keepalived(vrrp), output)
 
 
@@ -156,10 +176,17 @@ def dns(
         raise BadDocument.at("command line", str(error), key="--gateway") from None
     pairs = [text.rpartition("=") for text in network or ()]
     geodns = NearestGateway(
-        host=host.lower().rstrip("."), nameservers=nameserver, sites=sites, database=database,
+        host=host.lower().rstrip("."),
+        nameservers=nameserver,
+        sites=sites,
+        database=database,
         networks={where.strip(): name.strip() for where, _, name in pairs},
-        health_port=health_port, pool=pool, ready=ready, ttl=ttl, listen=listen or (),
-    )  # fmt: skip
+        health_port=health_port,
+        pool=pool,
+        ready=ready,
+        ttl=ttl,
+        listen=listen or (),
+    )
     deliver(render_dns(geodns), output)
 
 
@@ -168,14 +195,18 @@ def consul(
     *,
     node: Annotated[str, Option(metavar="NAME", help="This host's name in Consul.")],
     bind: Annotated[str, Option(metavar="IP", help="Address at which the other hosts reach this one.")],
-    join: Annotated[list[str], Option(metavar="HOST", help="Address of a Consul server. Repeat it for each server.")],
+    join: Annotated[
+        list[str], Option(metavar="HOST", help="Address of a Consul server. Repeat it for each server.")
+    ],
     servers: Annotated[
-        int, Option(help="Number of Consul servers (3 or 5) if this host is one of them, or 0 for a client agent.")
+        int,
+        Option(
+            help="Number of Consul servers (3 or 5) if this host is one of them, or 0 for a client agent."
+        ),
     ] = 0,
     datacenter: Annotated[str, Option(help="Name of the datacenter.")] = "dc1",
     gossip_key_file: Annotated[
-        Path | None,
-        Option(metavar="FILE", help="File with the gossip key (default: generate a new key).")
+        Path | None, Option(metavar="FILE", help="File with the gossip key (default: generate a new key).")
     ] = None,
     tls: Annotated[
         str, Option(metavar="DIR", help="Directory with ca.pem, and on servers cert.pem and key.pem.")
@@ -184,7 +215,7 @@ def consul(
     data: Annotated[str, Option(metavar="DIR", help="Consul's data directory.")] = "/var/lib/consul",
     modern: Annotated[bool, Option("--modern", help="Use the syntax of Consul 1.12 and newer.")] = False,
     output: Output = None,
-) -> None:  # fmt: skip
+) -> None:
     """Generate a hardened configuration for a Consul server or agent.
 
     It enables gossip encryption, TLS and ACLs that deny access without a token, and allows script checks only from
@@ -192,9 +223,16 @@ def consul(
     hosts.
     """
     host = ConsulHost(
-        node=node, bind=bind, join=join, servers=servers, datacenter=datacenter, data=data, modern=modern,
-        tls=None if no_tls else tls, key=_key(gossip_key_file),
-    )  # fmt: skip
+        node=node,
+        bind=bind,
+        join=join,
+        servers=servers,
+        datacenter=datacenter,
+        data=data,
+        modern=modern,
+        tls=None if no_tls else tls,
+        key=_key(gossip_key_file),
+    )
     deliver(render_consul(host), output)
 
 
@@ -202,13 +240,15 @@ def consul(
 def systemd(
     *,
     config: ConfigFile = None,
-    state: Annotated[str, Option(metavar="DIR", help="State directory, below /var/lib.")] = "/var/lib/nodegate",
+    state: Annotated[
+        str, Option(metavar="DIR", help="State directory, below /var/lib.")
+    ] = "/var/lib/nodegate",
     user: Annotated[str, Option(help="User that both services run as.")] = "nodegate",
     program: Annotated[
         str | None, Option(metavar="FILE", help="Path of the nodegate executable (default: this one).")
     ] = None,
     output: Output = None,
-) -> None:  # fmt: skip
+) -> None:
     """Generate sandboxed systemd units for nodegate and its HAProxy.
 
     Both run unprivileged. HAProxy's connection limit, and whether it needs ports below 1024, are read from the

@@ -162,11 +162,16 @@ def _table(readings: tuple[Reading, ...]) -> Group:
         counted, process = reading.sockets, reading.process
         files = "-" if process.files is None else f"{process.files}/{process.files_limit or '?'}"
         table.add_row(
-            str(reading.port), f"{counted.established:,}", f"{counted.close_wait:,}", f"{counted.owed:,}",
-            f"{counted.unread:,}", f"{counted.backlog}/{counted.backlog_limit}", files,
+            str(reading.port),
+            f"{counted.established:,}",
+            f"{counted.close_wait:,}",
+            f"{counted.owed:,}",
+            f"{counted.unread:,}",
+            f"{counted.backlog}/{counted.backlog_limit}",
+            files,
             "-" if process.pid is None else f"{process.name} ({process.pid})",
             Text(reading.level.name.lower(), style=COLOURS[reading.level]),
-        )  # fmt: skip
+        )
         notes += [
             Text(f"! {reading.port}: {reason}", style=COLOURS[reading.level]) for reason in reading.reasons
         ]

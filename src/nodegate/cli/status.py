@@ -101,14 +101,20 @@ def _gateways(document: GatewaysDocument) -> Listing:
         ("GATEWAY", "CLIENTS", "ADMIN", "VERSION", "STATE", "SINCE", "POLICIES", "WHY"),
         (
             (
-                f"{row.name}{' *' if row.this else ''}", f"{row.address or '-'}:{row.port}", row.admin, row.version,
-                "alive" if row.alive else "dead", row.since, _policies(row), row.why,
+                f"{row.name}{' *' if row.this else ''}",
+                f"{row.address or '-'}:{row.port}",
+                row.admin,
+                row.version,
+                "alive" if row.alive else "dead",
+                row.since,
+                _policies(row),
+                row.why,
             )
             for row in document.gateways
         ),
         below=("WHY", "POLICIES"),
         spare=("VERSION", "SINCE", "ADMIN"),
-    )  # fmt: skip
+    )
 
 
 def _policies(row: GatewayRow) -> str:

@@ -160,9 +160,13 @@ def _items(
 
 def _show(document: dict[str, Any], path: Path) -> None:
     rows = (
-        (each["name"], f"{each['bytes']:,}", ", ".join(f"{count} {kind}" for kind, count in each["removed"].items()))
+        (
+            each["name"],
+            f"{each['bytes']:,}",
+            ", ".join(f"{count} {kind}" for kind, count in each["removed"].items()),
+        )
         for each in document["files"]
-    )  # fmt: skip
+    )
     screen = console()
     screen.print(table(("FILE", "BYTES", "REMOVED"), rows, right=("BYTES",), fold="REMOVED"))
     for entry in document["left_out"]:

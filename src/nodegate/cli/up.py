@@ -40,10 +40,11 @@ ConfigFile = Annotated[
 NodeOption = Annotated[
     list[str] | None,
     Option(
-        "--node", metavar="[KIND=]URL",
-        help="URL of a node, such as http://192.0.2.1:8545. Its kind is detected unless you give it, as in evm=URL. Repeatable."
-    )
-]  # fmt: skip
+        "--node",
+        metavar="[KIND=]URL",
+        help="URL of a node, such as http://192.0.2.1:8545. Its kind is detected unless you give it, as in evm=URL. Repeatable.",
+    ),
+]
 SourceOption = Annotated[
     list[str] | None,
     Option(
@@ -145,10 +146,10 @@ READY_TIMEOUT = 30.0
 def install(
     file: Annotated[
         Path | None,
-        Argument(help="Configuration file to copy to /etc/nodegate (default: keep the installed one).")
+        Argument(help="Configuration file to copy to /etc/nodegate (default: keep the installed one)."),
     ] = None,
     force: Annotated[bool, Option("--force", help="Replace an existing configuration.")] = False,
-) -> None:  # fmt: skip
+) -> None:
     """Install and start nodegate and its HAProxy as systemd services. Needs root.
 
     If nodegate is in a home directory, which services cannot read, it is copied to /opt/nodegate. Run this command

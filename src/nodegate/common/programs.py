@@ -36,9 +36,15 @@ class ProgramResult(NamedTuple):
 
 
 async def run(
-    command: Sequence[str], *, environ: Mapping[str, str], stdin: bytes, timeout: float,
-    directory: Path | None = None, limit: int = 0, end_by: Sequence[signal.Signals] = (signal.SIGKILL,),
-) -> ProgramResult:  # fmt: skip
+    command: Sequence[str],
+    *,
+    environ: Mapping[str, str],
+    stdin: bytes,
+    timeout: float,
+    directory: Path | None = None,
+    limit: int = 0,
+    end_by: Sequence[signal.Signals] = (signal.SIGKILL,),
+) -> ProgramResult:
     """Run `command` and keep at most `limit` bytes of its output. After `timeout` seconds or on cancellation, its
     process group gets the `end_by` signals in turn. Raises Unavailable if it cannot be started."""
     with (
@@ -48,8 +54,14 @@ async def run(
     ):
         try:
             process = await asyncio.create_subprocess_exec(
-                *command, env=environ, cwd=directory, start_new_session=True, stdin=source, stdout=output, stderr=errors
-            )  # fmt: skip
+                *command,
+                env=environ,
+                cwd=directory,
+                start_new_session=True,
+                stdin=source,
+                stdout=output,
+                stderr=errors,
+            )
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error)
             raise Unavailable(f"{command[0]} cannot be started: {reason}") from error
@@ -67,18 +79,28 @@ async def run(
 
 
 def spawn_detached(
-    command: Sequence[str], *, stdin: int, log: Path | None = None, environ: Mapping[str, str] | None = None,
+    command: Sequence[str],
+    *,
+    stdin: int,
+    log: Path | None = None,
+    environ: Mapping[str, str] | None = None,
     pass_fds: Sequence[int] = (),
-) -> int:  # fmt: skip
+) -> int:
     """Start a program that outlives this process, in a session of its own: neither a signal to nodegate nor a closed
     terminal reaches it. Its output is appended to `log`. Returns its process id, which the caller reaps. Raises OSError."""
     output = os.open(log or os.devnull, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         # Not os.posix_spawn: Pythons built against an old C library, such as conda-forge's, lack its `setsid`.
         process = subprocess.Popen(
-            command, env=environ, stdin=stdin, stdout=output, stderr=output, pass_fds=pass_fds,
-            start_new_session=True, restore_signals=False,
-        )  # fmt: skip
+            command,
+            env=environ,
+            stdin=stdin,
+            stdout=output,
+            stderr=output,
+            pass_fds=pass_fds,
+            start_new_session=True,
+            restore_signals=False,
+        )
     finally:
         os.close(output)
     process.returncode = 0  # or Popen would warn that it still runs, and reap it behind the caller's back

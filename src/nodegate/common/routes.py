@@ -49,9 +49,15 @@ class RouteActions:
         if self == _NO_ACTIONS:
             return ""
         parts = (
-            "closed" if self.closed else "", " ".join(sorted(self.allow)), " ".join(sorted(self.deny)), self.auth,
-            f"{self.redirect.code} {self.redirect.url}" if self.redirect else "", self.strip, self.prepend, self.host,
-        )  # fmt: skip
+            "closed" if self.closed else "",
+            " ".join(sorted(self.allow)),
+            " ".join(sorted(self.deny)),
+            self.auth,
+            f"{self.redirect.code} {self.redirect.url}" if self.redirect else "",
+            self.strip,
+            self.prepend,
+            self.host,
+        )
         return "t" + hashlib.sha256("\n".join(parts).encode()).hexdigest()[:10]
 
 

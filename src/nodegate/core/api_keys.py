@@ -115,9 +115,13 @@ class KeyRecord(BaseModel):
         """With a new secret, which also ends a revocation. The old one works for `grace` more seconds, unless it was revoked."""
         keeps_old = grace > 0 and self.revoked_at is None
         return self.changed(
-            hash=hash, ends_with=ends_with, generation=self.generation + 1, revoked_at=None,
-            previous_hash=self.hash if keeps_old else None, previous_expires_at=now + grace if keeps_old else 0,
-        )  # fmt: skip
+            hash=hash,
+            ends_with=ends_with,
+            generation=self.generation + 1,
+            revoked_at=None,
+            previous_hash=self.hash if keeps_old else None,
+            previous_expires_at=now + grace if keeps_old else 0,
+        )
 
     def state(self, now: float) -> State:
         if self.revoked_at is not None:
@@ -153,14 +157,20 @@ class KeyRecord(BaseModel):
     def enforced(self) -> EnforcedKey:
         settings = self.settings
         return EnforcedKey(
-            name=self.name, revoked=int(self.revoked_at is not None),
+            name=self.name,
+            revoked=int(self.revoked_at is not None),
             expires=int(settings.expires_at.timestamp()) if settings.expires_at else 0,
             previous_expires=int(self.previous_expires_at),
-            per_10s=settings.per_10s or 0, per_1m=settings.per_1m or 0,
-            calls_per_day=settings.calls_per_day or 0, calls_per_month=settings.calls_per_month or 0,
-            quorum=settings.quorum, hashes=(self.hash, *filter(None, [self.previous_hash])),
-            pools=settings.pools, methods=settings.methods, origins=settings.origins,
-        )  # fmt: skip
+            per_10s=settings.per_10s or 0,
+            per_1m=settings.per_1m or 0,
+            calls_per_day=settings.calls_per_day or 0,
+            calls_per_month=settings.calls_per_month or 0,
+            quorum=settings.quorum,
+            hashes=(self.hash, *filter(None, [self.previous_hash])),
+            pools=settings.pools,
+            methods=settings.methods,
+            origins=settings.origins,
+        )
 
 
 def valid_hashes(key: EnforcedKey, now: float) -> tuple[str, ...]:

@@ -68,9 +68,11 @@ class Contents:
         bans = (read_record(BanRecord, *each) for each in self.values.items() if each[0].startswith(BANS))
         policies = (_meaning(*each) for each in self.values.items() if each[0].startswith(POLICIES))
         return {
-            "nodes": len(self.nodes), "policies": sum(text is not None for text in policies),
-            "bans": sum(ban.until > now for ban in bans), "api_keys": sum(key.startswith(store.PREFIX) for key in self.values),
-        }  # fmt: skip
+            "nodes": len(self.nodes),
+            "policies": sum(text is not None for text in policies),
+            "bans": sum(ban.until > now for ban in bans),
+            "api_keys": sum(key.startswith(store.PREFIX) for key in self.values),
+        }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

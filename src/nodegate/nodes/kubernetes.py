@@ -85,10 +85,12 @@ def _load_kubeconfig(path: Path, context: str) -> Access:
             )
         token_file = user.get("tokenFile")
         return Access(
-            server.rstrip("/"), _tls(cluster, user, path.parent),
+            server.rstrip("/"),
+            _tls(cluster, user, path.parent),
             token="" if token_file else str(user.get("token") or ""),
-            token_file=path.parent / token_file if token_file else None, tls_name=cluster.get("tls-server-name"),
-        )  # fmt: skip
+            token_file=path.parent / token_file if token_file else None,
+            tls_name=cluster.get("tls-server-name"),
+        )
     except (yaml.YAMLError, UnicodeDecodeError, AttributeError, TypeError, KeyError, binascii.Error) as error:
         raise Unavailable(f"{path} is not a valid kubeconfig: {' '.join(str(error).split())}") from error
 
@@ -150,9 +152,14 @@ class Api:
         self._serial_until = 0.0
 
     async def request(
-        self, method: str, path: str, document: object = None, params: Mapping[str, str] | None = None, *,
+        self,
+        method: str,
+        path: str,
+        document: object = None,
+        params: Mapping[str, str] | None = None,
+        *,
         headers: Mapping[str, str] | None = None,
-    ) -> Any:  # fmt: skip
+    ) -> Any:
         """Send a request and return the response's JSON. Raises Unavailable, or with the API's message Refused for a
         missing permission, NotFound, and Conflict for a concurrent change."""
         async with self._open(method, path, document, params, headers) as response:
@@ -164,9 +171,12 @@ class Api:
         metadata = {"name": path.rpartition("/")[2], "labels": labels}
         try:
             return await self.request(
-                "PATCH", path, {"apiVersion": api_version, "kind": kind, "metadata": metadata},
-                {"fieldManager": "nodegate", "force": "true"}, headers={"Content-Type": "application/apply-patch+yaml"},
-            )  # fmt: skip
+                "PATCH",
+                path,
+                {"apiVersion": api_version, "kind": kind, "metadata": metadata},
+                {"fieldManager": "nodegate", "force": "true"},
+                headers={"Content-Type": "application/apply-patch+yaml"},
+            )
         except NotFound as error:  # the namespace
             raise Unavailable(str(error)) from error
 
@@ -198,9 +208,14 @@ class Api:
 
     @asynccontextmanager
     async def _open(
-        self, method: str, path: str, document: object, params: Mapping[str, str] | None,
-        headers: Mapping[str, str] | None, seconds: float = 0.0,
-    ) -> AsyncIterator[aiohttp.ClientResponse]:  # fmt: skip
+        self,
+        method: str,
+        path: str,
+        document: object,
+        params: Mapping[str, str] | None,
+        headers: Mapping[str, str] | None,
+        seconds: float = 0.0,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
         """A successful response, whose read timeout is extended by `seconds`. Raises like `request`."""
         access = self._access
         body = None if document is None else json.dumps(document).encode()

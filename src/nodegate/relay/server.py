@@ -224,12 +224,17 @@ class Server:
         assert request.transport is not None
         name = f"{os.getpid()}-{next(self._names)}"
         connection = Connection(
-            socket=socket, transport=request.transport, budget=self._budget,
-            network=compat.value_of(request.headers, CLIENT_NETWORK), pool=request.headers[POOL],
-            policy=request.headers[ROUTE].rpartition("/")[2], worker=request.headers[WORKER],
+            socket=socket,
+            transport=request.transport,
+            budget=self._budget,
+            network=compat.value_of(request.headers, CLIENT_NETWORK),
+            pool=request.headers[POOL],
+            policy=request.headers[ROUTE].rpartition("/")[2],
+            worker=request.headers[WORKER],
             policy_version=request.headers.get(POLICY_VERSION, ""),
-            target=request.rel_url.raw_path_qs, headers={**call_headers(request.headers), CONNECTION: name},
-        )  # fmt: skip
+            target=request.rel_url.raw_path_qs,
+            headers={**call_headers(request.headers), CONNECTION: name},
+        )
         self._connections[name] = connection
         try:
             with self._revocations.watching(request, connection.drop):
@@ -279,10 +284,14 @@ class Server:
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
-                network=headers[CLIENT_NETWORK], client=headers[CLIENT], pool=headers[POOL], max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
-                connection=self._connections.get(headers.get(CONNECTION, "")), websocket=bool(headers.get(CONNECTION)),
+                network=headers[CLIENT_NETWORK],
+                client=headers[CLIENT],
+                pool=headers[POOL],
+                max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
+                connection=self._connections.get(headers.get(CONNECTION, "")),
+                websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
-            )  # fmt: skip
+            )
             chunks = await self._calls.handle(call, caller)
             size = sum(map(len, chunks))
             try:

@@ -41,9 +41,16 @@ class Facts(product.RequestFacts):
         count = len(self.methods)
         cached = "0" if not self.cache else "calls" if count > 1 else "chain" if self.final else "head"
         fields = (
-            self.method, self.class_, self.lane, self.cost, int(self.idempotent), milliseconds(self.timeout), cached,
-            *(rate or 0 for rate in rates), count,
-        )  # fmt: skip
+            self.method,
+            self.class_,
+            self.lane,
+            self.cost,
+            int(self.idempotent),
+            milliseconds(self.timeout),
+            cached,
+            *(rate or 0 for rate in rates),
+            count,
+        )
         return ("ok|" if self.route is Route.NODE else f"{self.route}|") + "|".join(map(str, fields))
 
 

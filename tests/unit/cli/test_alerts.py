@@ -72,9 +72,15 @@ def daemon(tmp_path: Path) -> Iterator[Keeping]:
     store = EventStore(tmp_path / "events.db", keep_events=1000, keep=Seconds(1e9))
     alerting = Alerting(SETTINGS, store, channels_of(SETTINGS), daemon.clock, gateway="gw1")
     firing = Alert(
-        rule="half-out", subject="pool/main", severity=Severity.CRITICAL, text="2 of 3 nodes of pool main are out",
-        value=0.66, since=T0, seen_at=T0, fired_at=T0,
-    )  # fmt: skip
+        rule="half-out",
+        subject="pool/main",
+        severity=Severity.CRITICAL,
+        text="2 of 3 nodes of pool main are out",
+        value=0.66,
+        since=T0,
+        seen_at=T0,
+        fired_at=T0,
+    )
     pending = replace(
         firing, rule="odd", subject="node/eu-1", severity=Severity.WARNING, text="behind", fired_at=None
     )

@@ -70,9 +70,13 @@ def test_state_and_configuration_are_restored_privately_without_caches_and_logs(
     )
     assert command("restore", str(file), "--state", str(new)).code == 0
     assert sorted(contents(new)) == [
-        "haproxy/alias-secret", "policies/evm.toml", "restored-config/kinds/near.toml", "restored-config/nodegate.toml",
-        "restored-config/tls/site.pem", "token",
-    ]  # fmt: skip
+        "haproxy/alias-secret",
+        "policies/evm.toml",
+        "restored-config/kinds/near.toml",
+        "restored-config/nodegate.toml",
+        "restored-config/tls/site.pem",
+        "token",
+    ]
     assert not any(path.stat().st_mode & 0o077 for path in (file, new, *new.rglob("*")))
 
 

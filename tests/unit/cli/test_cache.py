@@ -20,10 +20,19 @@ def test_hits_and_answers_by_method_and_what_is_deleted(
     assert "no cache hits" in command("cache").err
     daemon.firewall.counts = Tables(
         methods=(
-            MethodCount(kind="iri", method="getNodeInfo", requests=50, rate=1, errors=0, failures=0, bytes_out=9, cached=40),
+            MethodCount(
+                kind="iri",
+                method="getNodeInfo",
+                requests=50,
+                rate=1,
+                errors=0,
+                failures=0,
+                bytes_out=9,
+                cached=40,
+            ),
             MethodCount(kind="iri", method="getTips", requests=5, rate=1, errors=0, failures=0, bytes_out=9),
         )
-    )  # fmt: skip
+    )
     daemon.answers.all = [stored("getNodeInfo"), stored("getTrytes"), stored("getTrytes")]
     lines = [line.split() for line in command("cache").out.splitlines()]
     assert lines[1:] == [

@@ -92,7 +92,10 @@ def test_an_interface_that_is_not_there_is_told(capsys: pytest.CaptureFixture[st
 def test_a_capture_may_come_from_standard_input() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "nodegate", "capture", "-", "--json", "--after", "0"],
-        input=pcap(DAY.sorted()), capture_output=True, timeout=60, check=False,
-    )  # fmt: skip
+        input=pcap(DAY.sorted()),
+        capture_output=True,
+        timeout=60,
+        check=False,
+    )
     assert done.returncode == 1, done.stderr
     assert json.loads(done.stdout)["requests"] == 124

@@ -13,10 +13,23 @@ from nodegate.cli.capture import _bytes, _summary, _time, commands_listing
 from nodegate.tools.host.capture.report import Report, Row
 
 STALL = Row(
-    command="getTransactionsToApprove", calls=12_345, answered=12_328, unanswered=17, failed=3, unpaired=0, pending=0,
-    request_bytes=1_200_000, request_bytes_max=200, answer_bytes=99_999_999, answer_bytes_max=90_000, p50=0.1523, p90=0.198,
-    p99=0.305, longest=12.4, clients=1_024,
-)  # fmt: skip
+    command="getTransactionsToApprove",
+    calls=12_345,
+    answered=12_328,
+    unanswered=17,
+    failed=3,
+    unpaired=0,
+    pending=0,
+    request_bytes=1_200_000,
+    request_bytes_max=200,
+    answer_bytes=99_999_999,
+    answer_bytes_max=90_000,
+    p50=0.1523,
+    p90=0.198,
+    p99=0.305,
+    longest=12.4,
+    clients=1_024,
+)
 
 
 def shown(width: int) -> list[list[str]]:

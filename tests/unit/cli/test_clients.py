@@ -18,9 +18,16 @@ from support.daemon_double import T0, Command, DaemonDouble
 
 def counted(client: str, cost: int) -> ClientCount:
     return ClientCount(
-        kind="iri", client=client, key=None, requests=10, rate=3, concurrent=2, cost_10s=1, cost_1m=cost,
+        kind="iri",
+        client=client,
+        key=None,
+        requests=10,
+        rate=3,
+        concurrent=2,
+        cost_10s=1,
+        cost_1m=cost,
         refusals_1m=4,
-    )  # fmt: skip
+    )
 
 
 def test_top_talkers_stand_above_the_bans(command: Command, daemon: DaemonDouble, state: Path):

@@ -14,10 +14,21 @@ pytestmark = pytest.mark.usefixtures("state")
 
 def row(name: str, **fields: Any) -> GatewayRow:
     given = {
-        "name": name, "this": name == "gw1", "alive": True, "why": "", "since": None, "address": "192.0.2.1", "port": 14267,
-        "admin": "", "peers": None, "version": "1", "started_at": None, "policies": {"iri": "0123456789"}, "differs": (),
+        "name": name,
+        "this": name == "gw1",
+        "alive": True,
+        "why": "",
+        "since": None,
+        "address": "192.0.2.1",
+        "port": 14267,
+        "admin": "",
+        "peers": None,
+        "version": "1",
+        "started_at": None,
+        "policies": {"iri": "0123456789"},
+        "differs": (),
         "fault": None,
-    }  # fmt: skip
+    }
     return GatewayRow(**{**given, **fields})
 
 

@@ -55,8 +55,12 @@ def test_answers_that_do_not_fit_are_asked_for_again(file: Path) -> None:
     answers = "\nirc=http://192.0.2.1\niri=http://192.0.2.1:14265\n0.0.0.0\n0.0.0.0:80\nchat\n\n"
     done = subprocess.run(
         [sys.executable, "-m", "nodegate", "init", str(file)],
-        input=answers, capture_output=True, text=True, timeout=PATIENCE, check=False,
-    )  # fmt: skip
+        input=answers,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     for words in ("did you mean '0.0.0.0:14267'?", "must be an http or https URL", "Wrote "):
         assert words in done.stderr

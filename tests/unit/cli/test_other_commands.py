@@ -267,9 +267,13 @@ def test_the_shell_completes_commands_and_node_ids_of_the_typed_gateway(
             "_NODEGATE_COMPLETE": "complete_bash",
         }
         done = subprocess.run(
-            [sys.executable, "-m", "nodegate"], env=os.environ | asked, capture_output=True, text=True,
-            timeout=PATIENCE, check=False,
-        )  # fmt: skip
+            [sys.executable, "-m", "nodegate"],
+            env=os.environ | asked,
+            capture_output=True,
+            text=True,
+            timeout=PATIENCE,
+            check=False,
+        )
         return done.stdout.split()
 
     # Who presses the tab key does not wait for a slow gateway.
@@ -348,8 +352,12 @@ def test_files_that_export_writes_are_plain_files(
 def test_output_that_does_not_fit_on_the_disk_is_an_error_in_words(arguments: tuple[str, ...]):
     with Path("/dev/full").open("wb") as full:
         done = subprocess.run(
-            [sys.executable, "-m", "nodegate", *arguments], stdout=full, stderr=subprocess.PIPE, text=True, check=False
-        )  # fmt: skip
+            [sys.executable, "-m", "nodegate", *arguments],
+            stdout=full,
+            stderr=subprocess.PIPE,
+            text=True,
+            check=False,
+        )
     assert done.returncode == 4, done.stderr
     assert done.stderr == "nodegate: the output is incomplete: No space left on device\n"
 

@@ -103,13 +103,20 @@ def test_the_way_in_from_now_on_is_told_of_hosts_that_have_it(capsys: pytest.Cap
     _summary([new, lost], check=False, diff=False)
     told = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
     assert told == [
-        "HOST OUTCOME CHANGED", "new changed 1", "lost unreachable 0 no way there", "new: log in with: ssh -p 22022 new"
-    ]  # fmt: skip
+        "HOST OUTCOME CHANGED",
+        "new changed 1",
+        "lost unreachable 0 no way there",
+        "new: log in with: ssh -p 22022 new",
+    ]
     _summary([new], check=True, diff=True)
     told = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
     assert told == [
-        "new: a user", "+line", "HOST OUTCOME WOULD CHANGE", "new changed 1", "afterwards log in with: ssh -p 22022 new"
-    ]  # fmt: skip
+        "new: a user",
+        "+line",
+        "HOST OUTCOME WOULD CHANGE",
+        "new changed 1",
+        "afterwards log in with: ssh -p 22022 new",
+    ]
 
 
 def test_a_refused_host_gets_no_new_login(capsys: pytest.CaptureFixture[str]) -> None:
@@ -133,8 +140,10 @@ def test_each_change_and_a_move_of_ssh_are_told_once_while_hosts_are_set_up(
             show(report)
             show(report)
     assert capsys.readouterr().err.splitlines() == [
-        "a: SSH is going to move. From then on log in with: ssh -p 22022 a", "a: a user", "a: a firewall"
-    ]  # fmt: skip
+        "a: SSH is going to move. From then on log in with: ssh -p 22022 a",
+        "a: a user",
+        "a: a firewall",
+    ]
     with _progress(check=True) as show:
         show(report)
     assert "SSH is going to move" not in capsys.readouterr().err

@@ -19,10 +19,22 @@ from nodegate.core.views.registrations import (
 from support.daemon_double import Command, DaemonDouble
 
 ROW = RegistrationRow(
-    id="r1", state="waiting", email="o@example.org", url="http://192.0.2.1:14265", address="192.0.2.1", kind="iri",
-    pool="main", node=None, reason="", created_at="2026-01-01T00:00:00.000Z", confirmed_at=None, ended_at=None,
-    proven_seconds=0, weight=None, paused=False,
-)  # fmt: skip
+    id="r1",
+    state="waiting",
+    email="o@example.org",
+    url="http://192.0.2.1:14265",
+    address="192.0.2.1",
+    kind="iri",
+    pool="main",
+    node=None,
+    reason="",
+    created_at="2026-01-01T00:00:00.000Z",
+    confirmed_at=None,
+    ended_at=None,
+    proven_seconds=0,
+    weight=None,
+    paused=False,
+)
 BAN = RegistrationBanRow(subject="@example.org", reason="[red]noise", at=None)
 
 

@@ -11,17 +11,52 @@ from support.daemon_double import Command
 
 NODES = tuple(
     OwnNode(id=name, url=None, phase=phase, since="2026-01-02T03:04:05Z", joined=joined)
-    for name, phase, joined in (("new", "running", False), ("old", "running", True), ("next", "starting", False))
-)  # fmt: skip
+    for name, phase, joined in (
+        ("new", "running", False),
+        ("old", "running", True),
+        ("next", "starting", False),
+    )
+)
 IDLE = ScalingRow(
-    pool="idle", size=2, wanted=2, healthy=2, starting=0, broken=0, max_started=5, own=(), rate=None, action="nothing",
-    node=None, why="all is as wanted", busy=None, last=None, last_at=None, failures=0, failure=None, dry_run=False, next=None,
-)  # fmt: skip
-BUSY = IDLE.model_copy(update={
-    "pool": "busy", "starting": 1, "broken": 3, "own": NODES, "rate": 12.5, "action": "start", "why": "one is missing",
-    "last": "start x", "last_at": "2026-01-02T03:04:05Z", "failures": 2, "failure": "no money", "dry_run": True,
-    "next": NextRequest(after="its node is drained", command=("sh", "-c", "a b"), environment={"X": "a b"}, stdin={"n": 1}),
-})  # fmt: skip
+    pool="idle",
+    size=2,
+    wanted=2,
+    healthy=2,
+    starting=0,
+    broken=0,
+    max_started=5,
+    own=(),
+    rate=None,
+    action="nothing",
+    node=None,
+    why="all is as wanted",
+    busy=None,
+    last=None,
+    last_at=None,
+    failures=0,
+    failure=None,
+    dry_run=False,
+    next=None,
+)
+BUSY = IDLE.model_copy(
+    update={
+        "pool": "busy",
+        "starting": 1,
+        "broken": 3,
+        "own": NODES,
+        "rate": 12.5,
+        "action": "start",
+        "why": "one is missing",
+        "last": "start x",
+        "last_at": "2026-01-02T03:04:05Z",
+        "failures": 2,
+        "failure": "no money",
+        "dry_run": True,
+        "next": NextRequest(
+            after="its node is drained", command=("sh", "-c", "a b"), environment={"X": "a b"}, stdin={"n": 1}
+        ),
+    }
+)
 
 
 @pytest.fixture
@@ -43,8 +78,11 @@ def test_sizes_and_the_next_step_are_told(pools: list[ScalingRow], command: Comm
     idle = command("scale", "status")
     assert idle.code == 0
     assert [" ".join(line.split()) for line in idle.out.splitlines()] == [
-        "pool idle", "nodes 2 healthy, 2 wanted", "own nodes 0 of 5", "now nothing: all is as wanted"
-    ]  # fmt: skip
+        "pool idle",
+        "nodes 2 healthy, 2 wanted",
+        "own nodes 0 of 5",
+        "now nothing: all is as wanted",
+    ]
 
 
 def test_a_provider_that_fails_makes_the_exit_code_1(pools: list[ScalingRow], command: Command):

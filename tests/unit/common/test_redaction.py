@@ -180,8 +180,11 @@ def test_what_settings_call_secret_is_known_however_deep_it_lies() -> None:
 
 def test_of_a_secret_address_the_telling_part_is_known_too() -> None:
     assert with_url_parts(("https://own.example/in/abcdefghijkl", "short")) == (
-        "https://own.example/in/abcdefghijkl", "in/abcdefghijkl", "abcdefghijkl", "short"
-    )  # fmt: skip
+        "https://own.example/in/abcdefghijkl",
+        "in/abcdefghijkl",
+        "abcdefghijkl",
+        "short",
+    )
 
 
 def test_what_stands_for_the_host_of_a_chat_may_be_its_token() -> None:

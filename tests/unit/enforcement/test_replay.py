@@ -65,9 +65,12 @@ def test_a_policy_replayed_against_itself_changes_nothing(
 ):
     found = replayed(
         toml,
-        *(line(second, **{**fields, "client": client}) for second, client, fields in sorted(lines, key=lambda each: each[0])),
+        *(
+            line(second, **{**fields, "client": client})
+            for second, client, fields in sorted(lines, key=lambda each: each[0])
+        ),
         before=toml,
-    )  # fmt: skip
+    )
     assert (found["now_refused"], found["now_allowed"], found["methods"], found["clients"]) == (0, 0, {}, {})
     assert found["cost_before"] == found["cost_after"]
     assert found["requests"] + found["other_kinds"] == len(lines)
@@ -198,7 +201,12 @@ def test_what_was_refused_for_its_content_stays_refused_and_is_counted():
 
 
 def test_an_open_block_range_needs_the_head_of_its_time():
-    call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [{"fromBlock": "0x1", "toBlock": "latest"}]}  # fmt: skip
+    call = {
+        "jsonrpc": "2.0",
+        "id": 1,
+        "method": "eth_getLogs",
+        "params": [{"fromBlock": "0x1", "toBlock": "latest"}],
+    }
     asked = line(kind="evm", method="eth_getLogs", cost=30, body=json.dumps(call))
     found = replayed("[methods.eth_getLogs]\ncost = 1", asked, kind="evm")
     assert module.NO_HEAD in found["not_judged"]

@@ -29,10 +29,12 @@ def at(seconds: float) -> Instant:
 
 def snapshot(seconds: float, requests: int, **verdict: Any) -> Snapshot:
     return Snapshot(
-        at=at(seconds), started_at=T0, inventory=Inventory(nodes=(an_iri("a"),), index=1, read_at=T0),
+        at=at(seconds),
+        started_at=T0,
+        inventory=Inventory(nodes=(an_iri("a"),), index=1, read_at=T0),
         judgement=FleetHealth(verdicts={"a": a_verdict("a", **verdict)}),
         running=running(a_server("a"), traffic={"a": ServerTraffic(requests=requests, sessions=2)}),
-    )  # fmt: skip
+    )
 
 
 def values(points: tuple[Point, ...]) -> list[float]:

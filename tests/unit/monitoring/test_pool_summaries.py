@@ -33,10 +33,12 @@ BACKUP = a_verdict("backup", standing=Standing.STANDBY)
 
 def snapshot(healths: list[NodeHealth], servers: list[Server]) -> Snapshot:
     return replace(
-        START, ready=True, running=running(*servers),
+        START,
+        ready=True,
+        running=running(*servers),
         inventory=Inventory(nodes=tuple(an_iri(each.node_id) for each in healths), index=1, read_at=T0),
         judgement=FleetHealth(verdicts={each.node_id: each for each in healths}),
-    )  # fmt: skip
+    )
 
 
 def startup_log(healths: list[NodeHealth], caplog: pytest.LogCaptureFixture) -> list[str]:

@@ -104,14 +104,25 @@ def busy() -> DaemonDouble:
         methods={"iri": frozenset({"getTips"})}, rules=frozenset({"rate"}), versions={"iri": "f00"}
     )
     daemon.telemetry.state.figures = Figures(
-        names=names, counts=COUNTS, gateways=GatewaysDocument(me="a", faults=("b is away",)),
-        subscriptions=parse_relay_state({}, ["main"]), firing=[Severity.CRITICAL], waiting={"ops": 3}, certificate_ends=T0,
+        names=names,
+        counts=COUNTS,
+        gateways=GatewaysDocument(me="a", faults=("b is away",)),
+        subscriptions=parse_relay_state({}, ["main"]),
+        firing=[Severity.CRITICAL],
+        waiting={"ops": 3},
+        certificate_ends=T0,
         faults=("HAProxy refused: no",),
         caches=CacheSummary(
-            pools=(PoolCacheRow(pool="main", cache="head", hits=3, misses=1, entries=1, bytes=90, saved={"EUR": "0.5"}),),
-            persistent=PersistentCacheView(shared=False, fault=None, bytes=0, max_bytes=2**20, finalized={}, mismatches={"main": 1}),
+            pools=(
+                PoolCacheRow(
+                    pool="main", cache="head", hits=3, misses=1, entries=1, bytes=90, saved={"EUR": "0.5"}
+                ),
+            ),
+            persistent=PersistentCacheView(
+                shared=False, fault=None, bytes=0, max_bytes=2**20, finalized={}, mismatches={"main": 1}
+            ),
         ),
-    )  # fmt: skip
+    )
     daemon.telemetry.count_scaling("main", "start", ok=True)
     daemon.telemetry.set_sizes("main", wanted=1)
     daemon.telemetry.set_registrations({"active": 1}, 2)
@@ -247,7 +258,7 @@ def test_clients_cannot_make_up_labels():
         "nodegate_method_requests_total{kind=iri,method=getTips}": 1,
         "nodegate_method_requests_total{kind=iri,method=other}": 2,
         "nodegate_refused_total{kind=iri,rule=other}": 2,
-    }  # fmt: skip
+    }
 
 
 def test_a_pools_tier_is_the_worst_that_serves():
@@ -261,9 +272,21 @@ def test_a_pools_tier_is_the_worst_that_serves():
 
 def test_gateways_are_alive_or_dead_and_some_have_another_policy():
     row = GatewayRow(
-        name="a", this=True, alive=True, why="", since=None, address="", port=1, admin="", peers=None, version="1",
-        started_at=None, policies={}, differs=(), fault=None,
-    )  # fmt: skip
+        name="a",
+        this=True,
+        alive=True,
+        why="",
+        since=None,
+        address="",
+        port=1,
+        admin="",
+        peers=None,
+        version="1",
+        started_at=None,
+        policies={},
+        differs=(),
+        fault=None,
+    )
     others = ({"alive": False}, {"differs": ("iri",)}, {"fault": "too new"})
     rows = (row, *(row.model_copy(update=changes) for changes in others))
     telemetry = Telemetry(clock=SetClock(), version="1")

@@ -44,13 +44,14 @@ def kubeconfig(folder: Path, user: dict[str, object], **cluster: object) -> str:
     first = {"name": "first", "context": {"cluster": "first", "user": "first"}}
     second = {"name": "second", "context": {"cluster": "second", "user": "second"}}
     document = {
-        "current-context": "first", "contexts": [first, second],
+        "current-context": "first",
+        "contexts": [first, second],
         "clusters": [
             {"name": "first", "cluster": {"server": "https://192.0.2.1/"}},
             {"name": "second", "cluster": {"server": "https://192.0.2.2", **cluster}},
         ],
         "users": [{"name": "first", "user": {"token": "one"}}, {"name": "second", "user": user}],
-    }  # fmt: skip
+    }
     (folder / "config").write_text(yaml.safe_dump(document))
     return str(folder / "config")
 

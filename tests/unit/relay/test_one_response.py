@@ -44,12 +44,25 @@ ERROR = {"jsonrpc": "2.0", "id": None, "error": {"code": -32000, "message": "not
 
 HARMLESS = ("none", "reversed", "duplicate", "id last")
 FAULTS = st.lists(
-    st.sampled_from([
-        *HARMLESS, "missing", "foreign", "200 empty", "500 empty", "502 html", "429 empty", "one error", "shed", "truncated",
-        "reset", "reset in body",
-    ]),
-    min_size=1, max_size=3,
-)  # fmt: skip
+    st.sampled_from(
+        [
+            *HARMLESS,
+            "missing",
+            "foreign",
+            "200 empty",
+            "500 empty",
+            "502 html",
+            "429 empty",
+            "one error",
+            "shed",
+            "truncated",
+            "reset",
+            "reset in body",
+        ]
+    ),
+    min_size=1,
+    max_size=3,
+)
 PADDING = st.sampled_from([0, 0, 70_000])
 """Bytes of each result: less than the relay reads at once, and more."""
 IDS = st.integers(0, 3) | st.text('a"}\\é', max_size=3) | st.none()

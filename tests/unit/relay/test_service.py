@@ -149,14 +149,21 @@ async def test_subscribers_hear_of_each_block_and_log_also_when_the_chain_turns(
         assert [(await client.next())["hash"] for _ in range(3)] == ["0x2b", "0x3b", "0x4b"]
         turned = [await other.next() for _ in range(5)]
         assert [(each["blockHash"], each.get("removed", False)) for each in turned] == [
-            ("0x3a", True), ("0x2a", True), ("0x2b", False), ("0x3b", False), ("0x4b", False),
-        ]  # fmt: skip
+            ("0x3a", True),
+            ("0x2a", True),
+            ("0x2b", False),
+            ("0x3b", False),
+            ("0x4b", False),
+        ]
         assert site.told[-1] == "4"
 
         main = site.server.state()["pools"]["main"]
         assert (main["websockets"], main["subscriptions"], main["head"], main["node"]) == (
-            2, {"newHeads": 1, "logs": 1}, 4, "n1",
-        )  # fmt: skip
+            2,
+            {"newHeads": 1, "logs": 1},
+            4,
+            "n1",
+        )
         (row,) = site.server.clients()
         assert (row["client"], row["websockets"]) == ("me", 2)
         assert await client.call("eth_unsubscribe", heads) is True

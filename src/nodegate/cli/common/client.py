@@ -33,8 +33,10 @@ M = TypeVar("M", bound=BaseModel)
 TIMEOUT = 15.0
 """Seconds per request; listing 10,000 nodes takes well under one."""
 ERRORS = {error.code: error for error in (Unavailable, Refused, NotFound, Conflict, Unsafe)} | {
-    401: Refused, 412: Conflict, 421: Refused,
-}  # fmt: skip
+    401: Refused,
+    412: Conflict,
+    421: Refused,
+}
 """Status → error. A 422 with faults is a BadDocument."""
 
 
@@ -71,9 +73,15 @@ class AdminClient:
             raise self._not_nodegate(response) from error
 
     def send(
-        self, verb: str, /, *path: str, document: Mapping[str, Any] | None = None,
-        headers: Mapping[str, str] | None = None, timeout: float | None = None, **query: Any,
-    ) -> httpx.Response:  # fmt: skip
+        self,
+        verb: str,
+        /,
+        *path: str,
+        document: Mapping[str, Any] | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+        **query: Any,
+    ) -> httpx.Response:
         """Send `document` as JSON, omitting None values from `query`. Raises NotFound for an empty path segment."""
         if not all(path):  # e.g. an unset shell variable: the path would address the whole collection
             raise NotFound(f"there is nothing named '' in {path[0]}")
@@ -91,8 +99,13 @@ class AdminClient:
         return self.call(NodeDetail, "GET", "nodes", node_id)
 
     def revise(
-        self, node_id: str, changes: Mapping[str, Any], *, version: int | None = None, wait: float | None = None
-    ) -> NodeDetail:  # fmt: skip
+        self,
+        node_id: str,
+        changes: Mapping[str, Any],
+        *,
+        version: int | None = None,
+        wait: float | None = None,
+    ) -> NodeDetail:
         """Update fields of a node, with `version` only if the record is unchanged. `wait` as in the API."""
         headers = {} if version is None else {"If-Match": f'"{version}"'}
         return self.call(NodeDetail, "PATCH", "nodes", node_id, document=changes, headers=headers, wait=wait)

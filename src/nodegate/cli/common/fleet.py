@@ -87,7 +87,9 @@ def pools_listing(rows: Sequence[PoolRow]) -> Listing:
         ("POOL", "KIND", *counts, *chain),
         (
             (
-                row.name, ", ".join(row.kinds), *(number(getattr(row, name)) for name in fields),
+                row.name,
+                ", ".join(row.kinds),
+                *(number(getattr(row, name)) for name in fields),
                 None if row.step_seconds is None else span(row.step_seconds),
                 number(row.max_lag),
                 None if row.max_stall_seconds is None else span(row.max_stall_seconds),
@@ -97,7 +99,7 @@ def pools_listing(rows: Sequence[PoolRow]) -> Listing:
         ),
         right=counts,
         spare=("MAX-STALL", "UNKNOWN", "MAX-LAG", "STEP", "KIND", "CHAIN", "HEIGHT", "DEGRADED"),
-    )  # fmt: skip
+    )
 
 
 def costs_listing(nodes: tuple[NodeCosts, ...]) -> Listing:

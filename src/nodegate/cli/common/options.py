@@ -25,22 +25,33 @@ M = TypeVar("M", bound=BaseModel)
 _DAEMON_PANEL = "Gateway connection"
 State = Annotated[
     Path | None,
-    Option("--state", envvar="NODEGATE_STATE", metavar="DIR", help="State directory of the gateway.", rich_help_panel=_DAEMON_PANEL),
-]  # fmt: skip
+    Option(
+        "--state",
+        envvar="NODEGATE_STATE",
+        metavar="DIR",
+        help="State directory of the gateway.",
+        rich_help_panel=_DAEMON_PANEL,
+    ),
+]
 Admin = Annotated[
     str | None,
     Option(
-        "--admin", envvar="NODEGATE_ADMIN", metavar="URL", rich_help_panel=_DAEMON_PANEL,
+        "--admin",
+        envvar="NODEGATE_ADMIN",
+        metavar="URL",
+        rich_help_panel=_DAEMON_PANEL,
         help="URL of the gateway's admin API, instead of --state.",
     ),
-]  # fmt: skip
+]
 Token = Annotated[
     str | None,
     Option(
-        "--token", envvar="NODEGATE_TOKEN", rich_help_panel=_DAEMON_PANEL,
+        "--token",
+        envvar="NODEGATE_TOKEN",
+        rich_help_panel=_DAEMON_PANEL,
         help="Token for --admin. Prefer the environment variable, because other users can see options in the process list.",
     ),
-]  # fmt: skip
+]
 AsJson = Annotated[bool, Option("--json", help="Print JSON.")]
 
 _SPAN = re.compile(r"([0-9]{1,6}(?:\.[0-9]+)?)([smhdw])")

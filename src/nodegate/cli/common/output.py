@@ -83,8 +83,12 @@ def facts_table(facts: Mapping[str, object]) -> Table:
 
 
 def table(
-    names: Sequence[str], rows: Iterable[Sequence[object]], *, right: Collection[str] = (), fold: str | None = None
-) -> Table:  # fmt: skip
+    names: Sequence[str],
+    rows: Iterable[Sequence[object]],
+    *,
+    right: Collection[str] = (),
+    fold: str | None = None,
+) -> Table:
     """A table with the headings `names`. Only the column `fold` wraps."""
     made = Table(box=None, pad_edge=False, header_style="bold")
     for name in names:

@@ -167,9 +167,11 @@ class _Lines:
         self.console.print()
         self.console.print(Text(summary, style="bold green" if document["ok"] else "bold red"))
         self.console.print(
-            Text(f"latency p50 {latency['p50']} ms, p99 {latency['p99']} ms; by node: "
-                 + ", ".join(f"{name} {count}" for name, count in requests["by_node"].items()))
-        )  # fmt: skip
+            Text(
+                f"latency p50 {latency['p50']} ms, p99 {latency['p99']} ms; by node: "
+                + ", ".join(f"{name} {count}" for name, count in requests["by_node"].items())
+            )
+        )
         if "costs" in document:
             costs = tuple(NodeCosts.model_validate(node) for node in document["costs"])
             self.console.print(methods_listing(costs))

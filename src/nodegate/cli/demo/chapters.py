@@ -113,7 +113,7 @@ async def _crash(stage: Stage) -> None:
         "nodegate is back",
         f"it took over the running HAProxy, and {stage.names[0]} is still drained",
         time.monotonic() - began,
-    )  # fmt: skip
+    )
 
 
 async def _scaling(stage: Stage) -> None:
@@ -131,7 +131,7 @@ async def _scaling(stage: Stage) -> None:
         "autoscaling is enabled",
         f"the pool is kept at {count} healthy nodes",
         time.monotonic() - began,
-    )  # fmt: skip
+    )
     began = time.monotonic()
     await stage.lab.remote.remove(stage.names[4])
     rows = await stage.until(
@@ -141,8 +141,9 @@ async def _scaling(stage: Stage) -> None:
     await stage.wait_for_responses(0, name)
     stage.report(
         "a node is lost",
-        f"{name} was started to replace {stage.names[4]}, and serves", time.monotonic() - began,
-    )  # fmt: skip
+        f"{name} was started to replace {stage.names[4]}, and serves",
+        time.monotonic() - began,
+    )
 
 
 async def _subscribers(stage: Stage) -> None:

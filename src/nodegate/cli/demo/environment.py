@@ -162,9 +162,18 @@ class DemoGateway:
         """Start `nodegate` without NODEGATE_* variables: the demo must not touch the user's real gateway."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("NODEGATE_")}
         return await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "nodegate", *arguments, "--state", str(self.state), env=environment,
-            stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
-        )  # fmt: skip
+            sys.executable,
+            "-m",
+            "nodegate",
+            *arguments,
+            "--state",
+            str(self.state),
+            env=environment,
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+        )
 
     async def _end(self, number: signal.Signals) -> None:
         """Stop nodegate gracefully, or kill it after a timeout."""
@@ -352,9 +361,14 @@ def _describe(seen: object) -> str:
 
 @asynccontextmanager
 async def staged(
-    directory: Path, kind: str, on_event: Callable[[DemoEvent], None], *, nodes: int = 5,
-    account: Mapping[str, object] | None = None, default_ports: bool = False,
-) -> AsyncIterator[Stage]:  # fmt: skip
+    directory: Path,
+    kind: str,
+    on_event: Callable[[DemoEvent], None],
+    *,
+    nodes: int = 5,
+    account: Mapping[str, object] | None = None,
+    default_ports: bool = False,
+) -> AsyncIterator[Stage]:
     """Start and stop everything that a story needs. With `account` (the provider's limits), the last node is behind
     a provider. With `default_ports`, the gateway uses the usual ports if they are free. Raises NodegateError."""
     async with AsyncExitStack() as running:
@@ -374,9 +388,12 @@ async def staged(
             paid = LabNode(id=PROVIDER, url=await provider.start(), kind=kind)
             await gateway.add(paid, tier=2, provider=account)
         await until(
-            gateway.status, lambda status: sum(pool.up for pool in status.pools) == nodes and not status.changes,
-            "all nodes to be in service", gateway.raise_if_exited, lab.raise_if_exited,
-        )  # fmt: skip
+            gateway.status,
+            lambda status: sum(pool.up for pool in status.pools) == nodes and not status.changes,
+            "all nodes to be in service",
+            gateway.raise_if_exited,
+            lab.raise_if_exited,
+        )
         request = typical_request(kind)
         load = Load(
             LoadOptions(
@@ -404,9 +421,15 @@ async def staged(
             running.push_async_callback(subscribers.stop)
             await subscribers.start()
         yield Stage(
-            lab=lab, gateway=gateway, load=load, request=request, began=time.monotonic(), on_event=on_event,
-            subscribers=subscribers, provider=provider,
-        )  # fmt: skip
+            lab=lab,
+            gateway=gateway,
+            load=load,
+            request=request,
+            began=time.monotonic(),
+            on_event=on_event,
+            subscribers=subscribers,
+            provider=provider,
+        )
 
 
 def scaled_by_the_lab(size: int, control: str) -> str:

@@ -203,9 +203,16 @@ def list_(*, where: RunningLab, json_: AsJson = False) -> None:
         print(json.dumps({"nodes": found}))
         return
     rows = (
-        (each["id"], each["url"], _format_fault(each["fault"]), each["height"], sum(each["requests"].values()), each["open"])
+        (
+            each["id"],
+            each["url"],
+            _format_fault(each["fault"]),
+            each["height"],
+            sum(each["requests"].values()),
+            each["open"],
+        )
         for each in found
-    )  # fmt: skip
+    )
     _table(("node", "url", "fault", "height", "requests", "open"), rows, below="fault")
 
 

@@ -86,9 +86,11 @@ def _print_summary(campaign: Campaign) -> None:
         sent = report.sent
         counts = (sent.sent, sent.refused, report.got_through, sent.cut)
         table.add_row(
-            report.attack.name, *map(str, counts), *map(_format_latency, report.during.values()),
+            report.attack.name,
+            *map(str, counts),
+            *map(_format_latency, report.during.values()),
             style="" if report.harmless else "yellow",
-        )  # fmt: skip
+        )
     console = Console()
     console.print(table)
     for report in campaign.reports:

@@ -237,8 +237,14 @@ def _token(file: Path | None) -> str | None:
 
 
 def _change(
-    done: str, node: NodeOptions, file: FileOptions, edit: Edit, act: Callable[[Node], Awaitable[int]], *, as_json: bool
-) -> None:  # fmt: skip
+    done: str,
+    node: NodeOptions,
+    file: FileOptions,
+    edit: Edit,
+    act: Callable[[Node], Awaitable[int]],
+    *,
+    as_json: bool,
+) -> None:
     """Change the running node and its file, and report it. The edit is prepared first, so a bad file stops both."""
     path, keys = file.file, (file.key,) if file.key else KEYS
     if path is None and (file.only_file or file.key):

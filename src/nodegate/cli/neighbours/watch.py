@@ -90,9 +90,14 @@ MAX_SHOWN_EVENTS = 5
 
 
 def run(
-    node: Node, options: WatchOptions, *, serve: str | None, seconds: float | None, as_json: bool,
+    node: Node,
+    options: WatchOptions,
+    *,
+    serve: str | None,
+    seconds: float | None,
+    as_json: bool,
     reporter: GatewayReporter | None,
-) -> bool:  # fmt: skip
+) -> bool:
     """Watch for `seconds` (None: until Ctrl-C), and return whether a neighbour is dead at the end."""
     epoch = time.time() - time.monotonic()
 

@@ -175,9 +175,15 @@ def add_node(
         url, kind, headers, key = found.url, found.kind, dict(found.headers), found.key
         given = dict(found.options)
     optional = {
-        "pool": pool, "id": node_id, "weight": weight, "maxconn": maxconn, "tier": tier, "key": key,
-        "headers": headers or None, "labels": label_pairs(label) or None,
-    }  # fmt: skip
+        "pool": pool,
+        "id": node_id,
+        "weight": weight,
+        "maxconn": maxconn,
+        "tier": tier,
+        "key": key,
+        "headers": headers or None,
+        "labels": label_pairs(label) or None,
+    }
     document: dict[str, Any] = {"url": url, "kind": kind, "tls_verify": tls_verify, "options": given}
     document |= {key: value for key, value in optional.items() if value is not None}
     if limits := provider.given():

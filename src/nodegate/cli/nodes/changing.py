@@ -131,9 +131,14 @@ def set_nodes(
 ) -> None:
     """Change the settings of nodes, such as weight, pool, tier or quota."""
     wanted = {
-        "weight": weight, "maxconn": maxconn, "pool": pool, "tier": tier, "key": key,
-        "headers": parse_headers(header) if header else None, "labels": label_pairs(label) or None,
-    }  # fmt: skip
+        "weight": weight,
+        "maxconn": maxconn,
+        "pool": pool,
+        "tier": tier,
+        "key": key,
+        "headers": parse_headers(header) if header else None,
+        "labels": label_pairs(label) or None,
+    }
     changes: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
     limits = provider.given()
     if not changes and not limits:

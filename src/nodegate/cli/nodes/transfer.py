@@ -121,29 +121,35 @@ def import_nodes(
     source: Annotated[
         str | None,
         Option(
-            "--from", metavar="URL", help="Import the services of Consul at consul://HOST:PORT, instead of a file."
-        )
+            "--from",
+            metavar="URL",
+            help="Import the services of Consul at consul://HOST:PORT, instead of a file.",
+        ),
     ] = None,
-    token_file: Annotated[Path | None, Option(metavar="FILE", help="File with the Consul token (default: $CONSUL_HTTP_TOKEN).")] = None,
-    tls_ca: Annotated[Path | None, Option(metavar="FILE", help="CA certificate for verifying Consul.")] = None,
+    token_file: Annotated[
+        Path | None, Option(metavar="FILE", help="File with the Consul token (default: $CONSUL_HTTP_TOKEN).")
+    ] = None,
+    tls_ca: Annotated[
+        Path | None, Option(metavar="FILE", help="CA certificate for verifying Consul.")
+    ] = None,
     tag_prefix: TagPrefix = "urlprefix-",
     form: Annotated[
         str | None,
         Option(
-            "--format", "-f", metavar="FORMAT",
-            help="Input format: json, toml, yaml, csv, plain, or servers for HAProxy and nginx server lines (default: detected)."
-        )
+            "--format",
+            "-f",
+            metavar="FORMAT",
+            help="Input format: json, toml, yaml, csv, plain, or servers for HAProxy and nginx server lines (default: detected).",
+        ),
     ] = None,
     kind: Annotated[str | None, Option("--kind", "-k", help="Default kind for the listed nodes.")] = None,
     pool: Annotated[str | None, Option("--pool", "-p", help="Default pool for the listed nodes.")] = None,
     update: Annotated[
         bool, Option("--update", help="Update existing nodes, instead of leaving them unchanged.")
     ] = False,
-    dry_run: Annotated[
-        bool, Option("--dry-run", help="Show the result without changing anything.")
-    ] = False,
-    options: JsonOptions
-) -> None:  # fmt: skip
+    dry_run: Annotated[bool, Option("--dry-run", help="Show the result without changing anything.")] = False,
+    options: JsonOptions,
+) -> None:
     """Import nodes from a file or from Consul.
 
     If one node is invalid, none is added. Unknown fields are reported.
@@ -169,9 +175,13 @@ def import_nodes(
             ):
                 known = daemon.nodes().nodes
                 outcome = daemon.call(
-                    ImportDocument, "POST", "nodes", "import", timeout=TIMEOUT,
+                    ImportDocument,
+                    "POST",
+                    "nodes",
+                    "import",
+                    timeout=TIMEOUT,
                     document={"nodes": documents, "update": update, "dry_run": dry_run},
-                )  # fmt: skip
+                )
         except BadDocument as error:
             raise BadDocument(_with_line(fault, document) for fault in error.faults) from error
     rows = zip(outcome.nodes, nodes, strict=True)

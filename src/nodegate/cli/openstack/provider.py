@@ -63,10 +63,15 @@ def start(
     """Start the server for NODEGATE_NODE, wait until it is ACTIVE, and print the node as JSON."""
     node = gateway_variable("NODEGATE_NODE")
     template = Template(
-        image=image, flavor=flavor, network=network, disk=disk, key_name=key_name,
-        security_groups=tuple(security_group or ()), user_data=_encode_user_data(user_data),
+        image=image,
+        flavor=flavor,
+        network=network,
+        disk=disk,
+        key_name=key_name,
+        security_groups=tuple(security_group or ()),
+        user_data=_encode_user_data(user_data),
         metadata={"nodegate-pool": os.environ.get("NODEGATE_POOL", "")},
-    )  # fmt: skip
+    )
     address = start_server(connect(cloud), node, template, timeout=Seconds(timeout))
     print(json.dumps({"url": f"{scheme}://{host_port(address, port)}{path}", "weight": weight}))
 

@@ -165,9 +165,12 @@ def _run(connection: Connection, purge_plan: PurgePlan, workers: int) -> Sequenc
         with Progress(*columns, console=screen, disable=not screen.is_terminal) as bar:
             task = bar.add_task("", total=len(purge_plan.to_delete), last="")
             return purging.purge(
-                connection, purge_plan, workers=workers, stop=lambda: bool(stopped),
+                connection,
+                purge_plan,
+                workers=workers,
+                stop=lambda: bool(stopped),
                 progress=lambda result: bar.update(task, advance=1, last=result.resource.label),
-            )  # fmt: skip
+            )
     finally:
         signal.signal(signal.SIGINT, before)
 

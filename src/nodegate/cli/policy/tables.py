@@ -108,12 +108,15 @@ def print_differences(rows: Sequence[Mapping[str, str]]) -> None:
 def history_listing(history: PolicyHistory) -> Listing:
     rows = [
         (
-            each.revision, (each.at or "-")[:19].replace("T", " "), each.version, each.source,
+            each.revision,
+            (each.at or "-")[:19].replace("T", " "),
+            each.version,
+            each.source,
             f"{each.actor or '-'}{each.gateway and f' on {each.gateway}'}",
             "; ".join(filter(None, ("active" if each.revision == history.active else "", each.reason))),
         )
         for each in history.revisions
-    ]  # fmt: skip
+    ]
     return Listing(
         ("REVISION", "APPLIED", "VERSION", "SOURCE", "BY", "NOTE"), rows, below=("BY",), spare=("VERSION",)
     )

@@ -89,9 +89,14 @@ class Feed:
         self._at, self._node_counts = at, counts
         self._method_counts = {(row.kind, row.method): row.requests for row in methods}
         return TopData(
-            status=status, nodes=nodes, rates=rates, methods=methods, clients=clients, events=tuple(self._events),
+            status=status,
+            nodes=nodes,
+            rates=rates,
+            methods=methods,
+            clients=clients,
+            events=tuple(self._events),
             errors=errors,
-        )  # fmt: skip
+        )
 
     def _read_methods(self, seconds: float | None) -> tuple[MethodRow, ...]:
         counted = parsed_methods(self._daemon.text("/metrics"))

@@ -192,15 +192,21 @@ def _count(value: float | None) -> str:
 
 
 def _text_column(
-    title: str, show: str | Callable[[Any], str | None], order: str | Callable[[Any], Any] | None = None, *,
-    style: str = "", descending: bool = False,
-) -> Column:  # fmt: skip
+    title: str,
+    show: str | Callable[[Any], str | None],
+    order: str | Callable[[Any], Any] | None = None,
+    *,
+    style: str = "",
+    descending: bool = False,
+) -> Column:
     """A text column from an attribute name or a function; sorted by its values, or by `order`."""
     get = attrgetter(show) if isinstance(show, str) else show
     return Column(
-        title=title, show=lambda row, _: _plain(get(row), style if get(row) else ""), order=_by(order or show),
+        title=title,
+        show=lambda row, _: _plain(get(row), style if get(row) else ""),
+        order=_by(order or show),
         descending=descending,
-    )  # fmt: skip
+    )
 
 
 def _number_column(title: str, name: str, style: str = "", *, descending: bool = True) -> Column:
@@ -236,14 +242,17 @@ NODES = Pane(
     title="Nodes",
     rows=lambda data: data.nodes,
     key=lambda row: row.id,
-    search_text=lambda row: " ".join((row.id, row.alias or "", row.pool, row.kind, row.status, row.intent, *row.reasons)),
+    search_text=lambda row: " ".join(
+        (row.id, row.alias or "", row.pool, row.kind, row.status, row.intent, *row.reasons)
+    ),
     empty="no nodes; add one with `nodegate nodes add URL`",
     detail=lambda row: f"{row.id}: {'; '.join(row.reasons)}" if row.reasons else "",
     spare=("TIER", "SINCE", "HEIGHT", "POOL", "ERRORS", "MS", "REQ/S", "LAG"),
     columns=(
         _text_column("NODE", "id"),
         Column(
-            title="STATUS", show=lambda row, data: status_text(row),
+            title="STATUS",
+            show=lambda row, data: status_text(row),
             order=lambda row, data: (_WORST[row.status], row.intent is Intent.SERVE),
         ),
         _text_column("POOL", "pool"),
@@ -256,7 +265,7 @@ NODES = Pane(
         _text_column("SINCE", lambda row: ago(row.since), "since", descending=True),
         Column(title="REASONS", show=lambda row, data: _plain("; ".join(row.reasons))),
     ),
-)  # fmt: skip
+)
 METHODS = Pane(
     id="methods",
     title="Methods",
@@ -272,7 +281,7 @@ METHODS = Pane(
         _number_column("4XX", "errors", "yellow"),
         _number_column("5XX", "failures", "red"),
     ),
-)  # fmt: skip
+)
 CLIENTS = Pane(
     id="clients",
     title="Clients",
@@ -290,12 +299,20 @@ CLIENTS = Pane(
         _number_column("REFUSED", "refused", "red"),
         # Day and minute (UTC) only, to fit 80 columns.
         _text_column(
-            "BANNED", lambda row: (at := row.banned_until) and f"{at[5:10]} {at[11:16]}", "banned_until", style="bold red",
+            "BANNED",
+            lambda row: (at := row.banned_until) and f"{at[5:10]} {at[11:16]}",
+            "banned_until",
+            style="bold red",
             descending=True,
         ),
-        _text_column("OPEN", lambda row: row.open and row.open.text, lambda row: row.open and row.open.total, descending=True),
+        _text_column(
+            "OPEN",
+            lambda row: row.open and row.open.text,
+            lambda row: row.open and row.open.total,
+            descending=True,
+        ),
     ),
-)  # fmt: skip
+)
 EVENTS = Pane(
     id="events",
     title="Events",
@@ -306,10 +323,12 @@ EVENTS = Pane(
     detail=lambda row: row.text,
     columns=(
         _text_column("TIME", lambda row: row.at[11:19], "id", descending=True),
-        Column(title="KIND", show=lambda row, data: _plain(row.kind, SEVERITIES[row.severity]), order=_by("kind")),
+        Column(
+            title="KIND", show=lambda row, data: _plain(row.kind, SEVERITIES[row.severity]), order=_by("kind")
+        ),
         Column(title="WHAT", show=lambda row, data: _plain(row.text)),
     ),
-)  # fmt: skip
+)
 POOLS = Pane(
     id="pools",
     title="Pools",

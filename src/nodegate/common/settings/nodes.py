@@ -242,9 +242,11 @@ class NodeSettings(Section):
     )
     """Headers to add to each request to the node, such as `{ Authorization = "Bearer {key}" }`."""
     key: NodeKey | None = Field(
-        None, validate_default=True, repr=False,
+        None,
+        validate_default=True,
+        repr=False,
         description="what {key} stands for in `url` and `headers`: file:PATH or env:NAME, on the gateway",
-    )  # fmt: skip
+    )
     """Where to read the secret that replaces `{key}` in `url` and `headers`: `"file:keys/example"` or
     `"env:EXAMPLE_KEY"`."""
 

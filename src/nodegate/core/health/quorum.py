@@ -167,9 +167,12 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
         one for each in recent if (one := sample_of(each, before.verdicts.get(each.node_id))) is not None
     ]
     quorum = Quorum(
-        criteria=criteria, view=replace(view, chain=chain.name), votes={}, min_advances=MIN_TIMED_ADVANCES + 2 * spread,
+        criteria=criteria,
+        view=replace(view, chain=chain.name),
+        votes={},
+        min_advances=MIN_TIMED_ADVANCES + 2 * spread,
         chain=chain,
-    )  # fmt: skip
+    )
     if not chain.tied and not chain.pending:
         votes = {one.node_id: one for one in samples if _has_vote(one, quorum)}
         quorum = replace(quorum, votes=votes)
@@ -223,9 +226,11 @@ def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
     times = sorted(
         one.at
         for one in samples
-        if view.height is not None and one.height <= view.height
-        and view.height_at is not None and one.since <= view.height_at
-    )  # fmt: skip
+        if view.height is not None
+        and one.height <= view.height
+        and view.height_at is not None
+        and one.since <= view.height_at
+    )
     half = (len(samples) + 1) // 2
     return times[-half] if 0 < half <= len(times) else view.stood_at
 

@@ -116,9 +116,13 @@ def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[st
         pool = pools.get(node.pool)
         if pool is None:
             pool = pools[node.pool] = _Pool(
-                key[0], settings.pool(node.pool), settings.health.fall, _policy_maxconn(topology, node.pool),
-                divisor=weight_divisor(sizes[node.pool]), hosts=hosts,
-            )  # fmt: skip
+                key[0],
+                settings.pool(node.pool),
+                settings.health.fall,
+                _policy_maxconn(topology, node.pool),
+                divisor=weight_divisor(sizes[node.pool]),
+                hosts=hosts,
+            )
         current = present.get(key)
         known = former.get(key) if current is None else current
         server = _server(node, facts.judgement.verdicts.get(node.id), current, pool, known)

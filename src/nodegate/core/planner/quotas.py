@@ -104,9 +104,13 @@ def terms_entries(node: Node, policy: str | None, limits: Mapping[str, int]) -> 
     if (provider := node.provider) is None:
         return pool
     fields = (
-        policy or NO_POLICY, node.pool, limits.get(node.id + RATE_SUFFIX, provider.requests_per_second or 0),
-        provider.max_batch or 0, provider.max_block_range or 0, ",".join(provider.methods),
-    )  # fmt: skip
+        policy or NO_POLICY,
+        node.pool,
+        limits.get(node.id + RATE_SUFFIX, provider.requests_per_second or 0),
+        provider.max_batch or 0,
+        provider.max_block_range or 0,
+        ",".join(provider.methods),
+    )
     quota = {f"{node.id}/{QUOTA}": str(limits[node.id])} if node.id in limits else {}
     return {f"{node.id}/{TERMS}": "|".join(map(str, fields)), **quota, **pool}
 

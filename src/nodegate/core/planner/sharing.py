@@ -100,10 +100,15 @@ def _groups(route: Route, nodes: Mapping[str, Node], out: Set[str]) -> list[_Gro
         alike, shared, full = (tuple(part) for part in zip(*each, strict=True))
         groups.append(
             _Group(
-                route=route, kind=kind, treatment=alike[0].treatment, targets=alike, shared=by_node(alike, shared),
-                usual=weights(by_node(alike, full)), out=all(target.node_id in out for target in alike),
+                route=route,
+                kind=kind,
+                treatment=alike[0].treatment,
+                targets=alike,
+                shared=by_node(alike, shared),
+                usual=weights(by_node(alike, full)),
+                out=all(target.node_id in out for target in alike),
             )
-        )  # fmt: skip
+        )
     return groups
 
 

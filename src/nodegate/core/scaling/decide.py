@@ -39,9 +39,14 @@ class _Situation:
 
     def decision(self, action: Action, why: str, node: str = "") -> ScalingDecision:
         return ScalingDecision(
-            action=action, why=why, node=node, wanted=self.wanted,
-            healthy=len(self.healthy), starting=self.starting, broken=len(self.broken),
-        )  # fmt: skip
+            action=action,
+            why=why,
+            node=node,
+            wanted=self.wanted,
+            healthy=len(self.healthy),
+            starting=self.starting,
+            broken=len(self.broken),
+        )
 
 
 def decide(facts: ScalingFacts, ledger: Ledger) -> ScalingDecision:
@@ -77,20 +82,25 @@ def _situation(facts: ScalingFacts, ledger: Ledger) -> _Situation:
     members = {member.id: member for member in serving}
     broken = tuple(
         own for own in ledger.own.values() if own.id not in up and _broken(own, members.get(own.id), facts)
-    )  # fmt: skip
+    )
     joining = {
-        own.id for own in ledger.own.values()
+        own.id
+        for own in ledger.own.values()
         if own.phase in {Phase.STARTING, Phase.RUNNING} and not own.joined
-    }  # fmt: skip
+    }
     unknown = {member.id for member in serving if member.status is Status.UNKNOWN}
     starting = (joining | unknown) - up - {own.id for own in broken}
     # If the request rate is unknown, keep the current size.
     load_unknown = rules.load_per_node is not None and facts.rate is None
     return _Situation(
-        facts=facts, ledger=ledger, healthy=healthy, starting=len(starting),
-        broken=broken, wanted=wanted(rules, facts.rate),
+        facts=facts,
+        ledger=ledger,
+        healthy=healthy,
+        starting=len(starting),
+        broken=broken,
+        wanted=wanted(rules, facts.rate),
         enough=len(healthy) if load_unknown else wanted(rules, facts.rate, utilisation=MAX_UTILISATION),
-    )  # fmt: skip
+    )
 
 
 def _broken(own: ManagedNode, member: Member | None, facts: ScalingFacts) -> bool:

@@ -85,12 +85,16 @@ class UsageDocument(_View):
 def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
     in_grace = record.revoked_at is None and record.previous_expires_at > now
     return KeyRow.model_construct(  # validating 10,000 keys again would take a third of a second
-        **dict(record.settings), name=record.name, state=record.state(now), ends_with=record.ends_with,
+        **dict(record.settings),
+        name=record.name,
+        state=record.state(now),
+        ends_with=record.ends_with,
         created_at=iso(Instant(record.created_at)),
         revoked_at=None if record.revoked_at is None else iso(Instant(record.revoked_at)),
         previous_expires_at=iso(Instant(record.previous_expires_at)) if in_grace else None,
-        calls_today=totals.day, calls_this_month=totals.month,
-    )  # fmt: skip
+        calls_today=totals.day,
+        calls_this_month=totals.month,
+    )
 
 
 def of_quota(calls: int, quota: int | None) -> str:

@@ -131,11 +131,16 @@ def summary(
     prices = _mean_prices(snapshot)
     rows = tuple(
         PoolCacheRow(
-            pool=pool, cache=cache, hits=hits, misses=misses, entries=entries, bytes=size,
+            pool=pool,
+            cache=cache,
+            hits=hits,
+            misses=misses,
+            entries=entries,
+            bytes=size,
             saved={currency: str(cost(hits, price)) for currency, price in prices.get(pool, {}).items()},
         )
         for (pool, cache), (hits, misses, entries, size) in sorted(figures.items())
-    )  # fmt: skip
+    )
     return CacheSummary(pools=rows, persistent=_persistent_view(persistent))
 
 
@@ -143,9 +148,13 @@ def _persistent_view(figures: PersistentFigures | None) -> PersistentCacheView |
     if figures is None:
         return None
     return PersistentCacheView(
-        shared=figures.shared, fault=figures.fault or None, bytes=sum(size for _, size in figures.sizes.values()),
-        max_bytes=figures.limit, finalized=figures.finalized, mismatches=figures.mismatches,
-    )  # fmt: skip
+        shared=figures.shared,
+        fault=figures.fault or None,
+        bytes=sum(size for _, size in figures.sizes.values()),
+        max_bytes=figures.limit,
+        finalized=figures.finalized,
+        mismatches=figures.mismatches,
+    )
 
 
 def method_rows(

@@ -109,9 +109,11 @@ def recent_use(lines: Iterable[AccessLine], now: Instant) -> Mapping[Account, Re
 def _recent(lines: Sequence[AccessLine]) -> RecentUse:
     refused = [line for line in lines if line.verdict == "refused"]
     summary = RecentUse(
-        requests=len(lines), refused=len(refused), failed=sum(line.verdict == "failed" for line in lines),
+        requests=len(lines),
+        refused=len(refused),
+        failed=sum(line.verdict == "failed" for line in lines),
         node_ms=sum(line.response_ms or 0 for line in lines),
-    )  # fmt: skip
+    )
     if not refused:
         return summary
     [(rule, _)] = Counter(line.rule for line in refused).most_common(1)

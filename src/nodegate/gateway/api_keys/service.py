@@ -50,9 +50,12 @@ class ApiKeyService:
         self._files = KeyFiles(paths)
         self._wake = asyncio.Event()
         self._store = KeyStore(
-            context.directory / "api-keys.db", shared, clock=self._clock, emit=context.alerting.emit,
+            context.directory / "api-keys.db",
+            shared,
+            clock=self._clock,
+            emit=context.alerting.emit,
             changed=self._wake.set,
-        )  # fmt: skip
+        )
         self._usage = UsageStore(context.directory / "key-usage.db")
         days = USAGE_DAYS if context.settings.registry.kubernetes else None
         self._shared_usage = (
@@ -325,6 +328,10 @@ def _new_secret() -> tuple[str, dict[str, Any]]:
 def _policy_row(name: str, key: ApiKey, totals: CallTotals) -> KeyRow:
     limits = key.model_dump(include=set(KeySettings.model_fields), exclude_none=True)
     return KeyRow.model_construct(
-        **limits, name=name, source="policy", state="revoked" if key.disabled else "active",
-        calls_today=totals.day, calls_this_month=totals.month,
-    )  # fmt: skip
+        **limits,
+        name=name,
+        source="policy",
+        state="revoked" if key.disabled else "active",
+        calls_today=totals.day,
+        calls_this_month=totals.month,
+    )

@@ -39,11 +39,18 @@ class AuditedPolicies(Policies):
             applied = await self.inner.put(kind, document)
         if (before and before.text) != (document and document.text):
             entry = audit_event(
-                self.clock.now(), Kind.POLICY_APPLIED, subject, f"version {applied.version} of the policy of {kind} is active",
-                version=applied.version, before=applied.before,
-                old=_value(applied.before, before), new=_value(applied.version, document),
-                differences=[f"{each.place}: {each.text}" for each in applied.differences[:MAX_LISTED_DIFFERENCES]],
-            )  # fmt: skip
+                self.clock.now(),
+                Kind.POLICY_APPLIED,
+                subject,
+                f"version {applied.version} of the policy of {kind} is active",
+                version=applied.version,
+                before=applied.before,
+                old=_value(applied.before, before),
+                new=_value(applied.version, document),
+                differences=[
+                    f"{each.place}: {each.text}" for each in applied.differences[:MAX_LISTED_DIFFERENCES]
+                ],
+            )
             self.alerting.emit(entry)
         return applied
 

@@ -125,9 +125,12 @@ class Cluster:
             file=context.directory / "pending-bans.json",
         )
         self._usage = GatewayRecords(
-            keys, USAGE, me=self.me, own=lambda: usage_json(self.own_usage()),
+            keys,
+            USAGE,
+            me=self.me,
+            own=lambda: usage_json(self.own_usage()),
             what="other gateways' provider usage",
-        )  # fmt: skip
+        )
         self.alerts = GatewayRecords(
             keys, ALERTS, me=self.me, own=self.own_alerts, what="other gateways' alert records"
         )
@@ -143,13 +146,18 @@ class Cluster:
         self._exchange: Exchange | None = None
         if self._link is not None:
             self.shared_probes = SharedProbes(
-                me=self.me, living=lambda: self._exchange_addresses().keys(),
+                me=self.me,
+                living=lambda: self._exchange_addresses().keys(),
                 max_age=Seconds(self._settings.word_intervals * context.settings.probe.interval),
-            )  # fmt: skip
+            )
             self._exchange = Exchange(
-                self.shared_probes, link=self._link, addresses=self._exchange_addresses,
-                on_report=self._receive_report, statuses=self._assessments.not_up, clock=context.clock,
-            )  # fmt: skip
+                self.shared_probes,
+                link=self._link,
+                addresses=self._exchange_addresses,
+                on_report=self._receive_report,
+                statuses=self._assessments.not_up,
+                clock=context.clock,
+            )
         context.policies, context.firewall, context.gateways = self.policies, self.firewall, self.document
         self._confirmations = Confirmations(
             keys=keys, me=self.me, members=lambda: self._gateways.members, enforced=self._enforced_rule
@@ -340,9 +348,12 @@ class Cluster:
     def _known_gateways(self, file: str) -> KnownGateways:
         context = self.context
         return KnownGateways(
-            context.directory / file, me=self.me, forget_after=Seconds(self._settings.forget_after),
-            clock=context.clock, changed=context.wake,
-        )  # fmt: skip
+            context.directory / file,
+            me=self.me,
+            forget_after=Seconds(self._settings.forget_after),
+            clock=context.clock,
+            changed=context.wake,
+        )
 
     def _join(
         self, store: ConsulClient | ReplicatedKeys | KubernetesKeys
@@ -350,9 +361,13 @@ class Cluster:
         settings = self.context.settings
         if isinstance(store, ConsulClient):
             return ConsulKeys(store), Membership(
-                store, self._settings, check_targets(store.addresses[0], settings), describe=self._describe,
-                health=self._health, gateways=self._gateways,
-            )  # fmt: skip
+                store,
+                self._settings,
+                check_targets(store.addresses[0], settings),
+                describe=self._describe,
+                health=self._health,
+                gateways=self._gateways,
+            )
         if isinstance(store, ReplicatedKeys):
             replication = self._replication(store, settings.registry.gateways, self._gateways)
             replication.has_state, replication.on_discard = lambda: self.first_sync.done, self._lost.discarded
@@ -373,9 +388,15 @@ class Cluster:
         if self._link is None:
             raise ValueError("gateways:// needs cluster.exchange")
         return Replication(
-            keys, self._link, seeds=seeds, exchange=self._settings.exchange or "",
-            describe=self._describe, health=self._health, gateways=gateways, clock=self.context.clock,
-        )  # fmt: skip
+            keys,
+            self._link,
+            seeds=seeds,
+            exchange=self._settings.exchange or "",
+            describe=self._describe,
+            health=self._health,
+            gateways=gateways,
+            clock=self.context.clock,
+        )
 
     def _exchange_addresses(self) -> dict[str, str]:
         return {

@@ -169,8 +169,10 @@ class LeaseMembership:
                 raise Conflict("another gateway has created it")
         data = {"gateway": meta_of(me), "address": me.address, "port": me.port, "why": self.health()}
         spec = {
-            "holderIdentity": me.id, "leaseDurationSeconds": LEASE_DURATION, "renewTime": micro_time(datetime.now(UTC)),
-        }  # fmt: skip
+            "holderIdentity": me.id,
+            "leaseDurationSeconds": LEASE_DURATION,
+            "renewTime": micro_time(datetime.now(UTC)),
+        }
         await self._write(name, slot.version, json.dumps(data), spec)
         self._held = name
 

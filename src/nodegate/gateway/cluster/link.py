@@ -69,9 +69,10 @@ class Link:
         secret = await self._cached_secret()
         nonce, timestamp = secrets.token_hex(12), f"{time.time():.3f}"
         headers = {
-            TIME_HEADER: timestamp, NONCE_HEADER: nonce,
+            TIME_HEADER: timestamp,
+            NONCE_HEADER: nonce,
             SIGNATURE_HEADER: request_signature(secret, path=path, time=timestamp, nonce=nonce),
-        }  # fmt: skip
+        }
         try:
             async with session.get(
                 f"http://{address}{path}", headers=headers, allow_redirects=False

@@ -29,9 +29,13 @@ def derive_pem(secret: bytes) -> bytes:
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(secret, b"HAProxy peers", "sha256"))
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "nodegate peers")])
     certificate = x509.CertificateBuilder(
-        issuer_name=name, subject_name=name, public_key=key.public_key(), serial_number=1,
-        not_valid_before=datetime(1970, 1, 1, tzinfo=UTC), not_valid_after=datetime(9999, 12, 31, tzinfo=UTC),
-    ).sign(key, None)  # fmt: skip
+        issuer_name=name,
+        subject_name=name,
+        public_key=key.public_key(),
+        serial_number=1,
+        not_valid_before=datetime(1970, 1, 1, tzinfo=UTC),
+        not_valid_after=datetime(9999, 12, 31, tzinfo=UTC),
+    ).sign(key, None)
     return certificate.public_bytes(Encoding.PEM) + key.private_bytes(
         Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()
     )

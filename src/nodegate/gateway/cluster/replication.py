@@ -339,10 +339,14 @@ class Replication:
         changes, latest = await self.keys.changes(after, MAX_CHANGES)
         return response_json(
             _Response(
-                run=self._run, cursor=f"{self._run}:{latest}", changes=changes, has_state=has_state, outdated=outdated,
+                run=self._run,
+                cursor=f"{self._run}:{latest}",
+                changes=changes,
+                has_state=has_state,
+                outdated=outdated,
                 member=replace(self.describe(), why=self.health()),
             )
-        ), ""  # fmt: skip
+        ), ""
 
 
 # Wire format between gateways of different versions: the keys must not change.
@@ -351,14 +355,20 @@ class Replication:
 def response_json(response: _Response) -> bytes:
     member = response.member
     document: dict[str, Any] = {
-        "run": response.run, "cursor": response.cursor, "port": member.port, "why": member.why, "gateway": meta_of(member),
-        "address": member.address, "has_state": response.has_state, "outdated": response.outdated,
+        "run": response.run,
+        "cursor": response.cursor,
+        "port": member.port,
+        "why": member.why,
+        "gateway": meta_of(member),
+        "address": member.address,
+        "has_state": response.has_state,
+        "outdated": response.outdated,
         "seen": {one.key: one.seen for one in response.changes if one.seen},
         "changes": [
             [one.key, one.version, None if one.value is None else b64encode(one.value).decode()]
             for one in response.changes
         ],
-    }  # fmt: skip
+    }
     return json.dumps(document, separators=(",", ":")).encode()
 
 
@@ -373,13 +383,20 @@ def parse_response(raw: bytes, endpoint: str) -> _Response:
             run=str(data["run"]),
             cursor=str(data["cursor"]),
             member=member_of(
-                data["gateway"], address=data["address"] or split_host_port(endpoint)[0], port=int(data["port"]),
+                data["gateway"],
+                address=data["address"] or split_host_port(endpoint)[0],
+                port=int(data["port"]),
                 why=str(data["why"]),
             ),
             changes=tuple(
-                KeyChange(str(key), None if value is None else b64decode(value), int(version), tuple(map(int, seen.get(key, ()))))
+                KeyChange(
+                    str(key),
+                    None if value is None else b64decode(value),
+                    int(version),
+                    tuple(map(int, seen.get(key, ()))),
+                )
                 for key, version, value in data["changes"]
             ),
-        )  # fmt: skip
+        )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise Malformed(f"{endpoint}: malformed response: {error!r}") from error

@@ -204,9 +204,13 @@ _READING = TypeAdapter(Reading)
 def _observation_json(item: SharedObservation) -> dict[str, Any]:
     seen = item.observation
     document: dict[str, Any] = {
-        "node": seen.node_id, "print": item.fingerprint, "age": round(-seen.at, 4), "duration": round(seen.duration, 6),
-        "latency": seen.latency, "address": seen.address,
-    }  # fmt: skip
+        "node": seen.node_id,
+        "print": item.fingerprint,
+        "age": round(-seen.at, 4),
+        "duration": round(seen.duration, 6),
+        "latency": seen.latency,
+        "address": seen.address,
+    }
     if isinstance(seen.outcome, Failure):
         return document | {"failure": seen.outcome.kind.value, "text": seen.outcome.text}
     return document | {"reading": _READING.dump_python(seen.outcome, exclude_defaults=True)}
@@ -223,7 +227,11 @@ def _read_observation(entry: Mapping[str, Any]) -> SharedObservation:
     if not 0 <= age < 1e9:
         raise ValueError(f"an age of {age}")
     observation = Observation(
-        node_id=str(entry["node"]), at=Instant(-age), duration=Seconds(float(entry["duration"])), outcome=outcome,
-        latency=None if latency is None else Seconds(float(latency)), address=None if address is None else str(address),
-    )  # fmt: skip
+        node_id=str(entry["node"]),
+        at=Instant(-age),
+        duration=Seconds(float(entry["duration"])),
+        outcome=outcome,
+        latency=None if latency is None else Seconds(float(latency)),
+        address=None if address is None else str(address),
+    )
     return SharedObservation(str(entry["print"]), observation)

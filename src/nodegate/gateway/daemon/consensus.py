@@ -183,8 +183,10 @@ class ConsensusChecker:
             views[name] = replace(view, consensus=consensus)
         self._pools = pools
         self._addresses = {
-            each.node.id: facts.judgement.verdicts[each.node.id].address for pool in pools.values() for each in pool.candidates
-        }  # fmt: skip
+            each.node.id: facts.judgement.verdicts[each.node.id].address
+            for pool in pools.values()
+            for each in pool.candidates
+        }
         return replace(facts, judgement=replace(facts.judgement, pools=views))
 
     async def run(self) -> None:
@@ -324,10 +326,12 @@ class ConsensusChecker:
             return _Pool(state=PoolState(), view=view)
         present = {(node.id, _url_digest(node)) for node in nodes}
         disputes = {
-            (each.node, each.mismatch.check): Dispute(mismatch=each.mismatch, height=0, since=now, failed_at=now, confirmed=True)
+            (each.node, each.mismatch.check): Dispute(
+                mismatch=each.mismatch, height=0, since=now, failed_at=now, confirmed=True
+            )
             for each in record.ejections
             if (each.node, each.url_digest) in present
-        }  # fmt: skip
+        }
         history = History(identity=record.identity, origin=record.origin, finalized=record.finalized)
         capabilities = {
             each.node: NodeCapabilities.of(each.logs, each.block_parameter)
@@ -373,9 +377,13 @@ def _record(pool: _Pool) -> _PoolRecord:
         if dispute.ejects and name in nodes
     )
     return _PoolRecord(
-        chain=pool.view.chain, identity=history.identity, origin=history.origin, finalized=history.finalized,
-        ejections=ejections, limitations=tuple(_limitations(pool)),
-    )  # fmt: skip
+        chain=pool.view.chain,
+        identity=history.identity,
+        origin=history.origin,
+        finalized=history.finalized,
+        ejections=ejections,
+        limitations=tuple(_limitations(pool)),
+    )
 
 
 def _limitations(pool: _Pool) -> Iterator[_Limitation]:

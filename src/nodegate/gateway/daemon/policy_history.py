@@ -57,7 +57,12 @@ class VersionedPolicies(Policies):
             try:
                 await self._append(before, of_kind(self.in_use(), kind))
             except NodegateError as error:  # a full disk must not prevent a change of the firewall
-                log.error("version %s of the policy of %s is missing from its history: %s", applied.version, kind, error)  # fmt: skip
+                log.error(
+                    "version %s of the policy of %s is missing from its history: %s",
+                    applied.version,
+                    kind,
+                    error,
+                )
             return applied
 
     async def _append(self, before: ActivePolicy, after: ActivePolicy) -> None:

@@ -118,9 +118,12 @@ class Reconciler:
         self._slowness: dict[str, Slowness] = {}
         self._started_at = self._probing_since = self._clock.now()
         self.prober = Prober(
-            self._settings.probe, self._clock, self._on_observation, upstreams=upstreams_of(self._settings),
+            self._settings.probe,
+            self._clock,
+            self._on_observation,
+            upstreams=upstreams_of(self._settings),
             max_interval=max_probe_interval(self._settings),
-        )  # fmt: skip
+        )
         self.consensus = ConsensusChecker(
             self.context, subject=self.prober.subject, count_calls=self.quotas.count_calls, wake=self.wake
         )
@@ -138,9 +141,10 @@ class Reconciler:
             self.prober.add_observation(old.observations[name])
         health, pools = previous._evaluated, set(same.values())
         self._evaluated = replace(
-            health, verdicts={name: each for name, each in health.verdicts.items() if name in same},
+            health,
+            verdicts={name: each for name, each in health.verdicts.items() if name in same},
             pools={name: each for name, each in health.pools.items() if name in pools},
-        )  # fmt: skip
+        )
         self.consensus.inherit(previous.consensus, same)
         self._crowding, self._started_at = previous._crowding, old.started_at
         self._slowness = {name: each for name, each in previous._slowness.items() if name in same}
@@ -229,11 +233,16 @@ class Reconciler:
             after = replace(known, haproxy_error=str(error))
         duration = Seconds(self._clock.now() - facts.now)
         self.snapshot = replace(
-            after, passes=before.passes + 1, pass_duration=duration, registry_error=self.snapshot.registry_error,
-            inventory=self.snapshot.inventory, storage_faults=self.storage_faults(), calls=self.call_stats(),
+            after,
+            passes=before.passes + 1,
+            pass_duration=duration,
+            registry_error=self.snapshot.registry_error,
+            inventory=self.snapshot.inventory,
+            storage_faults=self.storage_faults(),
+            calls=self.call_stats(),
             validator_registrations=self.validator_registrations(),
             ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),
-        )  # fmt: skip
+        )
         self.context.telemetry.in_flight.set(self.prober.stats().in_flight)
         for lateness in self.prober.take_lateness():
             self.context.telemetry.lateness.observe(max(0.0, lateness))
@@ -246,12 +255,17 @@ class Reconciler:
         """Collect the facts and evaluate node health. `before` is the previous reconciliation's result."""
         settings, kinds = self._settings, pools_of(self._settings, inventory)
         facts = ReconcileFacts(
-            now=self._clock.now(), settings=settings, inventory=inventory, judgement=self._evaluated,
-            observations=self.prober.observations, criteria=criteria_of_pools(settings, inventory),
+            now=self._clock.now(),
+            settings=settings,
+            inventory=inventory,
+            judgement=self._evaluated,
+            observations=self.prober.observations,
+            criteria=criteria_of_pools(settings, inventory),
             ages=observation_ages(inventory, self.prober.throttled, settings),
             affine=pools_with_affinity(settings, inventory),
-            chains=self.chains.recall(kinds), may_elect=self.chains.peers() is not None,
-        )  # fmt: skip
+            chains=self.chains.recall(kinds),
+            may_elect=self.chains.peers() is not None,
+        )
         facts = evaluate_health(facts)
         self.chains.learn(facts, kinds)
         if self._restored_statuses:
@@ -292,9 +306,15 @@ class Reconciler:
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)
         return replace(
-            known, judgement=facts.judgement, plan=plan, running=running, websockets=websockets,
-            usage=granted.usage, refused=refused, haproxy_error=None,
-        )  # fmt: skip
+            known,
+            judgement=facts.judgement,
+            plan=plan,
+            running=running,
+            websockets=websockets,
+            usage=granted.usage,
+            refused=refused,
+            haproxy_error=None,
+        )
 
     async def _running(self) -> Running:
         """HAProxy's current routing; if HAProxy has died, it is restarted first."""

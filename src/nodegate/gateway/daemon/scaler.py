@@ -93,12 +93,16 @@ def members_of(snapshot: Snapshot, pool: str) -> tuple[Member, ...]:
     for node in nodes:
         health = snapshot.judgement.verdicts.get(node.id)
         member = Member(
-            id=node.id, url=node.url, kind=node.kind, intent=node.intent,
+            id=node.id,
+            url=node.url,
+            kind=node.kind,
+            intent=node.intent,
             status=Status.UNKNOWN if health is None else health.status,
             since=snapshot.at if health is None else health.since,
-            sessions=sessions[node.id], routed=node.id in sessions,
+            sessions=sessions[node.id],
+            routed=node.id in sessions,
             reserve=node.tier > best and not is_own(node.pool, node.id),
-        )  # fmt: skip
+        )
         found.append(member)
     return tuple(found)
 
@@ -113,8 +117,9 @@ def counts_of(snapshot: Snapshot, pool: str) -> dict[str, int]:
     names = {node.id for node in nodes_of(snapshot, pool)}
     return {
         f"{backend}/{name}": traffic.requests
-        for (backend, name), traffic in snapshot.running.traffic.items() if name in names
-    }  # fmt: skip
+        for (backend, name), traffic in snapshot.running.traffic.items()
+        if name in names
+    }
 
 
 def blocked_reason(snapshot: Snapshot) -> str:
@@ -177,9 +182,13 @@ class Scaler:
                 await self._ledgers.save(pool, scaling.with_surplus_noted(facts, ledger))
             decision = scaling.decide(facts, self._ledgers.ledger(pool))
             self.context.telemetry.set_sizes(
-                pool, wanted=decision.wanted, healthy=decision.healthy, starting=decision.starting,
-                broken=decision.broken, own=len(self._ledgers.ledger(pool).own),
-            )  # fmt: skip
+                pool,
+                wanted=decision.wanted,
+                healthy=decision.healthy,
+                starting=decision.starting,
+                broken=decision.broken,
+                own=len(self._ledgers.ledger(pool).own),
+            )
             if decision.action is not Action.NOTHING:
                 await (self._log_dry_run if rules.dry_run else self._act)(facts, decision)
 
@@ -241,11 +250,17 @@ class Scaler:
         self.context.telemetry.count_scaling(pool, action.value, ok=not failure)
         _log(logging.ERROR if failure else logging.INFO, f"pool {pool}: {text}", pool, decision)
         happened = event(
-            now, Kind.SCALING_FAILED if failure else Kind.SCALED, f"pool/{pool}",
+            now,
+            Kind.SCALING_FAILED if failure else Kind.SCALED,
+            f"pool/{pool}",
             f"pool {pool}: {text}" if failure else f"pool {pool}: {text}: {decision.why}",
-            pool=pool, node=name, action=action.value, why=decision.why,
-            healthy=decision.healthy, wanted=decision.wanted,
-        )  # fmt: skip
+            pool=pool,
+            node=name,
+            action=action.value,
+            why=decision.why,
+            healthy=decision.healthy,
+            wanted=decision.wanted,
+        )
         self.context.alerting.emit(happened)
 
     async def _start(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
@@ -300,9 +315,12 @@ class Scaler:
         document = request_document(facts, decision, action=action, node=own.id, kind=own.kind, url=own.url)
         return await call(
             rules.start if action is Action.START else rules.stop,
-            environ=environment(document, self.environ()), stdin=json.dumps(document).encode() + b"\n",
-            timeout=rules.timeout, limit=MAX_OUTPUT_BYTES, directory=self.context.directory,
-        )  # fmt: skip
+            environ=environment(document, self.environ()),
+            stdin=json.dumps(document).encode() + b"\n",
+            timeout=rules.timeout,
+            limit=MAX_OUTPUT_BYTES,
+            directory=self.context.directory,
+        )
 
     async def _log_dry_run(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         """Log a dry run once for each new decision, not every second."""
@@ -325,14 +343,26 @@ class Scaler:
             for own in ledger.own.values()
         )
         return ScalingRow(
-            pool=pool, size=rules.size, max_started=rules.max_started, dry_run=rules.dry_run, own=own,
-            wanted=decision.wanted, healthy=decision.healthy, starting=decision.starting, broken=decision.broken,
-            action=decision.action.value, node=decision.node or None, why=decision.why,
-            rate=None if rate is None else round(rate, 2), busy=self._busy.get(pool),
-            last=ledger.acted or None, last_at=iso(ledger.acted_at),
-            failures=ledger.failures, failure=ledger.failure or None,
+            pool=pool,
+            size=rules.size,
+            max_started=rules.max_started,
+            dry_run=rules.dry_run,
+            own=own,
+            wanted=decision.wanted,
+            healthy=decision.healthy,
+            starting=decision.starting,
+            broken=decision.broken,
+            action=decision.action.value,
+            node=decision.node or None,
+            why=decision.why,
+            rate=None if rate is None else round(rate, 2),
+            busy=self._busy.get(pool),
+            last=ledger.acted or None,
+            last_at=iso(ledger.acted_at),
+            failures=ledger.failures,
+            failure=ledger.failure or None,
             next=self._next_request(facts, ledger),
-        )  # fmt: skip
+        )
 
     def _next_request(self, facts: ScalingFacts, ledger: Ledger) -> NextRequest | None:
         """The command that would run next, ignoring any wait; None if there is nothing to do."""
@@ -360,6 +390,12 @@ _DONE = {Action.START: "started", Action.DRAIN: "asked to drain", Action.STOP: "
 
 def _log(level: int, text: str, pool: str, decision: ScalingDecision) -> None:
     record(
-        log, level, LogEvent.SCALING, text,
-        pool=pool, node=decision.node or None, action=decision.action.value, why=decision.why,
-    )  # fmt: skip
+        log,
+        level,
+        LogEvent.SCALING,
+        text,
+        pool=pool,
+        node=decision.node or None,
+        action=decision.action.value,
+        why=decision.why,
+    )

@@ -87,9 +87,14 @@ async def call(
     """Run `command`; return at most `limit` + 1 bytes of its output. Raises Unavailable, with the last line of its
     standard error, if it cannot start, fails, or exceeds `timeout` seconds. Cancelling the call terminates it."""
     ended = await programs.run(
-        command, environ=environ, stdin=stdin, timeout=timeout, directory=directory, limit=limit + 1,
+        command,
+        environ=environ,
+        stdin=stdin,
+        timeout=timeout,
+        directory=directory,
+        limit=limit + 1,
         end_by=(signal.SIGTERM, signal.SIGKILL),
-    )  # fmt: skip
+    )
     if ended.code == 0:
         return ended.output
     if ended.code is None:

@@ -104,9 +104,10 @@ class RelayProcess:
 
     def _session(self, timeout: float | None) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
-            "http://subscriptions", connector=aiohttp.UnixConnector(str(self._socket_path)),
+            "http://subscriptions",
+            connector=aiohttp.UnixConnector(str(self._socket_path)),
             timeout=aiohttp.ClientTimeout(total=timeout),
-        )  # fmt: skip
+        )
 
     async def _kill_if_hung(self, session: aiohttp.ClientSession) -> str | None:
         """Wait for one response from a slow relay. Kill a hung one, failing its requests, and return the reason."""

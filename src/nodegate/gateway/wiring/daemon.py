@@ -144,8 +144,9 @@ class Daemon:
     async def running(self) -> AsyncIterator[dict[str, Run]]:
         """Start, and yield the jobs to run. Raises Conflict if an address is in use, and any error from starting HAProxy."""
         self._tokens = {
-            Role.OPERATOR: TokenFile(self.directory.token), Role.METRICS: TokenFile(self.directory.metrics_token),
-        }  # fmt: skip
+            Role.OPERATOR: TokenFile(self.directory.token),
+            Role.METRICS: TokenFile(self.directory.metrics_token),
+        }
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self.inner.close)
             stack.push_async_callback(self.api_keys.close)
@@ -167,39 +168,62 @@ class Daemon:
 
     def _make_alerting(self) -> Alerting:
         return make_alerting(
-            self.settings, self.directory.path, self.clock,
+            self.settings,
+            self.directory.path,
+            self.clock,
             listeners=(self.history.add_events, self.telemetry.count_events),
             environ=self.registry.environ_for_commands,
-        )  # fmt: skip
+        )
 
     def _make_reconciler(self) -> Reconciler:
         self.quotas = Quotas(self.directory.path / "provider-usage.json", self.driver.provider_counters)
         self.chains = ChainMemory(self.directory.path / "chains.json")
         self.outliers = Outliers(
-            clock=self.clock, snapshot=self.context.snapshot, take=self.driver.outcomes.take,
-            send=canary_sender(self.settings), emit=self.alerting.emit, wake=self.context.wake,
-            spent=self.quotas.count_call, guard_of=Guards(self.driver.paths.map_file(GUARD)).for_pool,
-        )  # fmt: skip
+            clock=self.clock,
+            snapshot=self.context.snapshot,
+            take=self.driver.outcomes.take,
+            send=canary_sender(self.settings),
+            emit=self.alerting.emit,
+            wake=self.context.wake,
+            spent=self.quotas.count_call,
+            guard_of=Guards(self.driver.paths.map_file(GUARD)).for_pool,
+        )
         return Reconciler(
-            ejections=lambda: self.outliers.ejections, call_stats=lambda: self.outliers.stats,
+            ejections=lambda: self.outliers.ejections,
+            call_stats=lambda: self.outliers.stats,
             validator_registrations=lambda: self.replay.states,
-            context=self.context, driver=self.driver, policies=self.policies, quotas=self.quotas, chains=self.chains,
-            cache=self.cache, on_snapshot=self._on_snapshot, cached_inventory=self._cached_inventory, storage_faults=self._storage_faults,
-        )  # fmt: skip
+            context=self.context,
+            driver=self.driver,
+            policies=self.policies,
+            quotas=self.quotas,
+            chains=self.chains,
+            cache=self.cache,
+            on_snapshot=self._on_snapshot,
+            cached_inventory=self._cached_inventory,
+            storage_faults=self._storage_faults,
+        )
 
     def _make_context(self) -> GatewayContext:
         return GatewayContext(
-            settings=self.settings, clock=self.clock, directory=self.directory.path,
+            settings=self.settings,
+            clock=self.clock,
+            directory=self.directory.path,
             registry=AuditedRegistry(self.registry, self.alerting, self.clock),
             snapshot=lambda: self.reconciler.snapshot,
             wake=lambda: self.reconciler.wake(),  # noqa: PLW0108 -- it is made later
-            telemetry=self.telemetry, alerting=self.alerting,
-            history=self.history, role_of=self._role_of,
-            policies=AuditedPolicies(self.policies, self.alerting, self.clock), firewall=self.driver.firewall,
-            answers=self.driver.cache, haproxy_metrics=self.driver.metrics, subscriptions=self.relay_monitor,
-            persistent_cache=self.cache, lost_lines=self.driver.access_log.lost_lines,
+            telemetry=self.telemetry,
+            alerting=self.alerting,
+            history=self.history,
+            role_of=self._role_of,
+            policies=AuditedPolicies(self.policies, self.alerting, self.clock),
+            firewall=self.driver.firewall,
+            answers=self.driver.cache,
+            haproxy_metrics=self.driver.metrics,
+            subscriptions=self.relay_monitor,
+            persistent_cache=self.cache,
+            lost_lines=self.driver.access_log.lost_lines,
             unmatched_errors=lambda: self.driver.outcomes.unmatched,
-        )  # fmt: skip
+        )
 
     def _make_cluster(self) -> Cluster | None:
         """Create the cluster; None without a shared registry."""
@@ -212,10 +236,16 @@ class Daemon:
             return None
         prober = self.reconciler.prober
         cluster = Cluster(
-            context=self.context, store=store, shared=self._shared, add_observation=prober.add_observation, probe_soon=prober.probe_soon,
-            own_usage=lambda: self.quotas.own, chains=self.chains, stage_policy=self.policies.stage,
+            context=self.context,
+            store=store,
+            shared=self._shared,
+            add_observation=prober.add_observation,
+            probe_soon=prober.probe_soon,
+            own_usage=lambda: self.quotas.own,
+            chains=self.chains,
+            stage_policy=self.policies.stage,
             own_alerts=self.alerting.record if self.settings.cluster.share_alerts else lambda: EMPTY_RECORD,
-        )  # fmt: skip
+        )
         self.reconciler.sharing = cluster.sharing
         self.reconciler.awaits_cluster = lambda: not cluster.first_sync.done
         if isinstance(self.inner, ReplicatedRegistry):
@@ -242,9 +272,13 @@ class Daemon:
         """The peers' alert records. While Consul is unavailable, each gateway sends its own notifications."""
         alone = cluster.alerts.fault is not None
         return peer_alerts_of(
-            cluster.alerts.others, self.clock.now(), clock_error=clock_error(self.clock), me=cluster.me,
-            living=frozenset() if alone else cluster.live_gateways(), turn=(lambda rule: 0) if alone else cluster.rank,
-        )  # fmt: skip
+            cluster.alerts.others,
+            self.clock.now(),
+            clock_error=clock_error(self.clock),
+            me=cluster.me,
+            living=frozenset() if alone else cluster.live_gateways(),
+            turn=(lambda rule: 0) if alone else cluster.rank,
+        )
 
     # Callbacks between the parts
 
@@ -364,9 +398,11 @@ class Daemon:
         hanging = HangingNodes(
             RuntimeSocket(self.driver.paths.runtime_socket),
             QuickProbe(self.settings, self.quotas.count_calls).responds,
-            self.clock, snapshot=self.context.snapshot, observed=self.reconciler.prober.add_observation,
+            self.clock,
+            snapshot=self.context.snapshot,
+            observed=self.reconciler.prober.add_observation,
             suspected=self.driver.streams.suspect,
-        )  # fmt: skip
+        )
         jobs: dict[str, Run] = {
             "registry": self.reconciler.watch_registry,
             "probes": self.reconciler.prober.run,

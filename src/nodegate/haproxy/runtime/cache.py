@@ -63,8 +63,11 @@ class Cache:
                 distrusted[pool].append(number)
         commands = [
             *(wire.set_cache_state(pool, *each) for pool, each in self._generations.numbers().items()),
-            *(wire.set_cache_trust(pool, trust[pool].chain, ids[:MAX_DISTRUSTED]) for pool, ids in distrusted.items()),
-        ]  # fmt: skip
+            *(
+                wire.set_cache_trust(pool, trust[pool].chain, ids[:MAX_DISTRUSTED])
+                for pool, ids in distrusted.items()
+            ),
+        ]
         if (process, commands) == self._sent:
             return
         for reply in await self._runtime.send(commands):

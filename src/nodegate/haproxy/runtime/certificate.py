@@ -36,9 +36,23 @@ PLACEHOLDER_HEADER = "# Nobody trusts this certificate. It stands in until there
 def make_placeholder() -> str:
     """Self-signed, so that HAProxy can start for the first ACME challenge. Raises Unavailable without `openssl`."""
     command = [
-        "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-        "-days", "3650", "-subj", "/CN=no certificate yet", "-keyout", "-", "-out", "-",
-    ]  # fmt: skip
+        "openssl",
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-days",
+        "3650",
+        "-subj",
+        "/CN=no certificate yet",
+        "-keyout",
+        "-",
+        "-out",
+        "-",
+    ]
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=30)
     except (OSError, subprocess.SubprocessError) as error:

@@ -167,10 +167,15 @@ class HaproxyDriver:
         routing = Routing(config_hash=config_hash, servers=servers, maps=maps)
         limit = max(0, info.max_connections - RESERVED_CONNECTIONS)
         return Running(
-            routing=routing, pid=info.pid, uptime=info.uptime, traffic=traffic,
-            connections=min(info.connections, limit), max_connections=limit, alias_key=self._store.alias_key(),
+            routing=routing,
+            pid=info.pid,
+            uptime=info.uptime,
+            traffic=traffic,
+            connections=min(info.connections, limit),
+            max_connections=limit,
+            alias_key=self._store.alias_key(),
             votes=parse_votes(latency),
-        )  # fmt: skip
+        )
 
     async def apply(self, plan: Plan, wanted: Routing, static: StaticConfig) -> tuple[str, ...]:
         """Apply the changes in order, then persist `wanted` for HAProxy's next start. The plan was made for `static`.

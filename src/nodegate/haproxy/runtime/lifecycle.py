@@ -65,8 +65,10 @@ class Lifecycle:
         if info.version != binary.version:
             log.warning(
                 "HAProxy %s keeps running, so that no request is lost. Restart it at a quiet time to switch to %s (%s)",
-                info.version, binary.version, binary.path,
-            )  # fmt: skip
+                info.version,
+                binary.version,
+                binary.path,
+            )
         return (
             f"adopted the running HAProxy, version {info.version}, process {info.pid}, up {info.uptime:.0f} s"
         )

@@ -91,8 +91,9 @@ def _spawn_writer(reader: int, paths: Paths) -> int:
     with _lock(paths.lost_lines) as lock:
         return spawn_detached(
             [sys.executable, "-I", "-S", logwriter.__file__, str(paths.access_log), str(paths.lost_lines)],
-            stdin=reader, pass_fds=() if lock is None else (lock,),
-        )  # fmt: skip
+            stdin=reader,
+            pass_fds=() if lock is None else (lock,),
+        )
 
 
 @contextmanager

@@ -69,12 +69,15 @@ class HaproxyProcess:
     async def validate(self, file: Path) -> None:
         """Have HAProxy check the configuration `file`. Raises Unsafe with its message, Unavailable if it hangs."""
         process = await asyncio.create_subprocess_exec(
-            self.binary.path, "-c", "-f", file,
+            self.binary.path,
+            "-c",
+            "-f",
+            file,
             env=self.binary.full_environment(),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-        )  # fmt: skip
+        )
         try:
             output, _ = await asyncio.wait_for(process.communicate(), VALIDATE_TIMEOUT)
         except TimeoutError:
@@ -203,8 +206,10 @@ class HaproxyProcess:
             shell = ["/bin/sh", "-c", f'exec "$@" {DESCRIPTOR}>&0 </dev/null', "sh"]
             pid = spawn_detached(
                 [*shell, *self._command(inherits=inherits)],
-                stdin=lines, log=self.paths.log, environ=self.binary.full_environment(),
-            )  # fmt: skip
+                stdin=lines,
+                log=self.paths.log,
+                environ=self.binary.full_environment(),
+            )
         finally:
             os.close(lines)
         self._children = (pid, writer)

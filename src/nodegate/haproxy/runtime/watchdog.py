@@ -88,9 +88,13 @@ def threads_of(pid: int) -> Threads:
             status = (directory / "status").read_text(errors="replace")
             sleeps, interruptions = (int(match["count"]) for match in _SWITCHES.finditer(status))
             found[task] = Thread(
-                user=int(numbers[10]), kernel=int(numbers[11]), sleeps=sleeps, interruptions=interruptions,
-                runnable=state == "R", waits_for_disk=state == "D",
-            )  # fmt: skip
+                user=int(numbers[10]),
+                kernel=int(numbers[11]),
+                sleeps=sleeps,
+                interruptions=interruptions,
+                runnable=state == "R",
+                waits_for_disk=state == "D",
+            )
     except OSError:
         return {}
     return found

@@ -55,11 +55,17 @@ def _alert_row(alert: Alert, silences: Iterable[Silence], is_muted: bool, now: I
     until = max((one.until for one in silences if one.covers(alert, now)), default=None)
     remedy = remedy_of(alert.signal, alert.subject)
     return _row(
-        AlertRow, alert,
-        since=iso(alert.since) or "", fired_at=iso(alert.fired_at), told_at=iso(alert.told_at),
+        AlertRow,
+        alert,
+        since=iso(alert.since) or "",
+        fired_at=iso(alert.fired_at),
+        told_at=iso(alert.told_at),
         state="ended" if alert.ended_at is not None else "firing" if alert.firing else "pending",
-        silenced_until=iso(until), muted=is_muted, advice=remedy.advice, next=remedy.command,
-    )  # fmt: skip
+        silenced_until=iso(until),
+        muted=is_muted,
+        advice=remedy.advice,
+        next=remedy.command,
+    )
 
 
 def silence_row(silence: Silence, gateway: str = "") -> SilenceRow:
@@ -68,9 +74,13 @@ def silence_row(silence: Silence, gateway: str = "") -> SilenceRow:
 
 
 def alerts_document(
-    rules: Iterable[Rule], alerts: Alerts, silences: Mapping[str, Iterable[Silence]],
-    channels: Mapping[str, ChannelSettings], outboxes: Mapping[str, ChannelOutbox], now: Instant,
-) -> AlertsDocument:  # fmt: skip
+    rules: Iterable[Rule],
+    alerts: Alerts,
+    silences: Mapping[str, Iterable[Silence]],
+    channels: Mapping[str, ChannelSettings],
+    outboxes: Mapping[str, ChannelOutbox],
+    now: Instant,
+) -> AlertsDocument:
     """Alerts, silences (by gateway, "" for this one), channels and rules."""
     rules, times = tuple(rules), ("hold", "clear", "group", "repeat")
     return AlertsDocument(
@@ -78,12 +88,18 @@ def alerts_document(
         silences=tuple(silence_row(one, name) for name, each in silences.items() for one in each),
         channels=tuple(
             _row(
-                ChannelRow, outbox, name=name, kind=channels[name].kind, severity=channels[name].severity,
-                failing_since=iso(outbox.failing_since), last_at=iso(outbox.last_at),
+                ChannelRow,
+                outbox,
+                name=name,
+                kind=channels[name].kind,
+                severity=channels[name].severity,
+                failing_since=iso(outbox.failing_since),
+                last_at=iso(outbox.last_at),
             )
             for name, outbox in outboxes.items()
         ),
         rules=tuple(
-            _row(RuleRow, rule, **{f"{name}_seconds": getattr(rule, name) for name in times}) for rule in rules
+            _row(RuleRow, rule, **{f"{name}_seconds": getattr(rule, name) for name in times})
+            for rule in rules
         ),
-    )  # fmt: skip
+    )

@@ -34,8 +34,14 @@ def node_events(old: Node | None, new: Node | None, now: Instant) -> Iterator[Ev
         before, after = ({name: shown[name] for name in changed} for shown in (_shown(old), _shown(new)))
         text = "; ".join(_describe(name, before[name], after[name]) for name in changed)
         yield event(
-            now, Kind.NODE_CHANGED, f"node/{new.id}", f"{new.id} was changed: {text}", pool=new.pool, old=before, new=after
-        )  # fmt: skip
+            now,
+            Kind.NODE_CHANGED,
+            f"node/{new.id}",
+            f"{new.id} was changed: {text}",
+            pool=new.pool,
+            old=before,
+            new=after,
+        )
     was = Intent.SERVE if old is None else old.intent
     if new is not None and new.intent is not was:
         yield intent_event(new, was.value, now)
@@ -44,8 +50,15 @@ def node_events(old: Node | None, new: Node | None, now: Instant) -> Iterator[Ev
 def added_event(node: Node, now: Instant) -> Event:
     shown, text = _shown(node), f"{node.id} was declared in pool {node.pool}"
     return event(
-        now, Kind.NODE_ADDED, f"node/{node.id}", text, pool=node.pool, kind=node.kind, url=shown["url"], new=shown
-    )  # fmt: skip
+        now,
+        Kind.NODE_ADDED,
+        f"node/{node.id}",
+        text,
+        pool=node.pool,
+        kind=node.kind,
+        url=shown["url"],
+        new=shown,
+    )
 
 
 def removed_event(node_id: str, pool: str, now: Instant, old: Mapping[str, Any] | None = None) -> Event:
@@ -56,8 +69,15 @@ def removed_event(node_id: str, pool: str, now: Instant, old: Mapping[str, Any] 
 def intent_event(node: Node, was: str, now: Instant) -> Event:
     intent, text = node.intent.value, f"{node.id} is {_INTENT_PHRASES[node.intent]}"
     return event(
-        now, Kind.INTENT, f"node/{node.id}", text, pool=node.pool, intent=intent, old={"intent": was}, new={"intent": intent}
-    )  # fmt: skip
+        now,
+        Kind.INTENT,
+        f"node/{node.id}",
+        text,
+        pool=node.pool,
+        intent=intent,
+        old={"intent": was},
+        new={"intent": intent},
+    )
 
 
 def ban_event(ban: Ban, now: Instant, *, previous: Ban | None = None, reason: str | None = None) -> Event:
@@ -65,9 +85,17 @@ def ban_event(ban: Ban, now: Instant, *, previous: Ban | None = None, reason: st
     who, until = f"{by}{f' {ban.node}' if ban.node else ''}", iso(ban.until)
     text = f"{ban.client} is banned by the {who} until {until}{f': {reason}' if reason else ''}"
     return event(
-        now, Kind.BANNED, f"client/{ban.client}", text, by=by, node=ban.node, until=until,
-        reason=reason or _BAN_REASONS.get(by), old=previous and {"until": iso(previous.until)}, new={"until": until},
-    )  # fmt: skip
+        now,
+        Kind.BANNED,
+        f"client/{ban.client}",
+        text,
+        by=by,
+        node=ban.node,
+        until=until,
+        reason=reason or _BAN_REASONS.get(by),
+        old=previous and {"until": iso(previous.until)},
+        new={"until": until},
+    )
 
 
 def attributed(change: Event, node: Node, *, clustered: bool) -> Event:

@@ -42,9 +42,17 @@ class Evaluation(NamedTuple):
 
 
 def evaluate(
-    rules: Sequence[Rule], channels: Channels, memory: EvaluationState, signals: Iterable[Signal], now: Instant, *,
-    silences: Iterable[Silence] = (), others: PeerAlerts, unknown: Set[str] = frozenset(), unmeasured: Set[str] = frozenset(),
-) -> Evaluation:  # fmt: skip
+    rules: Sequence[Rule],
+    channels: Channels,
+    memory: EvaluationState,
+    signals: Iterable[Signal],
+    now: Instant,
+    *,
+    silences: Iterable[Silence] = (),
+    others: PeerAlerts,
+    unknown: Set[str] = frozenset(),
+    unmeasured: Set[str] = frozenset(),
+) -> Evaluation:
     """Evaluate the `rules` with their `channels`. `unknown` and `unmeasured` are subjects as for `update_alerts`."""
     before = memory.alerts
     known = sharing.without_ended(before, others, channels)
@@ -64,12 +72,16 @@ def evaluate(
 def alert_changes(before: Alerts, after: Alerts, gone: Iterable[Key], now: Instant) -> list[Event]:
     found = [
         event(
-            now, Kind.ALERT_FIRING, alert.subject, f"alert {alert.rule}: {alert.text}",
-            severity=alert.severity, rule=alert.rule,
+            now,
+            Kind.ALERT_FIRING,
+            alert.subject,
+            f"alert {alert.rule}: {alert.text}",
+            severity=alert.severity,
+            rule=alert.rule,
         )
         for key, alert in after.items()
         if alert.firing and not (key in before and before[key].firing)
-    ]  # fmt: skip
+    ]
     ended = [key for key, alert in after.items() if alert.ended_at is not None]
     found += [
         event(now, Kind.ALERT_RESOLVED, subject, f"alert {rule} is resolved", rule=rule)

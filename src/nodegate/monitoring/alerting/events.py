@@ -60,11 +60,17 @@ def detect_changes(
     released = Kind.RELEASED if snapshot.haproxy_error is None else None
     return tuple(
         chain(
-            new.states(services(snapshot, now)), new.declared(), new.statuses(), new.neighbours(),
-            new.states(pools(snapshot, facts, now), released), new.bans(), new.policies(),
-            new.states(parts(facts, now), Kind.CHANNEL_BACK), new.faults(),
+            new.states(services(snapshot, now)),
+            new.declared(),
+            new.statuses(),
+            new.neighbours(),
+            new.states(pools(snapshot, facts, now), released),
+            new.bans(),
+            new.policies(),
+            new.states(parts(facts, now), Kind.CHANNEL_BACK),
+            new.faults(),
         )
-    )  # fmt: skip
+    )
 
 
 _END_MESSAGES = {
@@ -163,9 +169,12 @@ class _ChangeDetector(NamedTuple):
                 reasons = "; ".join(health.reasons)
                 text = f"{node.id} is {health.status.value}{f': {reasons}' if reasons else ''}"
                 data = {
-                    "pool": node.pool, "was": was and was.removeprefix("node-"), "now": health.status.value,
-                    "reasons": list(health.reasons), "height": health.height,
-                }  # fmt: skip
+                    "pool": node.pool,
+                    "was": was and was.removeprefix("node-"),
+                    "now": health.status.value,
+                    "reasons": list(health.reasons),
+                    "height": health.height,
+                }
                 yield from self._state(kind, State(kind, subject, text, data=data))
 
     def neighbours(self) -> Iterator[StateChange]:

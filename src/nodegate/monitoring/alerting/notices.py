@@ -56,13 +56,26 @@ def test_document(channel: str, gateway: str, now: Instant) -> dict[str, Any]:
 
 
 def _document(
-    rule: str, status: str, severity: Severity, title: str, rows: list[dict[str, Any]], count: int, gateway: str,
+    rule: str,
+    status: str,
+    severity: Severity,
+    title: str,
+    rows: list[dict[str, Any]],
+    count: int,
+    gateway: str,
     now: Instant,
-) -> dict[str, Any]:  # fmt: skip
+) -> dict[str, Any]:
     return {
-        "version": 1, "gateway": gateway, "status": status, "rule": rule, "severity": severity.value,
-        "title": title, "at": iso(now), "alerts": rows, "more": count - len(rows),
-    }  # fmt: skip
+        "version": 1,
+        "gateway": gateway,
+        "status": status,
+        "rule": rule,
+        "severity": severity.value,
+        "title": title,
+        "at": iso(now),
+        "alerts": rows,
+        "more": count - len(rows),
+    }
 
 
 def _row(alert: Alert, pages: str) -> dict[str, Any]:

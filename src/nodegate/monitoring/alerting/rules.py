@@ -148,9 +148,13 @@ Alerts = Mapping[Key, Alert]
 
 
 def update_alerts(
-    rules: Iterable[Rule], alerts: Alerts, signals: Iterable[Signal], now: Instant,
-    unknown: Set[str] = frozenset(), unmeasured: Set[str] = frozenset(),
-) -> dict[Key, Alert]:  # fmt: skip
+    rules: Iterable[Rule],
+    alerts: Alerts,
+    signals: Iterable[Signal],
+    now: Instant,
+    unknown: Set[str] = frozenset(),
+    unmeasured: Set[str] = frozenset(),
+) -> dict[Key, Alert]:
     """Update the alerts from the `signals` at `now`; drop those whose rule no longer exists. Alerts of `unknown`
     subjects continue, because their condition cannot be checked; for `unmeasured` subjects this applies only to rules
     on values that nodes report."""
@@ -195,9 +199,14 @@ def _with_signals(
 def _with_condition(rule: Rule, alert: Alert | None, signal: Signal, now: Instant) -> Alert:
     if alert is None or (alert.ended_at is not None and alert.told_at is None):
         alert = Alert(
-            rule=rule.name, subject=signal.subject, severity=rule.severity, text=signal.text,
-            value=signal.value, since=_condition_began(rule, signal, now), seen_at=now,
-        )  # fmt: skip
+            rule=rule.name,
+            subject=signal.subject,
+            severity=rule.severity,
+            text=signal.text,
+            value=signal.value,
+            since=_condition_began(rule, signal, now),
+            seen_at=now,
+        )
     fired_at = alert.fired_at
     if fired_at is None and now - alert.since >= rule.hold:
         fired_at = now
@@ -207,9 +216,16 @@ def _with_condition(rule: Rule, alert: Alert | None, signal: Signal, now: Instan
         alert = _with_fault(alert, signal.text)
         text = alert.text
     return replace(
-        alert, severity=rule.severity, text=text, value=signal.value, seen_at=now, fired_at=fired_at,
-        ended_at=None, signal=signal.name, pool=signal.pool,
-    )  # fmt: skip
+        alert,
+        severity=rule.severity,
+        text=text,
+        value=signal.value,
+        seen_at=now,
+        fired_at=fired_at,
+        ended_at=None,
+        signal=signal.name,
+        pool=signal.pool,
+    )
 
 
 def _with_fault(alert: Alert, fault: str) -> Alert:

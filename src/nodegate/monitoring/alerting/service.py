@@ -52,9 +52,16 @@ class Alerting:
     returns the peers' alert records."""
 
     def __init__(
-        self, settings: Settings, store: EventStore, channels: Mapping[str, Channel], clock: Clock, *,
-        gateway: str, pages: str = "", listeners: Sequence[Callable[[Iterable[Event]], None]] = (),
-    ) -> None:  # fmt: skip
+        self,
+        settings: Settings,
+        store: EventStore,
+        channels: Mapping[str, Channel],
+        clock: Clock,
+        *,
+        gateway: str,
+        pages: str = "",
+        listeners: Sequence[Callable[[Iterable[Event]], None]] = (),
+    ) -> None:
         self._settings = settings.alerts
         self._store, self._clock, self._gateway, self._listeners = store, clock, gateway, listeners
         self._channels, self._pages = channels, pages
@@ -71,9 +78,12 @@ class Alerting:
         }
         self._wanted = frozenset(name for rule in self._rules for name in rule.on)
         self.outboxes = Outboxes(
-            store, channels, clock,
-            keep=Seconds(settings.alerts.keep_undelivered), queue=settings.alerts.queue,
-        )  # fmt: skip
+            store,
+            channels,
+            clock,
+            keep=Seconds(settings.alerts.keep_undelivered),
+            queue=settings.alerts.queue,
+        )
         self.facts = AlertFacts(still_after=settings.alerts.still_after)
         self.fault: str | None = None
         self._snapshot: Snapshot | None = None
@@ -217,9 +227,16 @@ class Alerting:
         began, occurred, before = time.thread_time(), len(self._occurred), self._memory.alerts
         present = [*signals(snapshot, self.current_facts, now, self._wanted), *self._occurred]
         self._memory, due, events = evaluate(
-            self._rules, self._channels_of, self._memory, present, now,
-            silences=silences, others=self.others(), unknown=unknown(snapshot), unmeasured=unmeasured(snapshot),
-        )  # fmt: skip
+            self._rules,
+            self._channels_of,
+            self._memory,
+            present,
+            now,
+            silences=silences,
+            others=self.others(),
+            unknown=unknown(snapshot),
+            unmeasured=unmeasured(snapshot),
+        )
         deliveries = self.outboxes.put(
             delivery for notice in due for delivery in self._deliveries(notice, snapshot, now)
         )
@@ -364,6 +381,11 @@ def make_alerting(
     store = EventStore(directory / "events.db", keep_events=alerts.keep_events, keep=keep)
     base_url = dashboard.public_url or f"http://{local_host_port(settings.gateway.admin)}"
     return Alerting(
-        settings, store, channels_of(settings, environ), clock,
-        gateway=os.uname().nodename, listeners=listeners, pages=f"{base_url}/ui" if dashboard.enabled else "",
-    )  # fmt: skip
+        settings,
+        store,
+        channels_of(settings, environ),
+        clock,
+        gateway=os.uname().nodename,
+        listeners=listeners,
+        pages=f"{base_url}/ui" if dashboard.enabled else "",
+    )

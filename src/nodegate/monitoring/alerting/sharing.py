@@ -50,9 +50,10 @@ class Record:
     def shifted(self, seconds: float) -> Record:
         """The record with later times. It is published in system time, from which a daemon's clock may differ."""
         return replace(
-            self, over={digest: Instant(at + seconds) for digest, at in self.over.items()},
+            self,
+            over={digest: Instant(at + seconds) for digest, at in self.over.items()},
             silences=tuple(replace(one, until=Instant(one.until + seconds)) for one in self.silences),
-        )  # fmt: skip
+        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,9 +106,12 @@ def peer_alerts_of(
 
 
 def record_of(
-    alerts: Alerts, silences: tuple[Silence, ...], channels: Channels,
-    is_delivered: Callable[[str, Instant], bool], ends: Resolutions,
-) -> Record:  # fmt: skip
+    alerts: Alerts,
+    silences: tuple[Silence, ...],
+    channels: Channels,
+    is_delivered: Callable[[str, Instant], bool],
+    ends: Resolutions,
+) -> Record:
     """Build this gateway's record. `is_delivered` reports whether a channel has delivered everything queued up to a time;
     peers must send what it cannot. `ends` are the notified resolutions."""
     notified = (

@@ -85,9 +85,15 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
             why = "; ".join(health.reasons)
             text = f"{node.id} is {status}{f': {why}' if why else ''}"
             yield Signal(
-                f"node-{status}", subject, now - health.since, text,
-                node.pool, node.kind, health.since, recovers=health.streak > 0 and health.failures == 0,
-            )  # fmt: skip
+                f"node-{status}",
+                subject,
+                now - health.since,
+                text,
+                node.pool,
+                node.kind,
+                health.since,
+                recovers=health.streak > 0 and health.failures == 0,
+            )
         # The values of a node that does not respond, or is not probed, are stale.
         is_known = health.status.is_healthy and health.rests_until is None
         outcome = snapshot.observations[node.id].outcome if node.id in snapshot.observations else None

@@ -73,9 +73,14 @@ class State(NamedTuple):
             return None
         about, _, name = self.subject.partition("/")
         return Signal(
-            str(self.name), self.subject, self.value, self.alert or self.text, name if about == "pool" else None,
-            since=self.since, summary=self.summary,
-        )  # fmt: skip
+            str(self.name),
+            self.subject,
+            self.value,
+            self.alert or self.text,
+            name if about == "pool" else None,
+            since=self.since,
+            summary=self.summary,
+        )
 
 
 def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
@@ -92,9 +97,13 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
         if source.error:
             text = f"{source.url}: {source.error}{'; its last list stays in use' if source.nodes else ''}"
             yield State(
-                "source-lost", f"source/{source.url}", text, _age(source.read_at, now), source.read_at,
+                "source-lost",
+                f"source/{source.url}",
+                text,
+                _age(source.read_at, now),
+                source.read_at,
                 summary="a source of nodes cannot be read",
-            )  # fmt: skip
+            )
     if snapshot.haproxy_error is not None:
         yield State(Kind.HAPROXY_LOST, "haproxy", snapshot.haproxy_error, 1.0)
         return
@@ -109,9 +118,13 @@ def _losses(loss: Loss | None) -> Iterator[State]:
     if loss is not None and loss.nodes:
         text = f"the registry had lost these nodes: {listed(loss.nodes)}" if loss.recovered else loss.text
         yield State(
-            Kind.NODES_LOST, "registry", text, len(loss.nodes),
-            summary="the registry has lost nodes", data={"nodes": list(loss.nodes)},
-        )  # fmt: skip
+            Kind.NODES_LOST,
+            "registry",
+            text,
+            len(loss.nodes),
+            summary="the registry has lost nodes",
+            data={"nodes": list(loss.nodes)},
+        )
     else:
         yield State(Kind.NODES_SETTLED, "registry", "no nodes lost by the registry are kept any more")
     if loss is not None and loss.recovered:
@@ -147,9 +160,14 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
     for subject, reasons in _withheld(snapshot).items():
         count, first = len(reasons), reasons[0]
         yield State(
-            Kind.WITHHELD, subject, f"{plural(count, 'change')} withheld: {first}", count,
-            summary="safety checks withhold changes", alert=f"{count} withheld: {first}", data={"withheld": reasons[:20]},
-        )  # fmt: skip
+            Kind.WITHHELD,
+            subject,
+            f"{plural(count, 'change')} withheld: {first}",
+            count,
+            summary="safety checks withhold changes",
+            alert=f"{count} withheld: {first}",
+            data={"withheld": reasons[:20]},
+        )
 
 
 def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
@@ -253,9 +271,14 @@ def parts(facts: AlertFacts, now: Instant) -> Iterator[State]:
     for name, (since, why) in facts.failing.items():
         text = f"channel {name} fails; its alerts wait and are tried again: {why}"
         yield State(
-            Kind.CHANNEL_FAILED, f"channel/{name}", text, now - since, since,
-            summary="a channel does not accept alerts", alert=f"channel {name} fails: {why}",
-        )  # fmt: skip
+            Kind.CHANNEL_FAILED,
+            f"channel/{name}",
+            text,
+            now - since,
+            since,
+            summary="a channel does not accept alerts",
+            alert=f"channel {name} fails: {why}",
+        )
 
 
 def _certificate(ends_at: Instant, now: Instant) -> Iterator[State]:

@@ -50,9 +50,7 @@ _TABLES = """
     CREATE INDEX outbox_by_channel ON outbox (channel, id);
 """
 # NORMAL: a power failure may lose the last events, but cannot damage the file.
-_FORM = DatabaseSpec(
-    name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL"
-)  # fmt: skip
+_FORM = DatabaseSpec(name="event log", application=0x6E6F6465, schema=1, tables=_TABLES, synchronous="NORMAL")
 
 # Additions to schema 1. They leave its number alone, because older versions can still use the file after a downgrade.
 _ACTOR_COLUMNS = ("actor", "actor_name", "actor_via", "actor_address")
@@ -110,9 +108,15 @@ def read_event(row: Sequence[Any]) -> Event | None:
     if kind not in _KNOWN:
         return None
     return Event(
-        id=number, at=Instant(at), kind=Kind(kind), severity=Severity(severity), subject=subject, text=text,
-        data=json.loads(data), actor=Actor(ActorType(actor), *details) if actor in _ACTOR_TYPES else None,
-    )  # fmt: skip
+        id=number,
+        at=Instant(at),
+        kind=Kind(kind),
+        severity=Severity(severity),
+        subject=subject,
+        text=text,
+        data=json.loads(data),
+        actor=Actor(ActorType(actor), *details) if actor in _ACTOR_TYPES else None,
+    )
 
 
 def write_alert(alert: Alert) -> str:
@@ -342,8 +346,11 @@ def _insert(db: sqlite3.Connection, event: Event) -> Event:
 
 def _select(query: Query) -> tuple[str, list[object]]:
     conditions: dict[str, object] = {
-        "id > ?": query.after, "at >= ?": query.since, "at < ?": query.until, "subject = ?": query.subject,
-    }  # fmt: skip
+        "id > ?": query.after,
+        "at >= ?": query.since,
+        "at < ?": query.until,
+        "subject = ?": query.subject,
+    }
     if query.actor == ANY_ACTOR:
         conditions["actor IS NOT NULL AND ?"] = True
     else:

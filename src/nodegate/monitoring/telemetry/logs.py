@@ -89,9 +89,12 @@ class JsonLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         document: dict[str, Any] = {
-            **getattr(record, "fields", {}), "time": _timestamp(record), "level": record.levelname.lower(),
-            "source": _source(record), "message": record.getMessage(),
-        }  # fmt: skip
+            **getattr(record, "fields", {}),
+            "time": _timestamp(record),
+            "level": record.levelname.lower(),
+            "source": _source(record),
+            "message": record.getMessage(),
+        }
         if (event := getattr(record, "event", None)) is not None:
             document["event"] = event
         if record.exc_info:
@@ -162,9 +165,15 @@ def _log_statuses(changed: list[tuple[str, Status, NodeHealth]], after: Snapshot
             if is_up or failures[pool] > MAX_FIRST_FAILURES:
                 level = logging.DEBUG
         record(
-            log, level, LogEvent.VERDICT, f"{health.node_id} is {health.status.value}",
-            node=health.node_id, pool=pool, was=was.value, reasons="; ".join(health.reasons) or None,
-        )  # fmt: skip
+            log,
+            level,
+            LogEvent.VERDICT,
+            f"{health.node_id} is {health.status.value}",
+            node=health.node_id,
+            pool=pool,
+            was=was.value,
+            reasons="; ".join(health.reasons) or None,
+        )
 
 
 def _log_pools(before: Snapshot, after: Snapshot, with_new_statuses: set[str]) -> None:
@@ -211,9 +220,14 @@ def _log_withheld(before: Snapshot, after: Snapshot) -> None:
         text, first = next(iter(items.items()))
         more = f" and {len(items) - 1:,} more changes" if len(items) > 1 else ""
         record(
-            log, logging.WARNING, LogEvent.WITHHELD, f"{text}{more}",
-            count=len(items), rule=first.rule, why=first.why,
-        )  # fmt: skip
+            log,
+            logging.WARNING,
+            LogEvent.WITHHELD,
+            f"{text}{more}",
+            count=len(items),
+            rule=first.rule,
+            why=first.why,
+        )
 
 
 def _withheld(plan: Plan) -> dict[tuple[str, str], dict[str, Withheld]]:

@@ -38,9 +38,14 @@ def _parse_check(item: Mapping[str, Any]) -> Check:
         if not isinstance(item[field], str):
             raise TypeError(f"{field} is {item[field]!r}")
     return Check(
-        id=item["CheckID"], name=item["Name"], status=item["Status"], service_id=item["ServiceID"],
-        service=item["ServiceName"], output=item.get("Output") or "", kind=item.get("Type") or "",
-    )  # fmt: skip
+        id=item["CheckID"],
+        name=item["Name"],
+        status=item["Status"],
+        service_id=item["ServiceID"],
+        service=item["ServiceName"],
+        output=item.get("Output") or "",
+        kind=item.get("Type") or "",
+    )
 
 
 def parse_service_instances(value: Any) -> tuple[Instance, ...]:

@@ -135,9 +135,12 @@ class ConsulClient:
         blocking = {"index": str(index), "wait": f"{max(1, round(wait * 1000))}ms"} if index else {}
         timeout = self.timeout + (wait + wait / 16 if index else 0.0)
         request = _Request(
-            method="GET" if body is None else "PUT", path=path, params=params or {}, body=encode_body(body),
+            method="GET" if body is None else "PUT",
+            path=path,
+            params=params or {},
+            body=encode_body(body),
             accept=_MISSING_STATUSES if missing_ok else frozenset(),
-        )  # fmt: skip
+        )
         if local:
             return await self._send_with_backoff(0, request.with_params(blocking), timeout)
         try:
@@ -235,10 +238,15 @@ class ConsulClient:
         dc = {"dc": self._datacenter} if self._datacenter and request.is_for_servers else {}
         try:
             async with self._get_session().request(
-                request.method, address + request.path, params={**dc, **request.params}, data=request.body,
-                headers=self._headers(), ssl=True if self._tls is None else self._tls,
-                timeout=aiohttp.ClientTimeout(total=timeout), allow_redirects=False,
-            ) as response:  # fmt: skip
+                request.method,
+                address + request.path,
+                params={**dc, **request.params},
+                data=request.body,
+                headers=self._headers(),
+                ssl=True if self._tls is None else self._tls,
+                timeout=aiohttp.ClientTimeout(total=timeout),
+                allow_redirects=False,
+            ) as response:
                 raw = await response.read()
                 status, headers = response.status, response.headers
         except aiohttp.ClientConnectorError as error:

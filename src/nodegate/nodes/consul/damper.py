@@ -87,9 +87,13 @@ def hold_vanished(
     else:
         recent = recent if now < due else frozenset()
         result = Held(
-            recent=frozenset(recent), began=began if recent else None, due=due if recent else None,
-            kept=frozenset(kept), until=held.until if kept else None, lost=frozenset(missing),
-        )  # fmt: skip
+            recent=frozenset(recent),
+            began=began if recent else None,
+            due=due if recent else None,
+            kept=frozenset(kept),
+            until=held.until if kept else None,
+            lost=frozenset(missing),
+        )
     shown = result.all
     return {**after, **{key: before[key] for key in before if key in shown}}, result
 
@@ -126,8 +130,12 @@ def hold_restarted(
             last = restarts.previous.get(key) or before.get(key)
             if last is not None and not _has_not_run(last):
                 previous[key] = last
-    shown = {key: replace(check, status=previous[key].status, output=previous[key].output) if key in previous else check
-             for key, check in after.items()}  # fmt: skip
+    shown = {
+        key: replace(check, status=previous[key].status, output=previous[key].output)
+        if key in previous
+        else check
+        for key, check in after.items()
+    }
     return shown, Restarts(until=until, previous=previous)
 
 

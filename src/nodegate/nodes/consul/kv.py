@@ -55,9 +55,14 @@ class KeyValues:
         `ConsulClient.get`. A token without read access gets an empty listing, because Consul filters silently
         (`nodegate.nodes.consul.damper` distinguishes the two cases)."""
         reply = await self._client.get(
-            f"/v1/kv/{quote(prefix, safe='/')}", params={"recurse": ""}, index=index, wait=wait, stale=stale,
-            missing_ok=True, consistent=consistent,
-        )  # fmt: skip
+            f"/v1/kv/{quote(prefix, safe='/')}",
+            params={"recurse": ""},
+            index=index,
+            wait=wait,
+            stale=stale,
+            missing_ok=True,
+            consistent=consistent,
+        )
         return Listing(entries=_parse_entries(reply.value), index=reply.index, fresh=reply.fresh)
 
     async def children(self, prefix: str) -> set[str]:

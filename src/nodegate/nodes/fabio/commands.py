@@ -33,11 +33,17 @@ def rows(routes: Iterable[Route], excluded: Iterable[str] = ()) -> list[RouteRow
     by_host = sorted(_by_path(routes), key=lambda route: route.host)
     return [
         RouteRow(
-            service=target.service, host=route.host, path=route.path, src=route.host + route.path, dst=target.url,
-            opts=target.options, weight=weight, tags=list(target.tags) or None,
+            service=target.service,
+            host=route.host,
+            path=route.path,
+            src=route.host + route.path,
+            dst=target.url,
+            opts=target.options,
+            weight=weight,
+            tags=list(target.tags) or None,
         )
         for route, target, weight in _targets(by_host, excluded)
-    ]  # fmt: skip
+    ]
 
 
 def commands(routes: Iterable[Route], excluded: Iterable[str] = ()) -> str:

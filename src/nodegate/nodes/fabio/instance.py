@@ -198,9 +198,13 @@ def _tags_of(instance: Instance, settings: FabioSettings, errors: list[str], lab
         if not tags.is_routing(text, settings.tag_prefix):
             continue
         tag = tags.parse(
-            text, prefix=settings.tag_prefix, datacenter=instance.datacenter, strict=settings.strict,
-            glob_hosts=settings.glob_hosts, glob_paths=settings.matcher == "glob",
-        )  # fmt: skip
+            text,
+            prefix=settings.tag_prefix,
+            datacenter=instance.datacenter,
+            strict=settings.strict,
+            glob_hosts=settings.glob_hosts,
+            glob_paths=settings.matcher == "glob",
+        )
         if isinstance(tag, str):
             errors.append(f"{label}: tag {text!r}: {tag}")
             continue
@@ -227,9 +231,13 @@ def _deduplicate(found: Sequence[Tag], errors: list[str], label: str) -> tuple[T
 
 
 def _node(
-    instance: Instance, routing: Sequence[Tag], legacy: LegacyTags | None, health: InstanceHealth,
-    errors: list[str], label: str,
-) -> Node | None:  # fmt: skip
+    instance: Instance,
+    routing: Sequence[Tag],
+    legacy: LegacyTags | None,
+    health: InstanceHealth,
+    errors: list[str],
+    label: str,
+) -> Node | None:
     """Build the node of a tagged instance; None, with an error message, if its address is invalid."""
     proxied = [tag for tag in routing if tag.options.treatment.redirect is None]
     https = legacy.https if legacy is not None else any(tag.options.https for tag in proxied)
@@ -261,12 +269,21 @@ def _node(
         errors.append(f"{label}: it cannot be reached: {error}")
         return None
     return Node(
-        id=as_name(instance.id), url=url, kind=kind, pool=pool, tls_verify=verify or not https, maxconn=maxconn,
-        options=options, failing=health.failing, source=Source.SERVICE,
+        id=as_name(instance.id),
+        url=url,
+        kind=kind,
+        pool=pool,
+        tls_verify=verify or not https,
+        maxconn=maxconn,
+        options=options,
+        failing=health.failing,
+        source=Source.SERVICE,
         intent=Intent.DRAIN if health.maintenance else Intent.SERVE,
-        address=instance.address if named else None, tier=int(tier) if re.fullmatch("[1-9]", tier) else 1,
-        provider=provider, labels=labels,
-    )  # fmt: skip
+        address=instance.address if named else None,
+        tier=int(tier) if re.fullmatch("[1-9]", tier) else 1,
+        provider=provider,
+        labels=labels,
+    )
 
 
 def _from_meta(
@@ -370,15 +387,27 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
     health = instance_health(instance, settings)
     return Node(
-        id=as_name(instance.id), url=url, kind=kind, pool=pool,
+        id=as_name(instance.id),
+        url=url,
+        kind=kind,
+        pool=pool,
         # Consul's weights are relative and default to 1, which maps to nodegate's default weight.
-        weight=numbers.get("weight", 100 if instance.weights_passing == 1 else min(256, instance.weights_passing)),
-        maxconn=numbers.get("maxconn"), tls_verify=meta.pop("tls_verify", "true") == "true",
-        intent=Intent.DRAIN if health.maintenance else Intent.SERVE, failing=health.failing, source=Source.SERVICE,
+        weight=numbers.get(
+            "weight", 100 if instance.weights_passing == 1 else min(256, instance.weights_passing)
+        ),
+        maxconn=numbers.get("maxconn"),
+        tls_verify=meta.pop("tls_verify", "true") == "true",
+        intent=Intent.DRAIN if health.maintenance else Intent.SERVE,
+        failing=health.failing,
+        source=Source.SERVICE,
         options={"path" if key == OPTION_PATH else key: parse_scalar(text) for key, text in meta.items()},
-        address=instance.address if name else None, tier=numbers.get("tier", 1), headers=headers, key=secret,
-        provider=provider, labels=labels,
-    )  # fmt: skip
+        address=instance.address if name else None,
+        tier=numbers.get("tier", 1),
+        headers=headers,
+        key=secret,
+        provider=provider,
+        labels=labels,
+    )
 
 
 def _parse_credentials(url: str, headers: str | None, key: str | None) -> tuple[dict[str, str], str | None]:

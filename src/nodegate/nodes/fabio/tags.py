@@ -34,9 +34,15 @@ def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
     command += f' tags "{",".join(tags)}"' if tags else ""
     command += f' opts "{" ".join(remaining)}"' if remaining else ""
     return replace(
-        tag.target, weight=tag.options.weight, service=instance.service, url=url, options=format_options(split_options(remaining)), tags=tags,
-        command=command, treatment=replace(treatment, host=address) if treatment.host == options.UPSTREAM else treatment,
-    )  # fmt: skip
+        tag.target,
+        weight=tag.options.weight,
+        service=instance.service,
+        url=url,
+        options=format_options(split_options(remaining)),
+        tags=tags,
+        command=command,
+        treatment=replace(treatment, host=address) if treatment.host == options.UPSTREAM else treatment,
+    )
 
 
 def split_options(words: Sequence[str]) -> dict[str, str]:
@@ -83,9 +89,14 @@ def other_tags(tags: Iterable[str], prefix: str) -> tuple[str, ...]:
 
 
 def parse(
-    tag: str, *, prefix: str, datacenter: str = "", strict: bool = False, glob_hosts: bool = True,
+    tag: str,
+    *,
+    prefix: str,
+    datacenter: str = "",
+    strict: bool = False,
+    glob_hosts: bool = True,
     glob_paths: bool = False,
-) -> Tag | str:  # fmt: skip
+) -> Tag | str:
     """Parse a routing tag, or return the reason why it is unusable. Never raises."""
     words = tag.strip().removeprefix(prefix).strip().split(None, 1)
     if not words:

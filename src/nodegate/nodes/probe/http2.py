@@ -50,9 +50,13 @@ async def exchange(
     name = None if tls is None else address if target.literal else target.host
     reader, writer = await asyncio.open_connection(address, target.port, ssl=tls, server_hostname=name)
     head = {
-        ":method": request.method, ":scheme": target.scheme, ":authority": target.host_header, ":path": path or "/",
-        "user-agent": f"nodegate/{__version__}", **request.headers,
-    }  # fmt: skip
+        ":method": request.method,
+        ":scheme": target.scheme,
+        ":authority": target.host_header,
+        ":path": path or "/",
+        "user-agent": f"nodegate/{__version__}",
+        **request.headers,
+    }
     try:
         connected()
         client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))

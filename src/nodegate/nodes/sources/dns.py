@@ -72,9 +72,10 @@ class DnsSource:
             # Nodes such as geth accept an IP address as the Host header, but refuse unknown names.
             return {"url": f"http://{host_port(address, self._port)}{self._path}"}
         return {
-            "id": f"{address.replace(':', '-').strip('-')}-{self._port}", "address": address,
+            "id": f"{address.replace(':', '-').strip('-')}-{self._port}",
+            "address": address,
             "url": f"https://{host_port(self._host, self._port)}{self._path}",
-        }  # fmt: skip
+        }
 
 
 class SrvSource(DnsSource):
@@ -121,14 +122,15 @@ class SrvSource(DnsSource):
                 return {"id": node_id, "fault": f"the name {name} has no address: {_reason(error)}"}
             addresses[node_id] = address
             return {
-                "id": node_id, "tier": min(_MAX_TIER, tiers[record.priority]),
+                "id": node_id,
+                "tier": min(_MAX_TIER, tiers[record.priority]),
                 "weight": max(1, round(_DEFAULT_WEIGHT * record.weight / most)) if most else _DEFAULT_WEIGHT,
                 **(
                     {"url": f"https://{name}:{record.port}{self._path}", "address": address}
                     if self._tls
                     else {"url": f"http://{host_port(address, record.port)}{self._path}"}
                 ),
-            }  # fmt: skip
+            }
 
         addresses: dict[str, str] = {}
         nodes = await asyncio.gather(*map(node_of, records))

@@ -125,18 +125,23 @@ class SourcedRegistry(Registry):
         faults += truncate_errors(duplicates, "sources")
         states = tuple(source.listed.state for source in self._sources)
         return replace(
-            inner, nodes=tuple(nodes[node_id] for node_id in sorted(nodes)), faults=tuple(faults),
-            index=inner.index + self._changes, loss=self._loss(inner.loss), sources=states,
+            inner,
+            nodes=tuple(nodes[node_id] for node_id in sorted(nodes)),
+            faults=tuple(faults),
+            index=inner.index + self._changes,
+            loss=self._loss(inner.loss),
+            sources=states,
             gone=frozenset(name for source in self._sources for name in source.listed.gone),
-        )  # fmt: skip
+        )
 
     async def changed(self, after: int) -> int:
         if not self._sources:
             return await self._inner.changed(after - self._changes) + self._changes
         changes, event = self._changes, self._changed
         waiting = (
-            asyncio.create_task(self._inner.changed(after - changes)), asyncio.create_task(event.wait())
-        )  # fmt: skip
+            asyncio.create_task(self._inner.changed(after - changes)),
+            asyncio.create_task(event.wait()),
+        )
         try:
             await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
             return (

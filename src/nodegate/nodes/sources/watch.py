@@ -133,15 +133,23 @@ def update_list(
     ended = {
         node.id: since
         for node in delisted
-        if node.intent is Intent.DRAIN and node.pool not in pools
+        if node.intent is Intent.DRAIN
+        and node.pool not in pools
         and now - (since := before.ended.get(node.id, now)) < LAST_NODE_GRACE_SECONDS
-    }  # fmt: skip
+    }
     nodes += [*outgoing, *(node for node in delisted if node.id in ended)]
     return SourceList(
-        name=before.name, nodes=before.nodes if emptied else tuple(nodes), read_at=now, faults=truncate_errors(faults, before.name),
-        emptied=emptied, kindless=kindless, ended=ended, gone=gone, outgoing=frozenset(node.id for node in outgoing),
+        name=before.name,
+        nodes=before.nodes if emptied else tuple(nodes),
+        read_at=now,
+        faults=truncate_errors(faults, before.name),
+        emptied=emptied,
+        kindless=kindless,
+        ended=ended,
+        gone=gone,
+        outgoing=frozenset(node.id for node in outgoing),
         parsed=parsed,
-    )  # fmt: skip
+    )
 
 
 def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:

@@ -90,10 +90,11 @@ def node_at(
         return {"id": make_node_id(name), "fault": str(error)}
     path = labels.get("path", "").strip("/")
     return {
-        "id": make_node_id(name, found), "url": f"http://{host_port(address, found)}{'/' if path else ''}{path}",
+        "id": make_node_id(name, found),
+        "url": f"http://{host_port(address, found)}{'/' if path else ''}{path}",
         **{key: text for key, text in labels.items() if key in _FIELDS},
         **({"labels": node_labels} if node_labels else {}),
-    }  # fmt: skip
+    }
 
 
 def make_node_id(name: str, port: int | None = None) -> str:

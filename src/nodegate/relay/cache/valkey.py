@@ -202,9 +202,12 @@ class ValkeyBackend:
                 for (field, name), number in sizes.items()
                 if field == "entries" and number > 0
             },
-            counts={pool: Counts(counts.get(("hits", pool), 0), counts.get(("misses", pool), 0)) for _, pool in counts},
+            counts={
+                pool: Counts(counts.get(("hits", pool), 0), counts.get(("misses", pool), 0))
+                for _, pool in counts
+            },
             limit=self._limit(),
-        )  # fmt: skip
+        )
 
     @_operation
     def shrink(self) -> None:

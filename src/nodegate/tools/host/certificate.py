@@ -61,17 +61,32 @@ def request(
         raise Refused("certbot needs root: try with sudo")
     host, port = ACME_CLIENT
     install_again = [
-        sys.executable, "-m", "nodegate", "certificate", "install",
-        "--config", str(paths.config.absolute()), "--state", str(paths.state.absolute()),
-    ]  # fmt: skip
+        sys.executable,
+        "-m",
+        "nodegate",
+        "certificate",
+        "install",
+        "--config",
+        str(paths.config.absolute()),
+        "--state",
+        str(paths.state.absolute()),
+    ]
     command = [
-        "certbot", "certonly", "--non-interactive", "--agree-tos", "--keep-until-expiring", "--renew-with-new-domains",
-        "--standalone", f"--http-01-address={host}", f"--http-01-port={port}",
-        f"--cert-name={names[0]}", *(f"--domain={name}" for name in names),
+        "certbot",
+        "certonly",
+        "--non-interactive",
+        "--agree-tos",
+        "--keep-until-expiring",
+        "--renew-with-new-domains",
+        "--standalone",
+        f"--http-01-address={host}",
+        f"--http-01-port={port}",
+        f"--cert-name={names[0]}",
+        *(f"--domain={name}" for name in names),
         f"--email={email}" if email else "--register-unsafely-without-email",
         *([f"--server={server}"] if server else []),
         f"--deploy-hook={shlex.join(install_again)} $RENEWED_LINEAGE/fullchain.pem $RENEWED_LINEAGE/privkey.pem",
-    ]  # fmt: skip
+    ]
     try:
         process = subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
     except FileNotFoundError as error:

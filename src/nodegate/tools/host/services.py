@@ -152,14 +152,19 @@ def check_addresses(settings: Settings, state: Path) -> None:
     own = {split_host_port(address)[1] for address in binds}
     gateway = settings.gateway
     addresses = {
-        "gateway.listen": gateway.listen, "gateway.tls_listen": gateway.tls_listen, "gateway.health": (gateway.health,),
-        "gateway.acme": (gateway.acme,), "cluster.peers": (settings.cluster.peers,),
-    }  # fmt: skip
+        "gateway.listen": gateway.listen,
+        "gateway.tls_listen": gateway.tls_listen,
+        "gateway.health": (gateway.health,),
+        "gateway.acme": (gateway.acme,),
+        "cluster.peers": (settings.cluster.peers,),
+    }
     if StateDir(state).owner() is None:  # a running daemon frees its addresses when it is restarted
         addresses |= {
-            "gateway.admin": (gateway.admin,), "portal.listen": (settings.portal.listen,),
-            "remote_firewall.listen": (settings.remote_firewall.listen,), "cluster.exchange": (settings.cluster.exchange,),
-        }  # fmt: skip
+            "gateway.admin": (gateway.admin,),
+            "portal.listen": (settings.portal.listen,),
+            "remote_firewall.listen": (settings.remote_firewall.listen,),
+            "cluster.exchange": (settings.cluster.exchange,),
+        }
     for key, listed in addresses.items():
         foreign = [each for each in listed if each and split_host_port(each)[1] not in own]
         try:

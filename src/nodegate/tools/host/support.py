@@ -60,9 +60,11 @@ def versions() -> Item:
     """nodegate, Python, the system, and everything installed beside them."""
     packages = {f"{found.metadata['Name']} {found.version}" for found in distributions()}
     document = {
-        "nodegate": __version__, "python": sys.version, "platform": platform.platform(),
+        "nodegate": __version__,
+        "python": sys.version,
+        "platform": platform.platform(),
         "packages": sorted(packages, key=str.lower),
-    }  # fmt: skip
+    }
     return Item(name="versions.json", source="this Python", text=json.dumps(document, indent=2))
 
 

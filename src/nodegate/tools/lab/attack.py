@@ -107,9 +107,13 @@ async def run(options: AttackOptions, *, on_report: OnReport = lambda report: No
             sent = await assault.run(options.seconds, options.connections)
             await _wait_for_pending(honest, began)
             report = AttackReport(
-                attack=attack, sent=sent, quiet=quiet, during=_reset_counts(honest), already_harmed=already,
+                attack=attack,
+                sent=sent,
+                quiet=quiet,
+                during=_reset_counts(honest),
+                already_harmed=already,
                 seconds=Seconds(time.monotonic() - began),
-            )  # fmt: skip
+            )
             reports.append(report)
             on_report(report)
     finally:

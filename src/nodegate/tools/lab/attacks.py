@@ -156,9 +156,12 @@ _INFO: Final = _json(command="getNodeInfo")
 _PAD: Final = b" " * 20_000  # exceeds HAProxy's default buffer of 16 KiB
 _ARGUMENTS: Final = b'"depth":3,"reference":"REFERENCE"}'
 _POW: Final = _json(
-    command="attachToTangle", trunkTransaction=_HASH, branchTransaction=_HASH, minWeightMagnitude=14,
+    command="attachToTangle",
+    trunkTransaction=_HASH,
+    branchTransaction=_HASH,
+    minWeightMagnitude=14,
     trytes=["9" * TRANSACTION_TRYTES] * 2,
-)  # fmt: skip
+)
 
 ATTACKS: Final[tuple[Attack, ...]] = (
     Attack(

@@ -229,10 +229,19 @@ def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:
     """The transaction that emitted `log`."""
     position = {name: log[name] for name in ("blockHash", "blockNumber", "transactionIndex")}
     return position | {
-        "hash": log["transactionHash"], "from": token(0), "to": log["address"], "input": "0x", "value": "0x0", "type": "0x0",
-        "nonce": hex(int(log["transactionHash"], 16)), "gas": hex(_TRANSFER_GAS), "gasPrice": "0x7",
-        "v": "0x1b", "r": "0x1", "s": "0x1",
-    }  # fmt: skip
+        "hash": log["transactionHash"],
+        "from": token(0),
+        "to": log["address"],
+        "input": "0x",
+        "value": "0x0",
+        "type": "0x0",
+        "nonce": hex(int(log["transactionHash"], 16)),
+        "gas": hex(_TRANSFER_GAS),
+        "gasPrice": "0x7",
+        "v": "0x1b",
+        "r": "0x1",
+        "s": "0x1",
+    }
 
 
 def _receipt(node: EvmNode, params: list[Any], now: Instant) -> Result:
@@ -243,9 +252,15 @@ def _receipt(node: EvmNode, params: list[Any], now: Instant) -> Result:
     log = logs_of(height, node.hash_of(height, now))[index]
     shared = ("blockHash", "blockNumber", "transactionIndex", "from", "to", "type")
     return {name: _transaction(log)[name] for name in shared} | {
-        "transactionHash": log["transactionHash"], "status": "0x1", "logs": [log], "logsBloom": BLOOM, "contractAddress": None,
-        "gasUsed": hex(_TRANSFER_GAS), "cumulativeGasUsed": hex((index + 1) * _TRANSFER_GAS), "effectiveGasPrice": "0x7",
-    }  # fmt: skip
+        "transactionHash": log["transactionHash"],
+        "status": "0x1",
+        "logs": [log],
+        "logsBloom": BLOOM,
+        "contractAddress": None,
+        "gasUsed": hex(_TRANSFER_GAS),
+        "cumulativeGasUsed": hex((index + 1) * _TRANSFER_GAS),
+        "effectiveGasPrice": "0x7",
+    }
 
 
 def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> Result:

@@ -199,13 +199,17 @@ def _info(node: StardustNode, request: Request, match: re.Match[str], now: Insta
             },
             "pendingProtocolParameters": [],
             "baseToken": {
-                "name": "TestCoin", "tickerSymbol": "TEST", "unit": "TEST", "subunit": "testies", "decimals": 6,
+                "name": "TestCoin",
+                "tickerSymbol": "TEST",
+                "unit": "TEST",
+                "subunit": "testies",
+                "decimals": 6,
                 "useMetricPrefix": False,
             },
             "metrics": {"blocksPerSecond": 1.0, "referencedBlocksPerSecond": 1.0, "referencedRate": 100.0},
             "features": ["pow"] if node.pow else [],
         }
-    )  # fmt: skip
+    )
 
 
 def _milestone_info(node: StardustNode, index: int, now: Instant) -> dict[str, Any]:

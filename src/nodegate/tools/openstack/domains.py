@@ -55,12 +55,15 @@ def parse_machine(xml: str, name: str, network: str, bridges: Mapping[str, str |
         if (mac := interface.find("mac")) is not None and network in _networks(interface, bridges)
     ]
     return Machine(
-        name=name, uuid=domain.findtext("uuid", ""), running=domain.get("id") is not None,
+        name=name,
+        uuid=domain.findtext("uuid", ""),
+        running=domain.get("id") is not None,
         arch=(kind is not None and kind.get("arch")) or "x86_64",
         cpus=1 if cpus is None else int(cpus.get("current") or cpus.text or 1),
         memory_mib=int(domain.findtext("memory", "0")) // 1024,  # libvirt always reports KiB
-        disk_gib=None, macs=tuple(dict.fromkeys(macs)),
-    )  # fmt: skip
+        disk_gib=None,
+        macs=tuple(dict.fromkeys(macs)),
+    )
 
 
 def _networks(interface: ElementTree.Element, bridges: Mapping[str, str | None]) -> set[str | None]:
@@ -191,9 +194,13 @@ def _virsh(uri: str, commands: Sequence[str]) -> list[str]:
     try:
         done = subprocess.run(
             ["virsh", "--quiet", "--readonly", f"--connect={uri}", script],
-            stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=VIRSH_TIMEOUT,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=VIRSH_TIMEOUT,
             env={**os.environ, "LC_ALL": "C"},
-        )  # fmt: skip
+        )
     except FileNotFoundError as error:
         raise Unavailable(INSTALL_HINT) from error
     except subprocess.TimeoutExpired as error:

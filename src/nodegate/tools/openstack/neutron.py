@@ -115,10 +115,14 @@ def _floating_ip(address: Any, forwardings: Iterable[Any], interfaces: Iterable[
     yield _resource(Kind.FLOATING_IP, address, uses=_keys(Kind.ROUTER_INTERFACE, interfaces), name=name)
     for each in forwardings:
         yield Resource(
-            kind=Kind.PORT_FORWARDING, id=each.id, name=f"{name}:{each.external_port}", project_id=address.project_id,
+            kind=Kind.PORT_FORWARDING,
+            id=each.id,
+            name=f"{name}:{each.external_port}",
+            project_id=address.project_id,
             uses=_keys(Kind.FLOATING_IP, [address.id]) | _keys(Kind.PORT, [each.internal_port_id]),
-            worker=address.id, part_of=(Kind.FLOATING_IP.value, address.id),
-        )  # fmt: skip
+            worker=address.id,
+            part_of=(Kind.FLOATING_IP.value, address.id),
+        )
 
 
 def _router(router: Any, interfaces: Iterable[str]) -> Iterator[Resource]:
@@ -129,10 +133,14 @@ def _router(router: Any, interfaces: Iterable[str]) -> Iterator[Resource]:
     yield _resource(Kind.ROUTER, router, uses=uses, note="with its gateway" if gateway else "")
     if router.routes:
         yield Resource(
-            kind=Kind.ROUTE, id=router.id, name=f"{len(router.routes)} of {router.name or router.id}",
-            project_id=router.project_id, worker=router.id, part_of=(Kind.ROUTER.value, router.id),
+            kind=Kind.ROUTE,
+            id=router.id,
+            name=f"{len(router.routes)} of {router.name or router.id}",
+            project_id=router.project_id,
+            worker=router.id,
+            part_of=(Kind.ROUTER.value, router.id),
             uses=_keys(Kind.ROUTER, [router.id]) | _keys(Kind.ROUTER_INTERFACE, interfaces),
-        )  # fmt: skip
+        )
 
 
 def _port(port: Any) -> Iterator[Resource]:
@@ -142,9 +150,13 @@ def _port(port: Any) -> Iterator[Resource]:
     name = port.name or ", ".join(each["ip_address"] for each in fixed)
     if owner in INTERFACE_OWNERS:
         yield _resource(
-            Kind.ROUTER_INTERFACE, port, name=name, uses=uses | _keys(Kind.ROUTER, [port.device_id]),
-            worker=port.device_id, part_of=(Kind.ROUTER.value, port.device_id),
-        )  # fmt: skip
+            Kind.ROUTER_INTERFACE,
+            port,
+            name=name,
+            uses=uses | _keys(Kind.ROUTER, [port.device_id]),
+            worker=port.device_id,
+            part_of=(Kind.ROUTER.value, port.device_id),
+        )
     elif not owner.startswith("network:"):
         note = "left by a load balancer" if owner in LOAD_BALANCER_OWNERS else ""
         if owner.startswith("compute:"):
@@ -164,10 +176,14 @@ def _group(group: Any) -> Iterator[Resource]:
         if not _is_builtin_rule(rule, group.id):
             others = {rule["remote_group_id"]} - {group.id}
             yield Resource(
-                kind=Kind.SECURITY_GROUP_RULE, id=rule["id"], name=f"{rule['direction']} of the default group",
-                project_id=group.project_id, created_at=rule.get("created_at") or "",
-                uses=_keys(Kind.ADDRESS_GROUP, [rule.get("remote_address_group_id")]) | _keys(Kind.SECURITY_GROUP, others),
-            )  # fmt: skip
+                kind=Kind.SECURITY_GROUP_RULE,
+                id=rule["id"],
+                name=f"{rule['direction']} of the default group",
+                project_id=group.project_id,
+                created_at=rule.get("created_at") or "",
+                uses=_keys(Kind.ADDRESS_GROUP, [rule.get("remote_address_group_id")])
+                | _keys(Kind.SECURITY_GROUP, others),
+            )
 
 
 def _is_builtin_rule(rule: Any, group_id: str) -> bool:
@@ -190,9 +206,12 @@ def _rbac(rbac: Any) -> Iterator[Resource]:
     if rbac.action != "access_as_external":
         target = RBAC_TARGETS.get(rbac.object_type)
         yield _resource(
-            Kind.RBAC, rbac, name=f"{rbac.action} on {rbac.object_type}", cascades=True,
+            Kind.RBAC,
+            rbac,
+            name=f"{rbac.action} on {rbac.object_type}",
+            cascades=True,
             part_of=(target.value, rbac.object_id) if target is not None else None,
-        )  # fmt: skip
+        )
 
 
 def _resource(
@@ -214,10 +233,18 @@ def _resource(
     if PROTECTED_TAG in (tag.lower() for tag in tags):
         protection = f"protected by the tag {PROTECTED_TAG!r}"
     return Resource(
-        kind=kind, id=found.id, name=(found.name or "") if name is None else name, project_id=found.project_id,
-        uses=uses, part_of=part_of, cascades=cascades, worker=worker, created_at=getattr(found, "created_at", None) or "", protection=protection,
+        kind=kind,
+        id=found.id,
+        name=(found.name or "") if name is None else name,
+        project_id=found.project_id,
+        uses=uses,
+        part_of=part_of,
+        cascades=cascades,
+        worker=worker,
+        created_at=getattr(found, "created_at", None) or "",
+        protection=protection,
         note=note,
-    )  # fmt: skip
+    )
 
 
 def _keys(kind: Kind, ids: Iterable[str | None]) -> frozenset[Key]:

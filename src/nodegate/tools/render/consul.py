@@ -48,8 +48,12 @@ def render_consul(host: ConsulHost) -> tuple[Rendered, ...]:
         ("HTTP API and DNS on the loopback only; other members use gossip and RPC.", _listeners(host)),
         ("Deny by default. Cached ACL results stay valid while no server is reachable.", _ACL),
         ("API calls must not run commands on this host.", _NO_REMOTE),
-        *([("All traffic to other hosts is encrypted, and both ends are authenticated.", _tls(host))] if host.tls else []),
-    ]  # fmt: skip
+        *(
+            [("All traffic to other hosts is encrypted, and both ends are authenticated.", _tls(host))]
+            if host.tls
+            else []
+        ),
+    ]
     text = "\n".join(f"# {why}\n{_hcl(values)}" for why, values in sections)
     key = f"# The gossip key, the same on every host. Keep it secret.\n{_hcl({'encrypt': host.key})}"
     return (
@@ -98,11 +102,17 @@ def _listeners(host: ConsulHost) -> dict[str, Any]:
     return {
         "client_addr": "127.0.0.1",
         "ports": {
-            "http": 8500, "https": -1, "grpc": -1, "dns": 8600, "server": 8300, "serf_lan": 8301, "serf_wan": -1,
+            "http": 8500,
+            "https": -1,
+            "grpc": -1,
+            "dns": 8600,
+            "server": 8300,
+            "serf_lan": 8301,
+            "serf_wan": -1,
         },
         # DNS returns healthy instances only.
         "dns_config": {"only_passing": True, "allow_stale": True, "max_stale": "10s"},
-    }  # fmt: skip
+    }
 
 
 def _tls(host: ConsulHost) -> dict[str, Any]:

@@ -113,25 +113,48 @@ def _configuration(geodns: NearestGateway) -> str:
             ],
         )
     check = [
-        "plugin => http_status", f"port => {geodns.health_port}",
+        "plugin => http_status",
+        f"port => {geodns.health_port}",
         f'url_path => "/{geodns.pool or ""}?ready={geodns.ready}"',
-        f"interval => {CHECK_INTERVAL}", f"timeout => {CHECK_TIMEOUT}",
-        "down_thresh => 2", f"ok_thresh => {RISE_CHECKS}", f"up_thresh => {RISE_CHECKS}",
-    ]  # fmt: skip
+        f"interval => {CHECK_INTERVAL}",
+        f"timeout => {CHECK_TIMEOUT}",
+        "down_thresh => 2",
+        f"ok_thresh => {RISE_CHECKS}",
+        f"up_thresh => {RISE_CHECKS}",
+    ]
     listen = [f'"{text}"' for text in geodns.listen]
     lines = [
         "# The nearest gateway that has enough healthy nodes. gdnsd polls each gateway's gateway.health.",
         *(_block("options", [f"listen => {_format_list(listen)}"]) if listen else []),
         *_block("service_types", _block("gateway", check)),
-        *_block("plugins", _block("geoip", [
-            *_block("maps", _block("nearest", nearest)),
-            *_block("resources", _block("gateways", [
-                "map => nearest",
-                "service_types => gateway",
-                *_block("dcmap", [line for site in geodns.sites for line in _block(site.name, _addresses(site))]),
-            ])),
-        ])),
-    ]  # fmt: skip
+        *_block(
+            "plugins",
+            _block(
+                "geoip",
+                [
+                    *_block("maps", _block("nearest", nearest)),
+                    *_block(
+                        "resources",
+                        _block(
+                            "gateways",
+                            [
+                                "map => nearest",
+                                "service_types => gateway",
+                                *_block(
+                                    "dcmap",
+                                    [
+                                        line
+                                        for site in geodns.sites
+                                        for line in _block(site.name, _addresses(site))
+                                    ],
+                                ),
+                            ],
+                        ),
+                    ),
+                ],
+            ),
+        ),
+    ]
     return "\n".join(lines) + "\n"
 
 

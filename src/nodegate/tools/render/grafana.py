@@ -146,18 +146,39 @@ def dashboard(uid: str, title: str, panels: Sequence[Panel]) -> dict[str, Any]:
 
 
 def _datasource() -> dict[str, Any]:
-    return {"name": "datasource", "label": "Prometheus", "type": "datasource", "query": "prometheus", "hide": 0,
-            "options": [], "refresh": 1, "regex": "", "includeAll": False, "multi": False}  # fmt: skip
+    return {
+        "name": "datasource",
+        "label": "Prometheus",
+        "type": "datasource",
+        "query": "prometheus",
+        "hide": 0,
+        "options": [],
+        "refresh": 1,
+        "regex": "",
+        "includeAll": False,
+        "multi": False,
+    }
 
 
 def _instances(panels: Sequence[Panel]) -> dict[str, Any]:
     metric = "nodegate_ready" if panels is GATEWAY else "haproxy_process_current_connections"
     query = f"label_values({metric}, instance)"
     return {
-        "name": "instance", "label": "Gateway", "type": "query", "datasource": _SOURCE, "hide": 0,
-        "query": {"query": query, "refId": "instance"}, "refresh": 2, "sort": 1, "regex": "",
-        "includeAll": True, "allValue": ".*", "multi": True, "current": {"text": ["All"], "value": ["$__all"]}, "options": [],
-    }  # fmt: skip
+        "name": "instance",
+        "label": "Gateway",
+        "type": "query",
+        "datasource": _SOURCE,
+        "hide": 0,
+        "query": {"query": query, "refId": "instance"},
+        "refresh": 2,
+        "sort": 1,
+        "regex": "",
+        "includeAll": True,
+        "allValue": ".*",
+        "multi": True,
+        "current": {"text": ["All"], "value": ["$__all"]},
+        "options": [],
+    }
 
 
 def _layout(panels: Sequence[Panel]) -> list[dict[str, Any]]:
@@ -179,20 +200,42 @@ def _panel(number: int, panel: Panel) -> dict[str, Any]:
         for index, (expr, legend) in enumerate(panel.targets)
     ]
     stat = panel.kind == "stat"
-    custom = {} if stat else {
-        "drawStyle": "line", "fillOpacity": 20 if panel.stacked else 5, "lineWidth": 1, "showPoints": "never",
-        "stacking": {"mode": "normal" if panel.stacked else "none", "group": "A"},
-    }  # fmt: skip
-    options: dict[str, Any] = {
-        "reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False}, "colorMode": "value",
-        "graphMode": "none", "textMode": "auto", "orientation": "auto", "justifyMode": "auto", "wideLayout": True,
-        "showPercentChange": False, "percentChangeColorMode": "standard",
-    } if stat else {
-        "legend": {"displayMode": "list", "placement": "bottom", "showLegend": True, "calcs": []},
-        "tooltip": {"mode": "multi", "sort": "desc"},
-    }  # fmt: skip
+    custom = (
+        {}
+        if stat
+        else {
+            "drawStyle": "line",
+            "fillOpacity": 20 if panel.stacked else 5,
+            "lineWidth": 1,
+            "showPoints": "never",
+            "stacking": {"mode": "normal" if panel.stacked else "none", "group": "A"},
+        }
+    )
+    options: dict[str, Any] = (
+        {
+            "reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False},
+            "colorMode": "value",
+            "graphMode": "none",
+            "textMode": "auto",
+            "orientation": "auto",
+            "justifyMode": "auto",
+            "wideLayout": True,
+            "showPercentChange": False,
+            "percentChangeColorMode": "standard",
+        }
+        if stat
+        else {
+            "legend": {"displayMode": "list", "placement": "bottom", "showLegend": True, "calcs": []},
+            "tooltip": {"mode": "multi", "sort": "desc"},
+        }
+    )
     return {
-        "id": number, "type": panel.kind, "title": panel.title, "description": panel.about, "datasource": _SOURCE,
-        "targets": targets, "fieldConfig": {"defaults": {"unit": panel.unit, "custom": custom}, "overrides": []},
+        "id": number,
+        "type": panel.kind,
+        "title": panel.title,
+        "description": panel.about,
+        "datasource": _SOURCE,
+        "targets": targets,
+        "fieldConfig": {"defaults": {"unit": panel.unit, "custom": custom}, "overrides": []},
         "options": options,
-    }  # fmt: skip
+    }

@@ -58,14 +58,16 @@ def render_keepalived(vrrp: Vrrp, *, directory: str = "/etc/keepalived") -> tupl
     raise_option_errors(_option_errors(vrrp))
     script = f"{directory}/nodegate-ready"
     return (
-        Rendered(path="keepalived.conf", install=f"{directory}/keepalived.conf", text=_configuration(vrrp, script)),
+        Rendered(
+            path="keepalived.conf", install=f"{directory}/keepalived.conf", text=_configuration(vrrp, script)
+        ),
         Rendered(path="nodegate-ready", install=script, text=_script(vrrp), mode=0o755),
         Rendered(
             path="keepalived.service.d/nodegate.conf",
             install="/etc/systemd/system/keepalived.service.d/nodegate.conf",
             text=DROP_IN,
         ),
-    )  # fmt: skip
+    )
 
 
 DROP_IN = """\
@@ -102,9 +104,13 @@ exit 0
 def _script(vrrp: Vrrp) -> str:
     host, port = split_host_port(local_host_port(vrrp.health))
     return SCRIPT.format(
-        host=host, port=port, path=f"/{vrrp.pool or ''}?ready={vrrp.ready}",
-        within=CHECK_TIMEOUT, between=CHECK_INTERVAL, looks=" ".join(str(number) for number in range(CHECKS_PER_RUN)),
-    )  # fmt: skip
+        host=host,
+        port=port,
+        path=f"/{vrrp.pool or ''}?ready={vrrp.ready}",
+        within=CHECK_TIMEOUT,
+        between=CHECK_INTERVAL,
+        looks=" ".join(str(number) for number in range(CHECKS_PER_RUN)),
+    )
 
 
 def _configuration(vrrp: Vrrp, script: str) -> str:
@@ -117,34 +123,43 @@ def _configuration(vrrp: Vrrp, script: str) -> str:
         "# A virtual IP in front of several gateways (VRRP version 3, which has no passwords: keep untrusted hosts",
         "# off this network). Firewalls between the gateways must let IP protocol 112 pass, else each of them takes",
         f"# the address. Silence of {silence:.2f} s makes the next gateway take it.",
-        *_block("global_defs", [
-            f"router_id {vrrp.name}",
-            "vrrp_version 3",
-            "enable_script_security",
-            f"script_user {vrrp.script_user}",
-            "vrrp_garp_master_refresh 10",
-        ]),
-        *_block("vrrp_script nodegate_ready", [
-            f'script "{script}"',
-            "interval 1",
-            "timeout 3",
-            "fall 1",  # the script itself requires two failures
-            "rise 2",
-        ]),
-        *_block(f"vrrp_instance {vrrp.name}", [
-            "state BACKUP",
-            f"interface {vrrp.interface}",
-            f"virtual_router_id {vrrp.router_id}",
-            f"priority {vrrp.priority}",
-            *([] if vrrp.preempt else ["nopreempt"]),
-            f"advert_int {vrrp.advert:g}",
-            f"unicast_src_ip {vrrp.own}",
-            *_block("unicast_peer", [str(ip_address(peer)) for peer in vrrp.peers]),
-            *_block("virtual_ipaddress", first),
-            *(_block("virtual_ipaddress_excluded", others) if others else []),
-            *_block("track_script", ["nodegate_ready"]),
-        ]),
-    ]  # fmt: skip
+        *_block(
+            "global_defs",
+            [
+                f"router_id {vrrp.name}",
+                "vrrp_version 3",
+                "enable_script_security",
+                f"script_user {vrrp.script_user}",
+                "vrrp_garp_master_refresh 10",
+            ],
+        ),
+        *_block(
+            "vrrp_script nodegate_ready",
+            [
+                f'script "{script}"',
+                "interval 1",
+                "timeout 3",
+                "fall 1",  # the script itself requires two failures
+                "rise 2",
+            ],
+        ),
+        *_block(
+            f"vrrp_instance {vrrp.name}",
+            [
+                "state BACKUP",
+                f"interface {vrrp.interface}",
+                f"virtual_router_id {vrrp.router_id}",
+                f"priority {vrrp.priority}",
+                *([] if vrrp.preempt else ["nopreempt"]),
+                f"advert_int {vrrp.advert:g}",
+                f"unicast_src_ip {vrrp.own}",
+                *_block("unicast_peer", [str(ip_address(peer)) for peer in vrrp.peers]),
+                *_block("virtual_ipaddress", first),
+                *(_block("virtual_ipaddress_excluded", others) if others else []),
+                *_block("track_script", ["nodegate_ready"]),
+            ],
+        ),
+    ]
     return "\n".join(lines) + "\n"
 
 
@@ -155,11 +170,16 @@ def _block(head: str, lines: Sequence[str]) -> list[str]:
 def _option_errors(vrrp: Vrrp) -> Iterator[tuple[str, str]]:
     own = _parsed(vrrp.own, ip_address)
     bounds = (
-        ("--priority", vrrp.priority, 1, 254), ("--router-id", vrrp.router_id, 1, 255),
-        ("--advert", vrrp.advert, 0.02, 40), ("--ready", vrrp.ready, 0, 100_000),
-    )  # fmt: skip
-    names = (("--interface", vrrp.interface, _INTERFACE), ("--name", vrrp.name, _NAME),
-             ("--script-user", vrrp.script_user, _NAME))  # fmt: skip
+        ("--priority", vrrp.priority, 1, 254),
+        ("--router-id", vrrp.router_id, 1, 255),
+        ("--advert", vrrp.advert, 0.02, 40),
+        ("--ready", vrrp.ready, 0, 100_000),
+    )
+    names = (
+        ("--interface", vrrp.interface, _INTERFACE),
+        ("--name", vrrp.name, _NAME),
+        ("--script-user", vrrp.script_user, _NAME),
+    )
     if own is None:
         yield "--own", f"{vrrp.own!r} is not an IP address"
     yield from _address_errors(vrrp, own)

@@ -187,21 +187,40 @@ HOST_RULES += SOCKET_RULES
 NEIGHBOUR_RULES: tuple[PromRule, ...] = tuple(
     rule._replace(group="nodegate-neighbours")
     for rule in (
-        PromRule("NeighboursUnseen", f'up{{job="{NEIGHBOUR_JOB}"}} == 0 or nodegate_neighbours_up == 0', WARNING, "5m",
-                 "the neighbours of {{ $labels.instance }} cannot be seen",
-                 "The node is not responding, or nodegate neighbours watch is not running."),
-        PromRule("NeighbourDead", "nodegate_neighbour_dead == 1", WARNING, "1h",
-                 "{{ $labels.neighbour }} sends {{ $labels.instance }} nothing new",
-                 "Use nodegate neighbours remove, or watch --remove-dead to remove it automatically."),
-        PromRule("NeighboursCutOff", "nodegate_neighbours_cut_off == 1", CRITICAL, "1m",
-                 "no neighbour sends {{ $labels.instance }} anything new",
-                 "The node is cut off, or its network is stalled: check its link, clock and log."),
-        PromRule("NeighboursFew",
-                 'sum by (job, instance) (nodegate_neighbours{state!="dead"}) < 2', WARNING, "1m",
-                 "{{ $labels.instance }} has {{ $value }} neighbours that are alive",
-                 "With fewer than two a node depends on one view of its network."),
+        PromRule(
+            "NeighboursUnseen",
+            f'up{{job="{NEIGHBOUR_JOB}"}} == 0 or nodegate_neighbours_up == 0',
+            WARNING,
+            "5m",
+            "the neighbours of {{ $labels.instance }} cannot be seen",
+            "The node is not responding, or nodegate neighbours watch is not running.",
+        ),
+        PromRule(
+            "NeighbourDead",
+            "nodegate_neighbour_dead == 1",
+            WARNING,
+            "1h",
+            "{{ $labels.neighbour }} sends {{ $labels.instance }} nothing new",
+            "Use nodegate neighbours remove, or watch --remove-dead to remove it automatically.",
+        ),
+        PromRule(
+            "NeighboursCutOff",
+            "nodegate_neighbours_cut_off == 1",
+            CRITICAL,
+            "1m",
+            "no neighbour sends {{ $labels.instance }} anything new",
+            "The node is cut off, or its network is stalled: check its link, clock and log.",
+        ),
+        PromRule(
+            "NeighboursFew",
+            'sum by (job, instance) (nodegate_neighbours{state!="dead"}) < 2',
+            WARNING,
+            "1m",
+            "{{ $labels.instance }} has {{ $value }} neighbours that are alive",
+            "With fewer than two a node depends on one view of its network.",
+        ),
     )
-)  # fmt: skip
+)
 
 
 def render_prometheus(scrape: Scrape) -> tuple[Rendered, ...]:

@@ -53,9 +53,15 @@ class Host:
     def of(cls, gateway: GatewaySettings, *, program: str, jit: bool = False, **overrides: str) -> Host:
         """Build a Host from the gateway's settings; the keyword arguments are `config`, `state` and `user`."""
         return cls(
-            program=program, maxconn=gateway.maxconn, own_haproxy=gateway.haproxy is None, jit=jit,
-            low_ports=any(split_host_port(address)[1] < FIRST_UNPRIVILEGED_PORT for address in gateway.listen_addresses), **overrides,
-        )  # fmt: skip
+            program=program,
+            maxconn=gateway.maxconn,
+            own_haproxy=gateway.haproxy is None,
+            jit=jit,
+            low_ports=any(
+                split_host_port(address)[1] < FIRST_UNPRIVILEGED_PORT for address in gateway.listen_addresses
+            ),
+            **overrides,
+        )
 
 
 def render_systemd(host: Host) -> tuple[Rendered, ...]:
@@ -63,11 +69,17 @@ def render_systemd(host: Host) -> tuple[Rendered, ...]:
     raise_option_errors(_option_errors(host))
     sysusers = f'u {host.user} - "nodegate" {host.state} /usr/sbin/nologin\n'
     return (
-        Rendered(path="nodegate.service", install="/etc/systemd/system/nodegate.service", text=_nodegate(host)),
-        Rendered(path="nodegate-haproxy.service", install="/etc/systemd/system/nodegate-haproxy.service", text=_haproxy(host)),
+        Rendered(
+            path="nodegate.service", install="/etc/systemd/system/nodegate.service", text=_nodegate(host)
+        ),
+        Rendered(
+            path="nodegate-haproxy.service",
+            install="/etc/systemd/system/nodegate-haproxy.service",
+            text=_haproxy(host),
+        ),
         Rendered(path="nodegate.sysusers.conf", install="/etc/sysusers.d/nodegate.conf", text=sysusers),
         *(JIT_DROP_INS if host.jit and host.own_haproxy else ()),
-    )  # fmt: skip
+    )
 
 
 def _nodegate(host: Host) -> str:

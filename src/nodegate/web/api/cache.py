@@ -44,8 +44,10 @@ async def show_cache(context: Context) -> CacheDocument:
     rows = method_rows(sizes, {(each.kind, each.method): (each.requests, each.cached) for each in counts})
     return CacheDocument(
         **dict(summary(await _head(context), persistent, context.snapshot())),
-        answers=sum(row.answers for row in rows), bytes=sum(row.bytes for row in rows), methods=rows,
-    )  # fmt: skip
+        answers=sum(row.answers for row in rows),
+        bytes=sum(row.bytes for row in rows),
+        methods=rows,
+    )
 
 
 @router.delete("/api/v1/cache", summary="Purge cached responses", responses=_ERRORS)

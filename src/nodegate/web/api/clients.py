@@ -142,8 +142,16 @@ def clients_document(
 def _untracked(kind: str, client: str) -> ClientCount:
     """A client that HAProxy does not track: it is trusted, or has long only received notifications."""
     return ClientCount(
-        kind=kind, client=client, key=client.removeprefix(KEY_PREFIX) if client.startswith(KEY_PREFIX) else None, requests=0, rate=0, concurrent=0, cost_10s=0, cost_1m=0, refusals_1m=0
-    )  # fmt: skip
+        kind=kind,
+        client=client,
+        key=client.removeprefix(KEY_PREFIX) if client.startswith(KEY_PREFIX) else None,
+        requests=0,
+        rate=0,
+        concurrent=0,
+        cost_10s=0,
+        cost_1m=0,
+        refusals_1m=0,
+    )
 
 
 @router.get("/bans", summary="All bans", responses=_responses(503))

@@ -87,9 +87,11 @@ async def _handle_nodegate_error(request: Request, error: Exception) -> Response
     assert isinstance(error, NodegateError)
     if isinstance(error, BadDocument):
         faults = [
-            FaultView(key=fault.key, message=f"line {fault.line}: {fault.message}" if fault.line else fault.message)
+            FaultView(
+                key=fault.key, message=f"line {fault.line}: {fault.message}" if fault.line else fault.message
+            )
             for fault in error.faults
-        ]  # fmt: skip
+        ]
         return _validation_response(error.code, faults)
     return error_response(error.code, str(error), headers={"Retry-After": "1"} if error.code == 503 else None)
 
@@ -129,9 +131,10 @@ def _allowed(request: Request) -> list[str]:
     """The methods of all routes that match the request's path; Starlette lists only those of the first."""
     routes = request.app.routes
     return [
-        method for method in METHODS
+        method
+        for method in METHODS
         if any(route.matches({**request.scope, "method": method})[0] is Match.FULL for route in routes)
-    ]  # fmt: skip
+    ]
 
 
 async def _handle_unexpected(request: Request, error: Exception) -> Response:

@@ -88,19 +88,25 @@ async def list_events(
 
 
 @router.post(
-    "/events/neighbours", summary="A node's neighbour died or came back", status_code=204,
+    "/events/neighbours",
+    summary="A node's neighbour died or came back",
+    status_code=204,
     responses=_responses(404, 503),
-)  # fmt: skip
+)
 async def report_neighbour(context: Context, report: NeighbourReport) -> None:
     """Record it as an event of the node, for alerts. Only a watcher on the node can observe this."""
     node = require_node(context.snapshot().nodes, report.node)
     silence = f": nothing new for {span(report.quiet)}" if report.dead and report.quiet is not None else ""
     state = f"is dead{silence}" if report.dead else "is active again"
     neighbour_event = event(
-        context.clock.now(), Kind.NEIGHBOUR_DEAD if report.dead else Kind.NEIGHBOUR_BACK, f"node/{node.id}",
+        context.clock.now(),
+        Kind.NEIGHBOUR_DEAD if report.dead else Kind.NEIGHBOUR_BACK,
+        f"node/{node.id}",
         f"{report.neighbour}, a neighbour of {node.id}, {state}",
-        pool=node.pool, neighbour=report.neighbour, quiet=report.quiet,
-    )  # fmt: skip
+        pool=node.pool,
+        neighbour=report.neighbour,
+        quiet=report.quiet,
+    )
     context.alerting.emit(neighbour_event)
 
 

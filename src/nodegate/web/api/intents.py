@@ -86,8 +86,11 @@ async def forget(context: GatewayContext, node_id: str, version: int | None) -> 
 
 
 async def write_with_retry(
-    registry: Registry, node_id: str, write: Callable[[Node, Inventory], Awaitable[T]], version: int | None = None
-) -> T:  # fmt: skip
+    registry: Registry,
+    node_id: str,
+    write: Callable[[Node, Inventory], Awaitable[T]],
+    version: int | None = None,
+) -> T:
     """Call `write` with the node's current record, retrying on conflicts. Raises NotFound, and Conflict if all attempts
     fail or the record does not have the requested `version`."""
     for _ in range(MAX_ATTEMPTS):

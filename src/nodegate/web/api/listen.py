@@ -38,10 +38,15 @@ def bind_listener(address: str, *, key: str, advice: str) -> socket.socket:
 async def serve(app: ASGIApp, listener: socket.socket, **options: Any) -> None:
     """Serve `app` until cancelled; `options` are passed to uvicorn in addition to the common ones."""
     config = uvicorn.Config(
-        app, log_level="warning", access_log=False, lifespan="off", server_header=False,
+        app,
+        log_level="warning",
+        access_log=False,
+        lifespan="off",
+        server_header=False,
         proxy_headers=False,  # the application decides which proxies to trust
-        timeout_graceful_shutdown=2, **options,
-    )  # fmt: skip
+        timeout_graceful_shutdown=2,
+        **options,
+    )
     server = _Server(config)
     try:
         # A copy: uvicorn closes what it is given, and the job may be started again.

@@ -147,9 +147,12 @@ async def put_policy(context: GatewayContext, kind: str, document: Document | No
     applied = await policies.put(kind, document)
     context.wake()
     log_intent(
-        f"the policy of {applied.kind} is version {applied.version} now", kind=applied.kind,
-        before=applied.before or None, changes=len(applied.differences), reload=applied.reload or None,
-    )  # fmt: skip
+        f"the policy of {applied.kind} is version {applied.version} now",
+        kind=applied.kind,
+        before=applied.before or None,
+        changes=len(applied.differences),
+        reload=applied.reload or None,
+    )
     return applied
 
 
@@ -246,10 +249,13 @@ def dry_run_request(
             raise BadDocument.at("request", f"write headers as NAME: VALUE, not {line!r}")
         pairs.append((name.strip(), value.strip().encode("utf-8", "surrogatepass")))
     request = GuardRequest(
-        method=method, target=path.encode("utf-8", "surrogatepass"), headers=pairs,
-        body=body.encode("utf-8", "surrogatepass"), peer=_address(client),
+        method=method,
+        target=path.encode("utf-8", "surrogatepass"),
+        headers=pairs,
+        body=body.encode("utf-8", "surrogatepass"),
+        peer=_address(client),
         heights=Heights(head=head),
-    )  # fmt: skip
+    )
     return validate_request(policy, request).document()
 
 

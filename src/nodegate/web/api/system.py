@@ -158,10 +158,17 @@ async def figures_of(context: GatewayContext) -> Figures:
         counts = None
     alerting = context.alerting
     return Figures(
-        faults=context.condition().faults, lost_lines=context.lost_lines(), gateways=context.gateways(),
-        subscriptions=context.subscriptions.view(), firing=alerting.firing(), waiting=alerting.waiting(),
-        certificate_ends=alerting.facts.certificate_ends, names=names, counts=counts, caches=await read_summary(context),
-    )  # fmt: skip
+        faults=context.condition().faults,
+        lost_lines=context.lost_lines(),
+        gateways=context.gateways(),
+        subscriptions=context.subscriptions.view(),
+        firing=alerting.firing(),
+        waiting=alerting.waiting(),
+        certificate_ends=alerting.facts.certificate_ends,
+        names=names,
+        counts=counts,
+        caches=await read_summary(context),
+    )
 
 
 @router.get(

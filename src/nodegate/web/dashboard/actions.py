@@ -53,8 +53,12 @@ class ActionResult:
 
 
 async def perform(
-    hub: Hub, session: str, action: Callable[Concatenate[GatewayContext, P], Awaitable[T]], *args: P.args, **named: P.kwargs
-) -> T:  # fmt: skip
+    hub: Hub,
+    session: str,
+    action: Callable[Concatenate[GatewayContext, P], Awaitable[T]],
+    *args: P.args,
+    **named: P.kwargs,
+) -> T:
     """Run an action for a session. Raises Refused if the session has ended or is a viewer's, and the action's errors."""
     address = require_operator(hub, session).address
     with acting(Actor(ActorType.OPERATOR, via="dashboard", address=address)):

@@ -201,9 +201,14 @@ class DashboardAuth:
         client = request.client.host if request.client is not None else "unknown"
         response = RedirectResponse(local_path(next_path), 303)
         response.set_cookie(
-            _cookie_name(request), self.sessions.begin(role, proof, self.now(), client), path=PREFIX, httponly=True,
-            samesite="strict", secure=request.url.scheme == "https", max_age=int(self.max_age),
-        )  # fmt: skip
+            _cookie_name(request),
+            self.sessions.begin(role, proof, self.now(), client),
+            path=PREFIX,
+            httponly=True,
+            samesite="strict",
+            secure=request.url.scheme == "https",
+            max_age=int(self.max_age),
+        )
         log.info("%s logged in to the dashboard, from %s", role.value, client)
         return response
 

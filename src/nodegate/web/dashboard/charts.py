@@ -112,9 +112,14 @@ def sparkline(frame: Frame, name: str, label: str) -> None:
 
 def _line(label: str, data: list[list[float]], colour: str) -> dict[str, Any]:
     return {
-        "name": label, "type": "line", "data": data, "showSymbol": False, "animation": False,
-        "lineStyle": {"width": 1.5, "color": colour}, "itemStyle": {"color": colour},
-    }  # fmt: skip
+        "name": label,
+        "type": "line",
+        "data": data,
+        "showSymbol": False,
+        "animation": False,
+        "lineStyle": {"width": 1.5, "color": colour},
+        "itemStyle": {"color": colour},
+    }
 
 
 def _options() -> dict[str, Any]:
@@ -126,7 +131,12 @@ def _options() -> dict[str, Any]:
         "textStyle": text_style,
         "grid": {"left": 2, "right": 26, "top": 10, "bottom": 4, "containLabel": True},
         "tooltip": {"trigger": "axis", "confine": True, "renderMode": "richText"},
-        "xAxis": {"type": "time", "axisLabel": text_style | {"hideOverlap": True, "padding": [0, 6]}, "axisLine": line, "axisTick": {"show": False}},
+        "xAxis": {
+            "type": "time",
+            "axisLabel": text_style | {"hideOverlap": True, "padding": [0, 6]},
+            "axisLine": line,
+            "axisTick": {"show": False},
+        },
         "yAxis": {"type": "value", "min": 0, "splitNumber": 4, "axisLabel": text_style, "splitLine": line},
         "series": [],
-    }  # fmt: skip
+    }

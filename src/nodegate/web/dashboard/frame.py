@@ -146,8 +146,11 @@ class Frame:
                 show(data)
 
     async def run(
-        self, action: Callable[Concatenate[GatewayContext, P], Awaitable[ActionResult]], *args: P.args, **named: P.kwargs
-    ) -> bool:  # fmt: skip
+        self,
+        action: Callable[Concatenate[GatewayContext, P], Awaitable[ActionResult]],
+        *args: P.args,
+        **named: P.kwargs,
+    ) -> bool:
         """Run an action of this session, show its result, and offer to undo it; True on success."""
         try:
             done = await perform(self.hub, self.session, action, *args, **named)

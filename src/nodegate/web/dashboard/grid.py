@@ -53,9 +53,13 @@ class Column:
     def props(self, order: str | None) -> dict[str, Any]:
         cell = "number" if self.cell == "count" else self.cell
         return {
-            "name": self.name, "label": self.label, "cell": "link" if self.href else cell,
-            "sorts": self.key is not None, "order": order, "extra": self.extra,
-        }  # fmt: skip
+            "name": self.name,
+            "label": self.label,
+            "cell": "link" if self.href else cell,
+            "sorts": self.key is not None,
+            "order": order,
+            "extra": self.extra,
+        }
 
     def cells(self, row: Any, zone: Zone) -> dict[str, Any]:
         value = read(row, self.text or self.name)

@@ -42,9 +42,14 @@ class Dashboard:
         self._role_of = context.role_of
         self._hub = Hub(context, sessions, time.monotonic)
         self._auth = DashboardAuth(
-            self.load, sessions=sessions, passwords=self._passwords, role_of=context.role_of, now=time.monotonic,
-            max_age=settings.session_max, proxies=settings.trusted_proxies,
-        )  # fmt: skip
+            self.load,
+            sessions=sessions,
+            passwords=self._passwords,
+            role_of=context.role_of,
+            now=time.monotonic,
+            max_age=settings.session_max,
+            proxies=settings.trusted_proxies,
+        )
         self._stack = AsyncExitStack()
         self._loading: asyncio.Task[ASGIApp] | None = None
 

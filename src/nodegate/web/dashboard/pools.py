@@ -100,7 +100,10 @@ class _PoolCard:
             label.set_visibility(counts[group] > 0)
         first = nsmallest(MAX_NODES, rows, key=lambda row: (urgency(row), sort_key(row["id"])))
         self._table.show(
-            [{name: value for column in COLUMNS for name, value in column.cells(row, self._zone).items()} for row in first]
-        )  # fmt: skip
+            [
+                {name: value for column in COLUMNS for name, value in column.cells(row, self._zone).items()}
+                for row in first
+            ]
+        )
         self._more.set_visibility(len(rows) > MAX_NODES)
         self._all.set_text(f"Show all {len(rows):,} nodes of {pool.name}")

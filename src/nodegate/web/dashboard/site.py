@@ -46,11 +46,19 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
     nicegui.run.process_pool_start_method = "spawn"
     host = FastAPI(openapi_url=None, docs_url=None, redoc_url=None)
     ui.run_with(
-        host, mount_path=prefix, title="nodegate", dark=None, language="en-US", tailwind=False,
-        binding_refresh_interval=None, reconnect_timeout=RECONNECT_TIMEOUT, message_history_length=50,
-        gzip_middleware_factory=None, show_welcome_message=False,
+        host,
+        mount_path=prefix,
+        title="nodegate",
+        dark=None,
+        language="en-US",
+        tailwind=False,
+        binding_refresh_interval=None,
+        reconnect_timeout=RECONNECT_TIMEOUT,
+        message_history_length=50,
+        gzip_middleware_factory=None,
+        show_welcome_message=False,
         favicon=Path(__file__).parent / "assets" / "favicon.svg",
-    )  # fmt: skip
+    )
     async with host.router.lifespan_context(host):
         files = Files(host)
         preparing = asyncio.create_task(_preload(hub, files, prefix), name="prepare the dashboard")

@@ -33,12 +33,20 @@ from nodegate.web.dashboard.summaries import has_many_errors, urgency
 NODE_STATE = Column("state", "Status", "status", text=state, key=lambda row: (*urgency(row), row["id"]))
 LAG = Column("lag_text", "Lag", "count", text="lag", key="lag")
 NODE_LATENCY = Column(
-    "latency_text", "Latency", "number", key="latency_ms",
+    "latency_text",
+    "Latency",
+    "number",
+    key="latency_ms",
     text=lambda row: ms(None if row["latency_ms"] is None else row["latency_ms"] / 1000),
-)  # fmt: skip
+)
 ERROR_RATE = Column(
-    "errors", "Error rate", "number", key="error_rate", text=lambda row: percent(row["error_rate"]), warn=has_many_errors
-)  # fmt: skip
+    "errors",
+    "Error rate",
+    "number",
+    key="error_rate",
+    text=lambda row: percent(row["error_rate"]),
+    warn=has_many_errors,
+)
 SHARE = Column(
     "share", "Traffic", "number", key="share", text=lambda row: percent(row["share"]), meter="share"
 )
@@ -87,9 +95,17 @@ def errors_card(frame: Frame, title: str, empty: str, of: str | None) -> None:
     """The latest errors of a client, a node or a method, None: of all."""
     with card(title):
         table = Grid(
-            frame, "Errors", "error", COLUMNS, key=lambda row: f"{row['id']} {row['asked']}", sort=("time", True), empty=empty,
-            search_text=lambda row: " ".join(str(row[name] or "") for name in ("client", "asked", "rule", "reason", "node")),
-        )  # fmt: skip
+            frame,
+            "Errors",
+            "error",
+            COLUMNS,
+            key=lambda row: f"{row['id']} {row['asked']}",
+            sort=("time", True),
+            empty=empty,
+            search_text=lambda row: " ".join(
+                str(row[name] or "") for name in ("client", "asked", "rule", "reason", "node")
+            ),
+        )
         note = ui.label("Reading the access log …").classes("soft")
 
         async def read() -> None:
@@ -178,8 +194,12 @@ def calls_card(frame: Frame, node_id: str) -> None:
 
 
 def _card(
-    frame: Frame, title: str, noun: str, columns: tuple[Column, ...], rows: Callable[[CostsDocument], Sequence[object]]
-) -> None:  # fmt: skip
+    frame: Frame,
+    title: str,
+    noun: str,
+    columns: tuple[Column, ...],
+    rows: Callable[[CostsDocument], Sequence[object]],
+) -> None:
     with card(title) as box:
         grid = Grid(frame, title, noun, columns)
     box.set_visibility(False)

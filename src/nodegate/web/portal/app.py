@@ -110,10 +110,14 @@ class Portal:
         _, registration = await self._registrar.read_link(purpose, text)
         heading, message, button = _LINKS[purpose]
         return self._pages.form(
-            request, "button", heading=heading, text=message, button=button,
+            request,
+            "button",
+            heading=heading,
+            text=message,
+            button=button,
             place=registration.url if purpose is Purpose.CONFIRM else "",
             action=f"{self._pages.base}/{purpose.value}/{text}",
-        )  # fmt: skip
+        )
 
     async def use_token(self, request: Request) -> Response:
         """Redeem the link, after the button was pressed."""

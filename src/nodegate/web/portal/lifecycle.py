@@ -111,7 +111,14 @@ def registration_event(
         url=registration.url, pool=registration.pool, reason=reason
     )
     return audit_event(
-        now, kind, f"registration/{registration.id}", text, state=registration.state.value,
-        url=registration.url, pool=registration.pool, node=registration.node_id,
-        old=was and {"state": was.value}, new={"state": registration.state.value},
-    )  # fmt: skip
+        now,
+        kind,
+        f"registration/{registration.id}",
+        text,
+        state=registration.state.value,
+        url=registration.url,
+        pool=registration.pool,
+        node=registration.node_id,
+        old=was and {"state": was.value},
+        new={"state": registration.state.value},
+    )

@@ -99,6 +99,9 @@ class MailOutbox(Outbox[Mail]):
         text = self._parts.pages.mail(mail.kind, registration=registration, link=link, detail=mail.detail)
         subject, _, body = text.partition("\n")
         return compose_mail(
-            sender=settings.mail.sender, to=mail.recipient, subject=subject, text=body.strip() + "\n",
+            sender=settings.mail.sender,
+            to=mail.recipient,
+            subject=subject,
+            text=body.strip() + "\n",
             name=portal.title,
-        )  # fmt: skip
+        )

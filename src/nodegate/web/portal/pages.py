@@ -104,9 +104,16 @@ class Pages:
         return template.render(registration=registration, link=link, detail=detail)
 
     def form(
-        self, request: Request, name: str, status: int = 200, *, values: Mapping[str, str] = EMPTY,
-        faults: Mapping[str, str] = EMPTY, note: str = "", **others: object,
-    ) -> Response:  # fmt: skip
+        self,
+        request: Request,
+        name: str,
+        status: int = 200,
+        *,
+        values: Mapping[str, str] = EMPTY,
+        faults: Mapping[str, str] = EMPTY,
+        note: str = "",
+        **others: object,
+    ) -> Response:
         """Render a page with a form, and set its CSRF cookie. `values` and `faults` are keyed by field name."""
         cookie = request.cookies.get(FORM_COOKIE, "")
         if not 20 <= len(cookie) <= 64 or not cookie.isascii():

@@ -265,7 +265,7 @@ _HELD_TABLE = """
 # FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
 _FORM = DatabaseSpec(
     name="the portal's store", application=0x6E6F6470, schema=1, tables=_TABLES, synchronous="FULL", busy=5.0
-)  # fmt: skip
+)
 
 
 class _PortalFile(SqliteFile):

@@ -59,14 +59,22 @@ class Registrar:
         if not check_result.passed or check_result.address is None:
             return email, check_result
         await self._limit(
-            "There were many registrations from this mail domain", f"domain {email.lower().rpartition('@')[2]}",
-            self._settings.domain_registrations, DAY,
-        )  # fmt: skip
+            "There were many registrations from this mail domain",
+            f"domain {email.lower().rpartition('@')[2]}",
+            self._settings.domain_registrations,
+            DAY,
+        )
         registration = Registration(
-            id=secrets.token_hex(8), email=email, url=url, address=check_result.address,
-            counted_as=limit_key_of(check_result.address), kind=kind, pool=pool,
-            state=State.UNCONFIRMED, created_at=self._clock.now(),
-        )  # fmt: skip
+            id=secrets.token_hex(8),
+            email=email,
+            url=url,
+            address=check_result.address,
+            counted_as=limit_key_of(check_result.address),
+            kind=kind,
+            pool=pool,
+            state=State.UNCONFIRMED,
+            created_at=self._clock.now(),
+        )
         foreign = await self._nodes.is_foreign(registration)
         await self._store.transact(lambda db: self._save_new(db, registration, foreign=foreign))
         self.wake_outbox()
@@ -144,9 +152,16 @@ class Registrar:
 
         def work(db: sqlite3.Connection) -> tuple[Registration, bool]:
             joined = queries.change(
-                db, registration.id, (State.APPROVED,), state=State.ACTIVE, node_id=node.id, weight=node.weight,
-                joined_at=now, out_since=None, told_at=None,
-            )  # fmt: skip
+                db,
+                registration.id,
+                (State.APPROVED,),
+                state=State.ACTIVE,
+                node_id=node.id,
+                weight=node.weight,
+                joined_at=now,
+                out_since=None,
+                told_at=None,
+            )
             if joined is None:
                 return queries.get(db, registration.id), False
             queries.add_mail(db, mail_to(joined, MailKind.WELCOME, now))

@@ -81,8 +81,14 @@ def test_one_node_is_told_in_words(known: dict[str, Any], name: str, text: str |
 
 def test_its_servers_are_told_with_what_keeps_requests_from_them() -> None:
     server = ServerRow(
-        backend="main", address="192.0.2.1", port=80, weight=100, state=ServerState.READY, marked_down=False, sessions=0
-    )  # fmt: skip
+        backend="main",
+        address="192.0.2.1",
+        port=80,
+        weight=100,
+        state=ServerState.READY,
+        marked_down=False,
+        sessions=0,
+    )
     for changes, words in (
         ({}, ""),
         ({"backup": True}, ", on standby"),

@@ -15,8 +15,9 @@ def test_a_source_of_the_command_line_joins_those_of_the_file(tmp_path: Path) ->
     config.write_text('[[sources]]\nurl = "dns://x:1"\nkind = "evm"\n')
     settings = settings_for(config, {}, sources=["docker:///run/docker.sock"])
     assert [(one.url, one.kind) for one in settings.sources] == [
-        ("dns://x:1", "evm"), ("docker:///run/docker.sock", None)
-    ]  # fmt: skip
+        ("dns://x:1", "evm"),
+        ("docker:///run/docker.sock", None),
+    ]
 
 
 def test_a_source_that_is_none_is_named_as_it_was_typed() -> None:

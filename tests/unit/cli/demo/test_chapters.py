@@ -28,9 +28,15 @@ class World:
 
     def row(self, name: str) -> Any:
         return SimpleNamespace(
-            id=name, status=Status.UP, serving=True, sessions=0, reasons=("broken",), intent="serve",
-            standby=name == PROVIDER, usage=None,
-        )  # fmt: skip
+            id=name,
+            status=Status.UP,
+            serving=True,
+            sessions=0,
+            reasons=("broken",),
+            intent="serve",
+            standby=name == PROVIDER,
+            usage=None,
+        )
 
     async def fault(self, name: str, *_: object, **__: object) -> None:
         self.rows[name].status, self.rows[name].serving = Status.DOWN, False
@@ -105,9 +111,15 @@ async def tell(world: Any, chapters: Any, *, heard: Mapping[str, list[int]] | No
         nodes=lambda: _now(world.rows),
     )
     stage = Stage(
-        lab=world, gateway=world.gateway, load=world, request=None, began=time.monotonic(), on_event=events.append,  # type: ignore[arg-type]
-        subscribers=subscribers, provider=SimpleNamespace(calls=world),  # type: ignore[arg-type]
-    )  # fmt: skip
+        lab=world,
+        gateway=world.gateway,
+        load=world,
+        request=None,
+        began=time.monotonic(),
+        on_event=events.append,  # type: ignore[arg-type]
+        subscribers=subscribers,
+        provider=SimpleNamespace(calls=world),  # type: ignore[arg-type]
+    )
     for chapter in chapters:
         await chapter(stage)
     return {event.chapter: event.text for event in events}

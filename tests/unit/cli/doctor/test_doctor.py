@@ -65,8 +65,9 @@ def test_each_host_is_audited_once_and_options_of_ssh_reach_it(asked: list[Any],
     command("doctor")
     [(hosts, expect, stranger), (local, usual, nobody)] = asked
     assert [(host.name, host.port, host.options) for host in hosts] == [
-        ("a", 2222, ("-o", "User=x")), ("b", 2222, ("-o", "User=x"))
-    ]  # fmt: skip
+        ("a", 2222, ("-o", "User=x")),
+        ("b", 2222, ("-o", "User=x")),
+    ]
     assert (expect.unit, stranger.name, stranger.port) == ("iri.service", "c", None)
     assert (len(local), usual.unit, nobody) == (1, None, None)
 

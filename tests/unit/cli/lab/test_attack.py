@@ -24,8 +24,13 @@ def report(
     sent: AttackCounters, *, during: LoadReport = QUIET, already: frozenset[str] = frozenset()
 ) -> AttackReport:
     return AttackReport(
-        attack=ATTACKS[0], sent=sent, quiet={"reads": QUIET}, during={"reads": during}, already_harmed=already, seconds=Seconds(1.0)
-    )  # fmt: skip
+        attack=ATTACKS[0],
+        sent=sent,
+        quiet={"reads": QUIET},
+        during={"reads": during},
+        already_harmed=already,
+        seconds=Seconds(1.0),
+    )
 
 
 def text_of(sent: AttackCounters, **more: Any) -> str:

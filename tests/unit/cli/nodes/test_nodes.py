@@ -165,15 +165,35 @@ def test_a_node_that_does_not_exist_exits_as_not_found(command: Command):
 
 def test_a_node_is_added_with_all_that_was_said_of_it(daemon: DaemonDouble, command: Command):
     done = command(
-        "nodes", "add", "https://node.example:443", "--kind", "iri", "--pool", "old", "--id", "n1", "--weight", "5",
-        "--maxconn", "9", "--no-tls-verify", "--option", "check_exposed=true",
-    )  # fmt: skip
+        "nodes",
+        "add",
+        "https://node.example:443",
+        "--kind",
+        "iri",
+        "--pool",
+        "old",
+        "--id",
+        "n1",
+        "--weight",
+        "5",
+        "--maxconn",
+        "9",
+        "--no-tls-verify",
+        "--option",
+        "check_exposed=true",
+    )
     assert (done.code, done.out) == (0, "")
     assert "n1 is added" in done.err
     assert daemon.registry.nodes["n1"] == an_iri(
-        "n1", url="https://node.example:443", pool="old", weight=5, maxconn=9, tls_verify=False,
-        options={"check_exposed": True}, version=1,
-    )  # fmt: skip
+        "n1",
+        url="https://node.example:443",
+        pool="old",
+        weight=5,
+        maxconn=9,
+        tls_verify=False,
+        options={"check_exposed": True},
+        version=1,
+    )
 
 
 def test_faults_of_an_added_node_are_named_by_field_and_exit_as_bad_document(
@@ -307,8 +327,9 @@ def test_weight_and_bounds_of_nodes_are_set_and_the_rest_stays(daemon: DaemonDou
     done = command("nodes", "set", "a", "b", "--weight", "0")
     assert (done.code, "a has weight 0 now" in done.err) == (0, True)
     assert {(node.id, node.weight, node.maxconn) for node in daemon.registry.nodes.values()} == {
-        ("a", 0, 7), ("b", 0, None),
-    }  # fmt: skip
+        ("a", 0, 7),
+        ("b", 0, None),
+    }
     assert json.loads(command("nodes", "set", "a", "--maxconn", "0", "--json").out)["id"] == "a"
     assert daemon.registry.nodes["a"].maxconn is None
     done = command("nodes", "set", "a")
@@ -463,8 +484,9 @@ def test_services_for_consul_leave_out_what_leaves_and_say_so(daemon: DaemonDoub
     done = command("nodes", "export", "--to", "consul-json")
     assert [service["id"] for service in json.loads(done.out)["services"]] == ["a", "b"]
     assert done.err.splitlines() == [
-        "b: its intent is drain; Consul cannot represent it", "c: its intent is remove; it is left out",
-    ]  # fmt: skip
+        "b: its intent is drain; Consul cannot represent it",
+        "c: its intent is remove; it is left out",
+    ]
     assert "'json' is not consul-json" in command("nodes", "export", "--to", "json").err
 
 

@@ -66,8 +66,12 @@ def test_a_command_that_fails_stops_the_roll_and_its_node_stays_drained(
     )
     again = command("nodes", "roll", "b", "c", "--run", "true", "--json")
     assert json.loads(again.out) == {
-        "done": ["c"], "left": [], "drained": None, "skipped": ["b"], "error": None,
-    }  # fmt: skip
+        "done": ["c"],
+        "left": [],
+        "drained": None,
+        "skipped": ["b"],
+        "error": None,
+    }
     assert drained(daemon) == ["b"]
 
 
@@ -85,8 +89,12 @@ def test_ctrl_c_during_the_command_leaves_a_state_that_is_said(
     done = command("nodes", "roll", "a", "b", "--run", run, "--json")
     assert (done.code, drained(daemon)) == (130, ["a"])
     assert json.loads(done.out) == {
-        "done": [], "left": ["a", "b"], "drained": "a", "skipped": [], "error": "stopped",
-    }  # fmt: skip
+        "done": [],
+        "left": ["a", "b"],
+        "drained": "a",
+        "skipped": [],
+        "error": "stopped",
+    }
 
 
 def test_a_node_that_is_not_drained_in_time_serves_again(daemon: DaemonDouble, command: Command) -> None:

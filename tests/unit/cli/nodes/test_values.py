@@ -11,8 +11,14 @@ from nodegate.common.errors import BadDocument
 def test_options_are_whole_numbers_truths_or_texts() -> None:
     words = ["path=/a=b", "lag=3", "version=1.10", "build=007", "strict=true", "name=", "off=false"]
     assert parse_options(words) == {
-        "path": "/a=b", "lag": 3, "version": "1.10", "build": "007", "strict": True, "name": "", "off": False,
-    }  # fmt: skip
+        "path": "/a=b",
+        "lag": 3,
+        "version": "1.10",
+        "build": "007",
+        "strict": True,
+        "name": "",
+        "off": False,
+    }
     for odd in ("path", "=x"):
         with pytest.raises(BadDocument, match="write KEY=VALUE"):
             parse_options([odd])

@@ -66,10 +66,16 @@ def test_a_watch_tells_changes_and_each_trouble_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ):
     module = import_module("nodegate.cli.openstack.hosts")
-    news = iter([
-        module.Update(summary="written", changed=True), module.Update(summary="up to date"), Unavailable("no cloud"),
-        Unavailable("no cloud"), module.Update(summary="up to date"), KeyboardInterrupt(),
-    ])  # fmt: skip
+    news = iter(
+        [
+            module.Update(summary="written", changed=True),
+            module.Update(summary="up to date"),
+            Unavailable("no cloud"),
+            Unavailable("no cloud"),
+            module.Update(summary="up to date"),
+            KeyboardInterrupt(),
+        ]
+    )
 
     def update() -> object:
         if isinstance(found := next(news), BaseException):

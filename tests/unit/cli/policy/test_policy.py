@@ -403,9 +403,14 @@ def test_a_script_is_warned_of_a_method_that_controls_a_node_and_is_not_asked(
     ("flags", "typed", "code"), [((), "n\n", 9), ((), "\n", 9), ((), "y\n", 0), (("--yes",), "", 0)]
 )
 def test_an_operator_at_a_terminal_is_asked_once_about_a_method_that_controls_a_node(
-    command: Command, daemon: DaemonDouble, rewinding: Path, monkeypatch: pytest.MonkeyPatch,
-    flags: tuple[str, ...], typed: str, code: int,
-):  # fmt: skip
+    command: Command,
+    daemon: DaemonDouble,
+    rewinding: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    flags: tuple[str, ...],
+    typed: str,
+    code: int,
+):
     monkeypatch.setattr("nodegate.cli.common.output.is_interactive", lambda: True)
     monkeypatch.setattr("sys.stdin", TextIOWrapper(BytesIO(typed.encode())))
     done = command("policy", "apply", str(rewinding), *flags)

@@ -181,8 +181,16 @@ async def test_nodes_are_drained_and_clients_banned_only_after_a_yes(
     client: Flaky, daemon: DaemonDouble
 ) -> None:
     busy = ClientCount(
-        client="192.0.2.9", kind="iri", key=None, requests=9, rate=1, concurrent=0, cost_10s=5, cost_1m=70, refusals_1m=0
-    )  # fmt: skip
+        client="192.0.2.9",
+        kind="iri",
+        key=None,
+        requests=9,
+        rate=1,
+        concurrent=0,
+        cost_10s=5,
+        cost_1m=70,
+        refusals_1m=0,
+    )
     daemon.firewall.counts = Tables(clients=(busy,))
 
     def intent() -> Intent:

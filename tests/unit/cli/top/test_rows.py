@@ -28,20 +28,49 @@ from nodegate.core.views.policy import ClientRow
 from nodegate.core.views.requests import RecentUse
 
 STATUS = StatusDocument(
-    version="1", state="ok", started_at=None, uptime_seconds=1, passes=1, pass_ms=1, pass_age_seconds=0,
+    version="1",
+    state="ok",
+    started_at=None,
+    uptime_seconds=1,
+    passes=1,
+    pass_ms=1,
+    pass_age_seconds=0,
     registry=RegistryView(ok=True, text="", index=1, nodes=1, age_seconds=0),
     haproxy=HaproxyView(ok=True, text="", pid=1, uptime_seconds=1),
-    pools=(), changes=0, withheld=0, faults=(),
-)  # fmt: skip
+    pools=(),
+    changes=0,
+    withheld=0,
+    faults=(),
+)
 
 
 def node(name: str, **fields: Any) -> NodeRow:
     given = {
-        "id": name, "url": "http://n", "kind": "iri", "pool": "main", "intent": Intent.SERVE, "status": Status.UP,
-        "reasons": (), "height": None, "lag": None, "latency_ms": None, "since": None, "source": Source.REGISTRY,
-        "weight": 100, "maxconn": None, "tls_verify": True, "options": {}, "version": 1, "software_version": None,
-        "peers": None, "address": None, "serving": True, "sessions": 0, "requests": 0, "errors": 0,
-    }  # fmt: skip
+        "id": name,
+        "url": "http://n",
+        "kind": "iri",
+        "pool": "main",
+        "intent": Intent.SERVE,
+        "status": Status.UP,
+        "reasons": (),
+        "height": None,
+        "lag": None,
+        "latency_ms": None,
+        "since": None,
+        "source": Source.REGISTRY,
+        "weight": 100,
+        "maxconn": None,
+        "tls_verify": True,
+        "options": {},
+        "version": 1,
+        "software_version": None,
+        "peers": None,
+        "address": None,
+        "serving": True,
+        "sessions": 0,
+        "requests": 0,
+        "errors": 0,
+    }
     return NodeRow(**given | fields)
 
 
@@ -157,17 +186,36 @@ def test_every_pool_and_client_has_the_numbers_that_the_dashboard_shows() -> Non
 
     pools = tuple(
         PoolRow(
-            name=f"p{number}", kinds=("iri",), nodes=1000 + number, serving=990, up=980, degraded=10, down=9 + number,
-            unknown=1, height=1_500_000 + number, height_age_seconds=None, step_seconds=None, voters=3,
+            name=f"p{number}",
+            kinds=("iri",),
+            nodes=1000 + number,
+            serving=990,
+            up=980,
+            degraded=10,
+            down=9 + number,
+            unknown=1,
+            height=1_500_000 + number,
+            height_age_seconds=None,
+            step_seconds=None,
+            voters=3,
             chain=None,
         )
         for number in range(30)
-    )  # fmt: skip
+    )
     use = RecentUse(requests=1200, refused=1100, failed=0, node_ms=5)
     client = ClientRow(
-        client="192.0.2.1", kind="iri", key=None, requests=1200, rate_10s=200, concurrent=0, cost_10s=20, cost_1m=120,
-        refusals_1m=3, banned_until=None, recent=use,
-    )  # fmt: skip
+        client="192.0.2.1",
+        kind="iri",
+        key=None,
+        requests=1200,
+        rate_10s=200,
+        concurrent=0,
+        cost_10s=20,
+        cost_1m=120,
+        refusals_1m=3,
+        banned_until=None,
+        recent=use,
+    )
     data = TopData(status=STATUS.model_copy(update={"pools": pools}), clients=(client,))
 
     def shown(pane: Any) -> list[dict[str, str]]:

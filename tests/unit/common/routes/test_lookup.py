@@ -36,9 +36,18 @@ def taken(routes: list[PlacedRoute], host: str, path: str, **rules: Any) -> str 
 
 
 ROUTES = table(
-    "/", "/foo", "abc.com/", "abc.com/foo/", "abc.com/foo/bar", "abc.com:8443/", "z.abc.com/", "*.abc.com/",
-    "*.aaa.abc.com/", "other.com:80/p", "secure.com:443/p",
-)  # fmt: skip
+    "/",
+    "/foo",
+    "abc.com/",
+    "abc.com/foo/",
+    "abc.com/foo/bar",
+    "abc.com:8443/",
+    "z.abc.com/",
+    "*.abc.com/",
+    "*.aaa.abc.com/",
+    "other.com:80/p",
+    "secure.com:443/p",
+)
 
 
 @pytest.mark.parametrize(
@@ -145,7 +154,11 @@ _place = st.builds(
 
 
 @settings(max_examples=100)
-@given(st.lists(_place, unique=True, max_size=8), st.sampled_from(["a.com", "b.a.com", "a.com:81", "c.org", "c.com"]), st.sampled_from(["/", "/x", "/x/y/z"]))  # fmt: skip
+@given(
+    st.lists(_place, unique=True, max_size=8),
+    st.sampled_from(["a.com", "b.a.com", "a.com:81", "c.org", "c.com"]),
+    st.sampled_from(["/", "/x", "/x/y/z"]),
+)
 def test_the_order_of_the_table_is_the_order_of_the_trials(places: list[str], host: str, path: str) -> None:
     """Whatever was registered in which order, the first route in order that matches is taken."""
     routes, rules = table(*places), MatchOptions(exact_port=True)

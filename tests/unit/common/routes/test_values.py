@@ -82,10 +82,17 @@ def test_shares_of_those_who_serve_are_one_together(given: list[float], out: set
 def test_a_treatment_is_called_by_what_it_does() -> None:
     redirect = Redirect(code=301, url="/x")
     different = [
-        RouteActions(), RouteActions(closed="why"), RouteActions(allow=("a", "b")), RouteActions(deny=("a", "b")),
-        RouteActions(auth="x"), RouteActions(strip="x"), RouteActions(prepend="x"), RouteActions(host="x"),
-        RouteActions(redirect=redirect), RouteActions(redirect=Redirect(code=302, url="/x")),
-    ]  # fmt: skip
+        RouteActions(),
+        RouteActions(closed="why"),
+        RouteActions(allow=("a", "b")),
+        RouteActions(deny=("a", "b")),
+        RouteActions(auth="x"),
+        RouteActions(strip="x"),
+        RouteActions(prepend="x"),
+        RouteActions(host="x"),
+        RouteActions(redirect=redirect),
+        RouteActions(redirect=Redirect(code=302, url="/x")),
+    ]
     names = [each.id for each in different]
     assert names[0] == ""
     assert len(set(names)) == len(names)

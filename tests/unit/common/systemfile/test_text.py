@@ -65,7 +65,11 @@ def test_what_a_file_does_not_tell_is_not_guessed(
     assert caught.value.line == line
 
 
-@given(raw=st.binary(max_size=40) | st.text("a\r\n\ufeffä", max_size=12).map(str.encode) | st.text("a\r\nä").map(lambda text: text.encode("utf-16")))  # fmt: skip
+@given(
+    raw=st.binary(max_size=40)
+    | st.text("a\r\n\ufeffä", max_size=12).map(str.encode)
+    | st.text("a\r\nä").map(lambda text: text.encode("utf-16"))
+)
 @settings(max_examples=300)
 def test_any_file_that_is_taken_is_written_back_as_it_was(raw: bytes) -> None:
     try:

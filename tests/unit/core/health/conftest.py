@@ -50,17 +50,28 @@ class Fleet:
         """One probe of one node; an int is the height of an otherwise healthy reading."""
         reading = Reading(height=outcome) if isinstance(outcome, int) else outcome
         self.observations[name] = Observation(
-            node_id=name, at=Instant(at), duration=Seconds(0.02), outcome=reading, latency=Seconds(latency),
+            node_id=name,
+            at=Instant(at),
+            duration=Seconds(0.02),
+            outcome=reading,
+            latency=Seconds(latency),
             address=f"192.0.2.{ord(name) - 96}",
-        )  # fmt: skip
+        )
 
     def judge(self, now: float) -> FleetHealth:
         """One pass, without the rules that need memory (`test_memory`)."""
         facts = facts_of(
-            self.nodes.values(), now=Instant(now), judgement=self.judgement, observations=self.observations,
-            criteria={"main": self.criteria}, settings=self.settings, ages=dict.fromkeys(self.resting, Seconds(inf)),
-            chains={pool: view.chain for pool, view in self.judgement.pools.items() if view.chain is not None},
-        )  # fmt: skip
+            self.nodes.values(),
+            now=Instant(now),
+            judgement=self.judgement,
+            observations=self.observations,
+            criteria={"main": self.criteria},
+            settings=self.settings,
+            ages=dict.fromkeys(self.resting, Seconds(inf)),
+            chains={
+                pool: view.chain for pool, view in self.judgement.pools.items() if view.chain is not None
+            },
+        )
         self.judgement = evaluate_health(facts).judgement
         return self.judgement
 

@@ -15,13 +15,26 @@ from nodegate.core.health.rules import RULES
 from nodegate.nodes.kinds import adapter_of
 
 HEALTHY = Reading(
-    height=1204, claimed_tip=1204, syncing=False, peers=5, chain="C", app="IRI", version="1.8.6-RELEASE",
-    head_time=Instant(995.0), features=("snapshotPruning", "RemotePOW"),
-)  # fmt: skip
+    height=1204,
+    claimed_tip=1204,
+    syncing=False,
+    peers=5,
+    chain="C",
+    app="IRI",
+    version="1.8.6-RELEASE",
+    head_time=Instant(995.0),
+    features=("snapshotPruning", "RemotePOW"),
+)
 STRICT = Criteria(
-    max_lag=1, min_peers=2, min_version="1.5.0", app="IRI", chain="C", max_latency=Seconds(1.0),
-    max_head_age=Seconds(30.0), require_pow=True,
-)  # fmt: skip
+    max_lag=1,
+    min_peers=2,
+    min_version="1.5.0",
+    app="IRI",
+    chain="C",
+    max_latency=Seconds(1.0),
+    max_head_age=Seconds(30.0),
+    require_pow=True,
+)
 
 
 def found(
@@ -207,13 +220,19 @@ def test_a_pools_settings_override_the_kinds_defaults_field_by_field() -> None:
 _SCALARS = st.one_of(st.none(), st.integers(), st.integers(min_value=0, max_value=3000), st.just(16**5000))
 _READINGS = st.builds(
     Reading,
-    height=_SCALARS, claimed_tip=_SCALARS, syncing=st.sampled_from([None, True, False]), peers=_SCALARS,
-    chain=st.none() | st.text(max_size=200), app=st.none() | st.text(max_size=200),
-    version=st.none() | st.text(max_size=200), head_time=st.none() | st.floats(),
+    height=_SCALARS,
+    claimed_tip=_SCALARS,
+    syncing=st.sampled_from([None, True, False]),
+    peers=_SCALARS,
+    chain=st.none() | st.text(max_size=200),
+    app=st.none() | st.text(max_size=200),
+    version=st.none() | st.text(max_size=200),
+    head_time=st.none() | st.floats(),
     exposed=st.lists(st.text(max_size=50), max_size=8).map(tuple),
     features=st.none() | st.lists(st.text(max_size=9), max_size=3).map(tuple),
-    expected=st.booleans(), note=st.text(max_size=2000),
-)  # fmt: skip
+    expected=st.booleans(),
+    note=st.text(max_size=2000),
+)
 
 
 @given(reading=_READINGS, latency=st.none() | st.floats(min_value=0, max_value=1e6))

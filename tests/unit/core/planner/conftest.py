@@ -84,9 +84,13 @@ class Gateway:
     @property
     def facts(self) -> ReconcileFacts:
         found = facts_of(
-            running=self.running, inventory=self.inventory, judgement=FleetHealth(verdicts=self.verdicts),
-            now=self.now, settings=self.settings, granted=ProviderState(refusing=self.refusing),
-        )  # fmt: skip
+            running=self.running,
+            inventory=self.inventory,
+            judgement=FleetHealth(verdicts=self.verdicts),
+            now=self.now,
+            settings=self.settings,
+            granted=ProviderState(refusing=self.refusing),
+        )
         return with_tiers(found, self.crowded)
 
     @property
@@ -167,9 +171,13 @@ def server() -> Callable[..., Server]:
 
     def build(name: str = "n1", **fields: Any) -> Server:
         known: dict[str, Any] = {
-            "backend": "pool_main", "name": name, "address": "192.0.2.1", "port": 14265, "weight": 100,
+            "backend": "pool_main",
+            "name": name,
+            "address": "192.0.2.1",
+            "port": 14265,
+            "weight": 100,
             "state": ServerState.READY,
-        }  # fmt: skip
+        }
         return Server(**(known | fields))
 
     return build

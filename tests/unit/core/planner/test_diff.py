@@ -18,8 +18,10 @@ def routing(*servers: Any, config_hash: str = "s", maps: dict[str, dict[str, str
 
 
 def kinds(running: Routing, wanted: Routing) -> list[str]:
-    return [f"{change.kind} {change.server.name if change.server else change.map_name or ''}".strip()
-            for change in diff(running, wanted)]  # fmt: skip
+    return [
+        f"{change.kind} {change.server.name if change.server else change.map_name or ''}".strip()
+        for change in diff(running, wanted)
+    ]
 
 
 def test_nothing_differs_nothing_changes(server: Build) -> None:
@@ -52,16 +54,29 @@ def test_each_difference_is_one_change_with_its_numbers(
 
 def test_the_order_never_lets_capacity_dip(server: Build) -> None:
     running = routing(
-        server("gone", state=ServerState.DRAIN), server("sick"), server("well", state=ServerState.MAINT, weight=1),
-        server("same"), maps={"m": {}},
-    )  # fmt: skip
+        server("gone", state=ServerState.DRAIN),
+        server("sick"),
+        server("well", state=ServerState.MAINT, weight=1),
+        server("same"),
+        maps={"m": {}},
+    )
     wanted = routing(
-        server("new"), server("sick", state=ServerState.MAINT), server("well"), server("same"),
-        config_hash="other", maps={"m": {"/": "main"}},
-    )  # fmt: skip
+        server("new"),
+        server("sick", state=ServerState.MAINT),
+        server("well"),
+        server("same"),
+        config_hash="other",
+        maps={"m": {"/": "main"}},
+    )
     assert kinds(running, wanted) == [
-        "reload", "add new", "set weight well", "set state well", "set state sick", "set map m", "delete gone",
-    ]  # fmt: skip
+        "reload",
+        "add new",
+        "set weight well",
+        "set state well",
+        "set state sick",
+        "set map m",
+        "delete gone",
+    ]
 
 
 def test_a_reload_names_the_pools_that_are_new_and_carries_the_config_hash(server: Build) -> None:
@@ -146,8 +161,9 @@ def test_maps_are_set_whole_and_foreign_maps_are_left_alone() -> None:
     wanted = Routing(config_hash="s", maps={"hosts": {"/": "main", "/evm": "evm"}, "fresh": {}})
     changes = diff(running, wanted)
     assert [(change.map_name, change.why) for change in changes] == [
-        ("fresh", "no → 0 entries"), ("hosts", "1 → 2 entries"),
-    ]  # fmt: skip
+        ("fresh", "no → 0 entries"),
+        ("hosts", "1 → 2 entries"),
+    ]
     assert applied(running, changes).maps == {**wanted.maps, "other": {"x": "y"}}
 
 

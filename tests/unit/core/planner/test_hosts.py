@@ -63,9 +63,14 @@ def test_a_spelling_is_known_for_its_url_alone(url: str, other: str, number: int
 
 def served(name: str, node: Node) -> Server:
     return Server(
-        backend=f"pool_{node.pool}", name=node.id, address="192.0.2.1", port=1, weight=1, state=ServerState.READY,
+        backend=f"pool_{node.pool}",
+        name=node.id,
+        address="192.0.2.1",
+        port=1,
+        weight=1,
+        state=ServerState.READY,
         host=name,
-    )  # fmt: skip
+    )
 
 
 @given(st.lists(st.tuples(st.integers(0, 7), st.sampled_from((None, *URLS))), max_size=40))
@@ -96,9 +101,14 @@ def test_names_are_always_unique_and_right_and_change_for_nobody_else(
 def test_a_name_is_free_when_the_last_server_that_has_it_is_gone_from_all_lanes() -> None:
     node = Node(id="new", url="http://n.example:1", kind="evm")
     left = Server(
-        backend="pool_main:heavy", name="old", address="192.0.2.1", port=1, weight=1, state=ServerState.DRAIN,
+        backend="pool_main:heavy",
+        name="old",
+        address="192.0.2.1",
+        port=1,
+        weight=1,
+        state=ServerState.DRAIN,
         host="n.example:1",
-    )  # fmt: skip
+    )
     assert Hosts({"main"}, {("pool_main:heavy", "old"): left}).of(node, None) == "n.example:01"
     assert Hosts({"main"}, {}).of(node, None) == "n.example:1"
     assert Hosts({"other"}, {}).of(node, None) is None
@@ -111,8 +121,10 @@ def test_a_pool_that_begins_to_name_its_nodes_names_all_whatever_is_known_of_the
     gate.named = frozenset({"main"})
     plan = gate.step()
     assert sorted(f"{change.kind} {change.server.name} {change.server.host}" for change in plan.changes) == [
-        "set host n1 192.0.2.1:14265", "set host n2 192.0.2.2:14265", "set host n3 192.0.2.3:14265",
-    ]  # fmt: skip
+        "set host n1 192.0.2.1:14265",
+        "set host n2 192.0.2.2:14265",
+        "set host n3 192.0.2.3:14265",
+    ]
     gate.settle()
     gate.named = frozenset()
     gate.step()

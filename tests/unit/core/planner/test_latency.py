@@ -52,11 +52,16 @@ class Pool:
         )
         verdicts = {
             name: NodeHealth(
-                node_id=name, status=Status.UP, since=NOW, height=self.height[name], height_at=NOW,
-                observed_at=now, latency=Seconds(latency),
+                node_id=name,
+                status=Status.UP,
+                since=NOW,
+                height=self.height[name],
+                height_at=NOW,
+                observed_at=now,
+                latency=Seconds(latency),
             )
             for name, latency in self.latency.items()
-        }  # fmt: skip
+        }
         servers = {
             ("pool_main", name): replace(
                 self._server(name),
@@ -67,9 +72,11 @@ class Pool:
             for name in self.latency
         }
         facts = facts_of(
-            running=Routing(config_hash="s", servers=servers), inventory=Inventory(nodes=nodes, index=1, read_at=now),
-            affine={"main"}, judgement=FleetHealth(verdicts=verdicts),
-        )  # fmt: skip
+            running=Routing(config_hash="s", servers=servers),
+            inventory=Inventory(nodes=nodes, index=1, read_at=now),
+            affine={"main"},
+            judgement=FleetHealth(verdicts=verdicts),
+        )
         facts = replace(facts, now=now)
         self._states = update_slowness(self._states, facts, self.votes)
         healths = with_slow_nodes(facts, self._states).judgement.verdicts

@@ -65,11 +65,13 @@ class Pool:
     def observations(self) -> dict[str, Observation]:
         return {
             name: Observation(
-                node_id=name, at=Instant(0.0), duration=Seconds(0.0),
+                node_id=name,
+                at=Instant(0.0),
+                duration=Seconds(0.0),
                 outcome=LOST if isinstance(upto, str) else Reading(pruned=upto),
             )
             for name, upto in self.seen.items()
-        }  # fmt: skip
+        }
 
     def passed(self) -> tuple[set[str], Heights]:
         """Who is in the lane after a pass, and what the guard is told."""

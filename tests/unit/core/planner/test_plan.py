@@ -115,8 +115,11 @@ def test_a_down_node_goes_to_maint_and_nothing_else_of_it_changes(gateway: Build
     gate.judged("n1", Status.DOWN)
     after = gate.wanted().servers["pool_main", "n1"]
     assert (after.state, after.address, after.port, after.weight) == (
-        ServerState.MAINT, before.address, before.port, before.weight,
-    )  # fmt: skip
+        ServerState.MAINT,
+        before.address,
+        before.port,
+        before.weight,
+    )
 
 
 @pytest.mark.parametrize("status", [Status.UNKNOWN, None])

@@ -37,9 +37,15 @@ def a_node(node_id: str = "n", url: str = "https://eth.example.org/v3/{key}", **
 
 def a_server(node: Node, **fields: Any) -> Server:
     return Server(
-        backend=f"pool_{node.pool}", name=node.id, address="192.0.2.7", port=443, weight=1, state=ServerState.READY,
-        rewritten=True, **fields,
-    )  # fmt: skip
+        backend=f"pool_{node.pool}",
+        name=node.id,
+        address="192.0.2.7",
+        port=443,
+        weight=1,
+        state=ServerState.READY,
+        rewritten=True,
+        **fields,
+    )
 
 
 def entries(*nodes: Node, traffic: Traffic = EVM, **pool: Any) -> dict[str, str]:

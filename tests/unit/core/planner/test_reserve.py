@@ -56,9 +56,11 @@ class Pool:
     @property
     def facts(self) -> ReconcileFacts:
         return facts_of(
-            running=self.running, inventory=self.inventory, affine={"main"},
+            running=self.running,
+            inventory=self.inventory,
+            affine={"main"},
             judgement=FleetHealth(verdicts=self.verdicts, pools={"main": self.view}),
-        )  # fmt: skip
+        )
 
     @property
     def judgement(self) -> FleetHealth:

@@ -326,10 +326,14 @@ def built(gateway: Build, server: Build, situation: dict[str, Any]) -> Any:
         gate.judged(name, facts["status"], **down)
         if facts["runs"] is not None:
             servers[f"pool_{facts['pool']}", name] = server(
-                name, backend=f"pool_{facts['pool']}", state=facts["runs"], sessions=facts["sessions"],
-                marked_down=facts["marked_down"], weight=facts["weight"],
+                name,
+                backend=f"pool_{facts['pool']}",
+                state=facts["runs"],
+                sessions=facts["sessions"],
+                marked_down=facts["marked_down"],
+                weight=facts["weight"],
                 address=gate.nodes[name].url[7:].partition(":")[0],
-            )  # fmt: skip
+            )
         if not facts["declared"]:
             del gate.nodes[name]
     gate.running = type(gate.running)(config_hash="s1", servers=servers)
@@ -368,10 +372,13 @@ def test_at_every_prefix_of_the_plan_service_is_at_least_what_safety_promises(
     plan: Plan = gate.plan()
     for pool in ("main", "evm"):
         joined = [
-            key for key, runs in gate.running.servers.items()
-            if key[0] == f"pool_{pool}" and key[1] in gate.nodes and runs.weight
+            key
+            for key, runs in gate.running.servers.items()
+            if key[0] == f"pool_{pool}"
+            and key[1] in gate.nodes
+            and runs.weight
             and gate.nodes[key[1]].intent is Intent.SERVE
-        ]  # fmt: skip
+        ]
         may_go = int(situation["threshold"] * len(joined) + 1e-9)
         floor = min(len(trusted_ready(gate, gate.running, pool)), len(joined) - may_go)
         had_answers = bool(answering(gate, gate.running, pool))
@@ -430,10 +437,12 @@ def test_every_interrupted_prefix_leads_to_a_state_that_rests(
         }
         for pool in ("main", "evm"):
             healthy = {
-                n.id for n in gate.nodes.values()
-                if n.intent is Intent.SERVE and n.pool == pool
+                n.id
+                for n in gate.nodes.values()
+                if n.intent is Intent.SERVE
+                and n.pool == pool
                 and gate.verdicts[n.id].status in {Status.UP, Status.DEGRADED}
-            }  # fmt: skip
+            }
             assert healthy <= {
                 name for (b, name), s in gate.running.servers.items() if s.state is ServerState.READY
             }

@@ -25,10 +25,12 @@ def call(method: str = "eth_chainId", **more: Any) -> dict[str, Any]:
 
 
 calls = st.one_of(
-    st.sampled_from(["eth_chainId", "eth_blockNumber", "eth_sign", "admin_peers", "eth_sendRawTransaction"]).map(call),
+    st.sampled_from(
+        ["eth_chainId", "eth_blockNumber", "eth_sign", "admin_peers", "eth_sendRawTransaction"]
+    ).map(call),
     st.sampled_from([call(params=["x"]), call(id=[1]), call(jsonrpc="1.0"), call(params={}), 7, None]),
     st.just(call("eth_sendRawTransaction", params=["0xf86c"])),
-)  # fmt: skip
+)
 
 
 @given(batch=st.lists(calls, min_size=2, max_size=6))

@@ -42,15 +42,27 @@ DECISION = ScalingDecision(action=Action.START, why="1 healthy node, 2 wanted", 
 def test_a_command_is_told_the_same_by_input_and_by_environment() -> None:
     document = request_document(FACTS, DECISION, action=Action.START, node="n", kind="iri", url="")
     assert document == {
-        "version": 1, "action": "start", "pool": "main", "kind": "iri", "node": "n", "url": None,
-        "reason": "1 healthy node, 2 wanted", "healthy": 1, "wanted": 2,
+        "version": 1,
+        "action": "start",
+        "pool": "main",
+        "kind": "iri",
+        "node": "n",
+        "url": None,
+        "reason": "1 healthy node, 2 wanted",
+        "healthy": 1,
+        "wanted": 2,
         "nodes": [{"id": "a", "url": "http://a:1", "status": "up", "intent": "serve"}],
-    }  # fmt: skip
+    }
     inherited = {"PATH": "/bin", "NODEGATE_NODE": "old"}
     assert environment(document, inherited) == {
-        "PATH": "/bin", "NODEGATE_ACTION": "start", "NODEGATE_POOL": "main", "NODEGATE_KIND": "iri",
-        "NODEGATE_NODE": "n", "NODEGATE_URL": "", "NODEGATE_REASON": "1 healthy node, 2 wanted",
-    }  # fmt: skip
+        "PATH": "/bin",
+        "NODEGATE_ACTION": "start",
+        "NODEGATE_POOL": "main",
+        "NODEGATE_KIND": "iri",
+        "NODEGATE_NODE": "n",
+        "NODEGATE_URL": "",
+        "NODEGATE_REASON": "1 healthy node, 2 wanted",
+    }
 
 
 def test_an_answer_needs_no_more_than_a_url() -> None:
@@ -85,15 +97,25 @@ def test_no_output_raises_anything_else(output: bytes) -> None:
 
 
 owns = st.builds(
-    ManagedNode, id=st.from_regex("[a-z]{1,9}", fullmatch=True), kind=st.just("iri"), phase=st.sampled_from(Phase),
-    started_at=st.floats(0, 1e9).map(Instant), at=st.floats(0, 1e9).map(Instant), joined=st.booleans(),
-    missing_since=st.none() | st.floats(0, 1e9).map(Instant), url=st.sampled_from(["", "http://a:1"]),
-)  # fmt: skip
+    ManagedNode,
+    id=st.from_regex("[a-z]{1,9}", fullmatch=True),
+    kind=st.just("iri"),
+    phase=st.sampled_from(Phase),
+    started_at=st.floats(0, 1e9).map(Instant),
+    at=st.floats(0, 1e9).map(Instant),
+    joined=st.booleans(),
+    missing_since=st.none() | st.floats(0, 1e9).map(Instant),
+    url=st.sampled_from(["", "http://a:1"]),
+)
 ledgers = st.builds(
-    Ledger, own=st.lists(owns, max_size=3).map(lambda found: {own.id: own for own in found}),
-    acted_at=st.none() | st.floats(0, 1e9).map(Instant), acted=st.text(max_size=9), failure=st.text(max_size=9),
-    failures=st.integers(0, 99), surplus_since=st.none() | st.floats(0, 1e9).map(Instant),
-)  # fmt: skip
+    Ledger,
+    own=st.lists(owns, max_size=3).map(lambda found: {own.id: own for own in found}),
+    acted_at=st.none() | st.floats(0, 1e9).map(Instant),
+    acted=st.text(max_size=9),
+    failure=st.text(max_size=9),
+    failures=st.integers(0, 99),
+    surplus_since=st.none() | st.floats(0, 1e9).map(Instant),
+)
 
 
 @given(st.dictionaries(st.sampled_from(["main", "evm"]), ledgers))

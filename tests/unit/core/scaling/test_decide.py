@@ -143,8 +143,10 @@ def test_at_the_limit_a_broken_one_goes_before_a_new_one_comes() -> None:
     late = ledger(own(OWN, started_at=Instant(NOW - 901)))
     decision = decided(facts(*TWO, member(OWN, Status.DOWN)), late, limit)
     assert (decision.action, decision.node, decision.why) == (
-        Action.DRAIN, OWN, f"{OWN} did not become healthy in time",
-    )  # fmt: skip
+        Action.DRAIN,
+        OWN,
+        f"{OWN} did not become healthy in time",
+    )
     busy = ledger(own(OWN, Phase.DRAINING))
     assert "max_started" in decided(facts(*TWO), busy, limit).why
 
@@ -155,8 +157,10 @@ def test_a_broken_node_is_stopped_once_the_pool_is_whole_again() -> None:
     assert decided(facts(*THREE, bad), gone_bad).action is Action.NOTHING
     decision = decided(facts(*THREE, bad), gone_bad, now=NOW + 1)
     assert (decision.action, decision.node, decision.why) == (
-        Action.DRAIN, OWN, f"{OWN} has been down too long",
-    )  # fmt: skip
+        Action.DRAIN,
+        OWN,
+        f"{OWN} has been down too long",
+    )
 
 
 def test_a_surplus_goes_when_it_lasts_and_only_of_its_own() -> None:
@@ -289,9 +293,14 @@ scenes = st.builds(
     st.none() | st.floats(0, 10_000),
 )
 rule_sets = st.builds(
-    lambda size, extra, most, per: rules(size=size, max_size=size + extra, max_started=most, load_per_node=per),
-    st.integers(1, 6), st.integers(0, 4), st.integers(1, 6), st.none() | st.floats(1, 1000),
-)  # fmt: skip
+    lambda size, extra, most, per: rules(
+        size=size, max_size=size + extra, max_started=most, load_per_node=per
+    ),
+    st.integers(1, 6),
+    st.integers(0, 4),
+    st.integers(1, 6),
+    st.none() | st.floats(1, 1000),
+)
 
 
 @given(scenes, rule_sets, st.none() | st.floats(0, NOW).map(Instant), st.integers(0, 3), st.booleans())

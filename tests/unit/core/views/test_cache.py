@@ -22,9 +22,11 @@ from nodegate.monitoring.telemetry.state import Figures, StateCollector
 NOW = Instant(0)
 PAID = Provider(price=Decimal(12), currency="USD")
 PERSISTENT = PersistentFigures(
-    limit=2**30, sizes={("main", "a"): (1, 2**20), ("main", "b"): (2, 2**20)}, counts={"main": (3_000_000, 1_000_000)},
+    limit=2**30,
+    sizes={("main", "a"): (1, 2**20), ("main", "b"): (2, 2**20)},
+    counts={"main": (3_000_000, 1_000_000)},
     finalized={"main": 1234},
-)  # fmt: skip
+)
 
 
 def snapshot(standing: Standing) -> Snapshot:
@@ -60,7 +62,11 @@ def test_the_metrics_have_the_same_figures() -> None:
         if "cache" in each.name
     }
     assert samples == {
-        "nodegate_cache_hits_total": 3_000_000, "nodegate_cache_misses_total": 1_000_000, "nodegate_cache_entries": 3,
-        "nodegate_cache_bytes": 2**21, "nodegate_cache_saved": 18, "nodegate_persistent_cache_up": 1,
+        "nodegate_cache_hits_total": 3_000_000,
+        "nodegate_cache_misses_total": 1_000_000,
+        "nodegate_cache_entries": 3,
+        "nodegate_cache_bytes": 2**21,
+        "nodegate_cache_saved": 18,
+        "nodegate_persistent_cache_up": 1,
         "nodegate_persistent_cache_limit_bytes": 2**30,
-    }  # fmt: skip
+    }

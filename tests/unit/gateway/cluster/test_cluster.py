@@ -50,18 +50,26 @@ class Gateway:
             node.id: a_verdict(node.id, Status.DOWN if node.id in down else Status.UP) for node in NODES
         }
         self.snapshot = Snapshot(
-            at=T0, started_at=T0, ready=True, judgement=FleetHealth(verdicts=verdicts),
+            at=T0,
+            started_at=T0,
+            ready=True,
+            judgement=FleetHealth(verdicts=verdicts),
             inventory=Inventory(nodes=NODES, index=1, read_at=T0),
-        )  # fmt: skip
+        )
         settings = Settings.model_validate({"cluster": cluster, "registry": registry})
         daemon = DaemonDouble(settings, self.clock, policies=self.policies, directory=folder / name)
         self.firewall, context = daemon.firewall, daemon.context()
         context.snapshot = lambda: self.snapshot
         self.cluster = Cluster(
-            context=context, store=self.keys, add_observation=self.seen.append, probe_soon=self.to_probe.append,
-            own_usage=lambda: {"paid": Usage(day=1, today=2, this_month=3)}, own_alerts=name.encode,
-            chains=ChainMemory(folder / name / "chains.json"), stage_policy=AsyncMock(),
-        )  # fmt: skip
+            context=context,
+            store=self.keys,
+            add_observation=self.seen.append,
+            probe_soon=self.to_probe.append,
+            own_usage=lambda: {"paid": Usage(day=1, today=2, this_month=3)},
+            own_alerts=name.encode,
+            chains=ChainMemory(folder / name / "chains.json"),
+            stage_policy=AsyncMock(),
+        )
 
     def row(self, name: str) -> GatewayRow:
         return next(row for row in self.cluster.document().gateways if row.name == name)

@@ -169,9 +169,11 @@ def assessments(**statuses: Status) -> NodeStatuses:
         name: NodeHealth(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
     }
     snapshot = Snapshot(
-        at=Instant(0.0), started_at=Instant(0.0), judgement=FleetHealth(verdicts=verdicts),
+        at=Instant(0.0),
+        started_at=Instant(0.0),
+        judgement=FleetHealth(verdicts=verdicts),
         inventory=Inventory(nodes=nodes, index=1, read_at=Instant(0.0)),
-    )  # fmt: skip
+    )
     return NodeStatuses(lambda: snapshot)
 
 

@@ -29,9 +29,14 @@ class Keys(KeyValues):
         return 1
 
     async def below(
-        self, prefix: str, *, index: int | None = None, wait: Seconds = WAIT, stale: bool = False,
+        self,
+        prefix: str,
+        *,
+        index: int | None = None,
+        wait: Seconds = WAIT,
+        stale: bool = False,
         consistent: bool = False,
-    ) -> Listing:  # fmt: skip
+    ) -> Listing:
         return Listing(entries=dict(self.entries), index=1)
 
 

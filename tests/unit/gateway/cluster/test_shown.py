@@ -41,10 +41,21 @@ def command(
 
 def row(name: str, **changes: Any) -> GatewayRow:
     facts: dict[str, Any] = {
-        "name": name, "this": name == "a", "alive": True, "why": "", "since": "2026-01-01T00:00:00Z",
-        "address": "192.0.2.1", "port": 14267, "admin": "http://127.0.0.1:1", "peers": None, "version": "1",
-        "started_at": None, "policies": {"iri": "0123456789"}, "differs": (), "fault": None,
-    }  # fmt: skip
+        "name": name,
+        "this": name == "a",
+        "alive": True,
+        "why": "",
+        "since": "2026-01-01T00:00:00Z",
+        "address": "192.0.2.1",
+        "port": 14267,
+        "admin": "http://127.0.0.1:1",
+        "peers": None,
+        "version": "1",
+        "started_at": None,
+        "policies": {"iri": "0123456789"},
+        "differs": (),
+        "fault": None,
+    }
     return GatewayRow(**(facts | changes))
 
 

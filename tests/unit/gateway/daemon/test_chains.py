@@ -28,14 +28,20 @@ class Run:
         """The chains that are healthy after a pass over one node for each letter in `reported`, which is its chain."""
         nodes = [Node(id=f"n{n}", url=f"http://n{n}", kind=kind, pool=pool) for n in range(len(reported))]
         observations = {
-            node.id: Observation(node_id=node.id, at=Instant(at), duration=Seconds(0), outcome=Reading(chain=chain))
+            node.id: Observation(
+                node_id=node.id, at=Instant(at), duration=Seconds(0), outcome=Reading(chain=chain)
+            )
             for node, chain in zip(nodes, reported, strict=True)
-        }  # fmt: skip
+        }
         facts = facts_of(
-            nodes, now=Instant(at), observations=observations, criteria={pool: Criteria(chain=self.setting)},
+            nodes,
+            now=Instant(at),
+            observations=observations,
+            criteria={pool: Criteria(chain=self.setting)},
             settings=Settings.model_validate({"pools": {pool: {"chain": self.setting}}}),
-            chains=self.memory.recall({pool: kind}), may_elect=self.memory.peers() is not None,
-        )  # fmt: skip
+            chains=self.memory.recall({pool: kind}),
+            may_elect=self.memory.peers() is not None,
+        )
         facts = evaluate_health(facts)
         self.memory.learn(facts, {pool: kind})
         await self.memory.save()

@@ -50,9 +50,11 @@ def snapshot_of(*nodes: Node) -> Snapshot:
     now = Instant(0.0)
     verdicts = {node.id: NodeHealth(node_id=node.id, status=Status.UP, since=now) for node in nodes}
     return Snapshot(
-        at=now, started_at=now, judgement=FleetHealth(verdicts=verdicts),
+        at=now,
+        started_at=now,
+        judgement=FleetHealth(verdicts=verdicts),
         inventory=Inventory(nodes=nodes, index=1, read_at=now),
-    )  # fmt: skip
+    )
 
 
 def a_node(name: str, provider: Provider | None = None) -> Node:

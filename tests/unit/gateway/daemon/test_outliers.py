@@ -51,9 +51,15 @@ class Pool:
         self.routing = Routing(config_hash="s")
         self._collected = Collected((), {})
         self.outliers = Outliers(
-            clock=self, snapshot=self._snapshot, take=self._take, send=self._send, emit=self.events.append,
-            wake=lambda: None, spent=lambda node: self.spent.update([node]), guard_of=lambda _: evm_guard(),
-        )  # fmt: skip
+            clock=self,
+            snapshot=self._snapshot,
+            take=self._take,
+            send=self._send,
+            emit=self.events.append,
+            wake=lambda: None,
+            spent=lambda node: self.spent.update([node]),
+            guard_of=lambda _: evm_guard(),
+        )
         self._reconcile()
 
     def now(self) -> Instant:

@@ -129,8 +129,10 @@ async def test_of_two_applies_at_once_each_tells_what_it_changed(tmp_path: Path)
     first, second, third = await asyncio.gather(*(found.put("iri", document) for document in documents))
     assert (second.before, third.before) == (first.version, second.version)
     assert [[change.text for change in each.differences] for each in (first, second, third)] == [
-        ["cost: 3 units, was 1 unit"], ["cost: 4 units, was 3 units"], [],
-    ]  # fmt: skip
+        ["cost: 3 units, was 1 unit"],
+        ["cost: 4 units, was 3 units"],
+        [],
+    ]
 
 
 async def test_a_refusal_of_the_data_plane_leaves_all_as_it_was(tmp_path: Path) -> None:

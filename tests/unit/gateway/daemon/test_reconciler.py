@@ -159,9 +159,13 @@ class Bed:
 
     def observe(self, name: str, address: str, outcome: Reading | Failure) -> None:
         seen = Observation(
-            node_id=name, at=self.clock.now(), duration=Seconds(0.01), latency=Seconds(0.01), outcome=outcome,
+            node_id=name,
+            at=self.clock.now(),
+            duration=Seconds(0.01),
+            latency=Seconds(0.01),
+            outcome=outcome,
             address=address,
-        )  # fmt: skip
+        )
         self.control.prober.add_observation(seen)
 
 

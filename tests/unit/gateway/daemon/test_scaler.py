@@ -48,9 +48,12 @@ class Scene:
         node = Node(id="n1", url="http://192.0.2.1:14265", kind="iri")
         verdict = NodeHealth(node_id="n1", status=Status.UP, since=Instant(0.0))
         return Snapshot(
-            at=NOW, started_at=Instant(0.0), ready=True, judgement=FleetHealth(verdicts={"n1": verdict}),
+            at=NOW,
+            started_at=Instant(0.0),
+            ready=True,
+            judgement=FleetHealth(verdicts={"n1": verdict}),
             inventory=Inventory(nodes=(node,), index=1, read_at=NOW),
-        )  # fmt: skip
+        )
 
 
 async def test_a_started_node_is_declared_and_told(tmp_path: Path) -> None:
@@ -62,8 +65,13 @@ async def test_a_started_node_is_declared_and_told(tmp_path: Path) -> None:
     assert (events.kind, events.subject, events.severity) == (Kind.SCALED, "pool/main", Severity.INFO)
     assert events.text == f"pool main: {name} was started: 1 healthy node, 2 wanted"
     assert events.data == {
-        "pool": "main", "node": name, "action": "start", "why": "1 healthy node, 2 wanted", "healthy": 1, "wanted": 2,
-    }  # fmt: skip
+        "pool": "main",
+        "node": name,
+        "action": "start",
+        "why": "1 healthy node, 2 wanted",
+        "healthy": 1,
+        "wanted": 2,
+    }
     await scene.scaler.tick()
     assert len(scene.events) == 1  # it is on its way; nothing new
 
@@ -92,10 +100,13 @@ class Life(Scene):
         up = {node.id for node in nodes if node.intent is not Intent.REMOVE}
         now = self.clock.now()
         return Snapshot(
-            at=now, started_at=Instant(0.0), ready=True, running=running(*map(a_server, sorted(up))),
+            at=now,
+            started_at=Instant(0.0),
+            ready=True,
+            running=running(*map(a_server, sorted(up))),
             judgement=FleetHealth(verdicts={name: a_verdict(name, since=Instant(0.0)) for name in up}),
             inventory=Inventory(nodes=nodes, index=1, read_at=now),
-        )  # fmt: skip
+        )
 
 
 async def test_a_node_that_is_too_many_is_drained_and_then_stopped(tmp_path: Path) -> None:

@@ -26,9 +26,13 @@ async def call(
     limit: int = 100,
 ) -> bytes:
     return await scaling_command.call(
-        [program, "-c", script], environ={**os.environ, "WORD": "hello"}, stdin=stdin, timeout=timeout,
-        limit=limit, directory=tmp_path,
-    )  # fmt: skip
+        [program, "-c", script],
+        environ={**os.environ, "WORD": "hello"},
+        stdin=stdin,
+        timeout=timeout,
+        limit=limit,
+        directory=tmp_path,
+    )
 
 
 async def test_a_command_gets_input_environment_and_directory_and_gives_its_output(tmp_path: Path) -> None:

@@ -51,9 +51,12 @@ def test_requests_that_failed_are_counted_by_pool_and_clients_that_gave_up_are_n
     tail = LogTail(log)
     tail.sample()
     log.write_text(
-        line(1, pool="a") + line(1, pool="a", status=502) + line(1, "failed", pool="b", termination="sC")
-        + line(1, "failed", pool="b", termination="CD") + line(1, "refused", pool="a")
-    )  # fmt: skip
+        line(1, pool="a")
+        + line(1, pool="a", status=502)
+        + line(1, "failed", pool="b", termination="sC")
+        + line(1, "failed", pool="b", termination="CD")
+        + line(1, "refused", pool="a")
+    )
     sample = tail.sample()
     assert sample is not None
     assert (sample.ended, +sample.failed) == ({"a": 2, "b": 1}, {"a": 1, "b": 1})
@@ -131,6 +134,18 @@ async def test_alerting_hears_of_bans_while_haproxy_can_be_asked(tmp_path: Path)
 
 def row(name: str, *, this: bool = False, alive: bool = True) -> GatewayRow:
     return GatewayRow(
-        name=name, this=this, alive=alive, why="", since=None, address="", port=1, admin="", peers=None, version="",
-        started_at=None, policies={}, differs=(), fault=None,
-    )  # fmt: skip
+        name=name,
+        this=this,
+        alive=alive,
+        why="",
+        since=None,
+        address="",
+        port=1,
+        admin="",
+        peers=None,
+        version="",
+        started_at=None,
+        policies={},
+        differs=(),
+        fault=None,
+    )

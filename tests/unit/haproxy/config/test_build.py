@@ -40,9 +40,13 @@ def block(text: str, header: str) -> list[str]:
 
 def a_server(**more: Any) -> Server:
     values: dict[str, Any] = {
-        "backend": "pool_main", "name": "n", "address": "192.0.2.1", "port": 14265, "weight": 100,
+        "backend": "pool_main",
+        "name": "n",
+        "address": "192.0.2.1",
+        "port": 14265,
+        "weight": 100,
         "state": ServerState.READY,
-    }  # fmt: skip
+    }
     return Server(**(values | more))
 
 
@@ -198,8 +202,10 @@ def test_a_server_that_is_not_ready_is_written_as_disabled() -> None:
     servers = [a_server(name=state.value, state=state) for state in ServerState]
     lines = split_servers(rendering.render(config, servers, {}))[1]["pool_main"]
     assert {re.split(" +", line)[2]: " disabled " in line for line in lines} == {
-        "drain": True, "maint": True, "ready": False,
-    }  # fmt: skip
+        "drain": True,
+        "maint": True,
+        "ready": False,
+    }
 
 
 def test_authorities_are_the_pools_own_else_the_systems_else_none() -> None:

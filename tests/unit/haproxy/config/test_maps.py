@@ -25,9 +25,12 @@ def route_entries(settings: Settings, *pools: str) -> dict[str, str]:
 
 def test_routes_say_pool_and_how_much_is_cut() -> None:
     settings = parsed(
-        main={}, evm={}, deep={"paths": ["/a/b"]}, keep={"paths": ["/k"], "strip_path": False},
+        main={},
+        evm={},
+        deep={"paths": ["/a/b"]},
+        keep={"paths": ["/k"], "strip_path": False},
         host={"hosts": ["x.example", "y.example"], "paths": ["", "/z"]},
-    )  # fmt: skip
+    )
     assert route_entries(settings) == {
         "/": "main/0",
         "/evm/": "evm/1",

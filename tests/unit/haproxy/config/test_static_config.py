@@ -19,9 +19,13 @@ PATHS = Paths(directory=Path("/state/haproxy"))
 
 def a_server(name: str, **more: Any) -> Server:
     values: dict[str, Any] = {
-        "backend": "pool_main", "name": name, "address": "192.0.2.1", "port": 1, "weight": 1,
+        "backend": "pool_main",
+        "name": name,
+        "address": "192.0.2.1",
+        "port": 1,
+        "weight": 1,
         "state": ServerState.READY,
-    }  # fmt: skip
+    }
     return Server(**(values | more))
 
 

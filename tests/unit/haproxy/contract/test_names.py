@@ -56,7 +56,25 @@ def test_lua_uses_only_names_that_exist() -> None:
 
 
 def test_a_decision_has_the_layout_that_released_workers_read() -> None:
-    assert [field.value.start for field in DecisionField] == [2, 12, 22, 32, 33, 34, 35, 36, 52, 62, 69, 73, 83, 93, 103, 113, 114]  # fmt: skip
+    assert [field.value.start for field in DecisionField] == [
+        2,
+        12,
+        22,
+        32,
+        33,
+        34,
+        35,
+        36,
+        52,
+        62,
+        69,
+        73,
+        83,
+        93,
+        103,
+        113,
+        114,
+    ]
     call = '"key":"-","method":"-","class":"-","lane":"-","cost":0'
     lines = ["sp" + "9" * 30, "[", call, "192.0.2.1", Route.BATCH, "evm|192.0.2.1"]
     assert len(lines) == LINES

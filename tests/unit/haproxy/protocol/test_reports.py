@@ -44,10 +44,16 @@ def test_a_server_is_put_together_from_both_reports() -> None:
     found, traffic = reports.parse_servers(STATE_HEAD + state_row(), STAT_HEAD + stat_row(limit="5"))
     assert found == {
         ("pool_main", "n"): Server(
-            backend="pool_main", name="n", address="192.0.2.1", port=14265, weight=7,
-            state=ServerState.READY, maxconn=5, sessions=2,
+            backend="pool_main",
+            name="n",
+            address="192.0.2.1",
+            port=14265,
+            weight=7,
+            state=ServerState.READY,
+            maxconn=5,
+            sessions=2,
         )
-    }  # fmt: skip
+    }
     assert traffic == {("pool_main", "n"): ServerTraffic(requests=30, errors=6, sessions=2)}
 
 
@@ -63,8 +69,10 @@ def test_ids_are_read_with_their_servers() -> None:
     )
     found = reports.parse_server_ids(STATE_HEAD + "".join(rows), known)
     assert {number: (server.name, server.host) for number, server in found.items()} == {
-        1: ("a", None), 17: ("b", None), 5: ("d", "c"),
-    }  # fmt: skip
+        1: ("a", None),
+        17: ("b", None),
+        5: ("d", "c"),
+    }
     assert reports.parse_server_ids(STATE_HEAD, known) == {}
 
 

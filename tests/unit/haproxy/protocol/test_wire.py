@@ -15,9 +15,13 @@ from nodegate.haproxy.protocol import wire
 
 def a_server(**more: Any) -> Server:
     values: dict[str, Any] = {
-        "backend": "pool_main", "name": "n", "address": "192.0.2.1", "port": 14265, "weight": 7,
+        "backend": "pool_main",
+        "name": "n",
+        "address": "192.0.2.1",
+        "port": 14265,
+        "weight": 7,
         "state": ServerState.DRAIN,
-    }  # fmt: skip
+    }
     return Server(**(values | more))
 
 
@@ -154,8 +158,14 @@ def test_the_version_of_a_prepared_map_is_read() -> None:
 
 def test_whose_servers_they_are_is_told_once_for_all_lanes_and_never_forgotten_for_a_moment() -> None:
     named = Server(
-        backend="pool_main", name="n", address="192.0.2.1", port=1, weight=1, state=ServerState.READY, host="n.example:1"
-    )  # fmt: skip
+        backend="pool_main",
+        name="n",
+        address="192.0.2.1",
+        port=1,
+        weight=1,
+        state=ServerState.READY,
+        host="n.example:1",
+    )
     servers = (named, replace(named, backend="pool_main:heavy"))
     entries = {"n.example:1/main": "n", "n.example:1": "n"}
     assert wire.name_nodes(servers, {}) == ("add map maps/nodes.map <<\nn.example:1/main n\nn.example:1 n\n",)

@@ -80,8 +80,9 @@ def test_an_haproxy_that_did_not_take_a_new_shape_knows_its_servers_by_the_names
     wanted = Routing(config_hash="s", servers={("pool_main", "n"): named, ("pool_main", "new"): other})
     plan, outcome = for_old_config(Plan(changes=changes), wanted, known)
     assert [(item.kind, item.server and item.server.host) for item in plan.changes] == [
-        (ChangeKind.SET_WEIGHT, None), (ChangeKind.ADD, None),
-    ]  # fmt: skip
+        (ChangeKind.SET_WEIGHT, None),
+        (ChangeKind.ADD, None),
+    ]
     assert {server.host for server in outcome.servers.values()} == {None}
 
 

@@ -88,9 +88,13 @@ async def test_after_a_refused_reload_the_old_configuration_gets_what_it_has_roo
     rig.haproxy.replies["add server pool_new/a"] = "[3]: No such backend.\n"
     rig.haproxy.maps["guard"] = {}
     changes = (
-        RELOAD, MAP, replace(MAP, map_name="guard"),
-        a_change(ChangeKind.DELETE, A), a_change(ChangeKind.ADD, replace(A, backend="pool_new")), a_change(ChangeKind.DELETE, B),
-    )  # fmt: skip
+        RELOAD,
+        MAP,
+        replace(MAP, map_name="guard"),
+        a_change(ChangeKind.DELETE, A),
+        a_change(ChangeKind.ADD, replace(A, backend="pool_new")),
+        a_change(ChangeKind.DELETE, B),
+    )
     reload, add = await rig.apply(*changes)
     assert reload.endswith("the last good configuration stays active")
     assert add == "add pool_new/a: No such backend."

@@ -17,8 +17,14 @@ from support.haproxy_double import HaproxyDouble
 
 def a_server(name: str, host: str | None, pool: str = "main") -> Server:
     return Server(
-        backend=f"pool_{pool}", name=name, address="192.0.2.1", port=1, weight=1, state=ServerState.READY, host=host
-    )  # fmt: skip
+        backend=f"pool_{pool}",
+        name=name,
+        address="192.0.2.1",
+        port=1,
+        weight=1,
+        state=ServerState.READY,
+        host=host,
+    )
 
 
 def test_metrics_name_nodes_by_id_whatever_their_servers_are_called() -> None:

@@ -30,8 +30,14 @@ def a_server(
     name: str, state: ServerState = ServerState.READY, pool: str = "main", sessions: int = 1
 ) -> Server:
     return Server(
-        backend=f"pool_{pool}", name=name, address="192.0.2.1", port=1, weight=1, state=state, sessions=sessions,
-    )  # fmt: skip
+        backend=f"pool_{pool}",
+        name=name,
+        address="192.0.2.1",
+        port=1,
+        weight=1,
+        state=state,
+        sessions=sessions,
+    )
 
 
 def stream(number: int, server: str, answer: str, pool: str = "main", frontend: str = "clients") -> str:

@@ -48,8 +48,13 @@ def test_each_table_becomes_its_values() -> None:
     assert (rule.rule, rule.refused, rule.rate) == ("json-name", 7, 4)
     one, shop = tables.clients
     assert (one.client, one.key, one.concurrent, one.cost_10s, one.cost_1m, one.refusals_1m) == (
-        "192.0.2.1", None, 1, 5, 7, 2,
-    )  # fmt: skip
+        "192.0.2.1",
+        None,
+        1,
+        5,
+        7,
+        2,
+    )
     assert (shop.client, shop.key, shop.cost_1m) == ("key:shop", "shop", 0)
 
 

@@ -11,9 +11,15 @@ from nodegate.monitoring.telemetry.events import Severity
 
 NOW = Instant(1_700_000_000.0)
 PENDING = Alert(
-    rule="lag", subject="node/a", severity=Severity.CRITICAL, text="a is behind", value=9.0,
-    since=Instant(NOW - 60), seen_at=NOW, signal="node-lag",
-)  # fmt: skip
+    rule="lag",
+    subject="node/a",
+    severity=Severity.CRITICAL,
+    text="a is behind",
+    value=9.0,
+    since=Instant(NOW - 60),
+    seen_at=NOW,
+    signal="node-lag",
+)
 FIRING = replace(PENDING, subject="node/b", severity=Severity.WARNING, fired_at=Instant(NOW - 30))
 ENDED = replace(FIRING, subject="node/c", severity=Severity.CRITICAL, ended_at=NOW, told_at=Instant(NOW - 20))
 RULES = (Rule(name="lag", on=("node-lag",)),)

@@ -38,8 +38,16 @@ Serve = Callable[[Callable[[web.Request], Awaitable[web.StreamResponse]]], Await
 
 
 def alert(node: str = "a", text: str = "a is down", **fields: Any) -> Alert:
-    given = {"rule": "node-down", "subject": f"node/{node}", "severity": Severity.CRITICAL, "text": text,
-             "value": 1.0, "since": T0, "seen_at": T0, "signal": "node-down"}  # fmt: skip
+    given = {
+        "rule": "node-down",
+        "subject": f"node/{node}",
+        "severity": Severity.CRITICAL,
+        "text": text,
+        "value": 1.0,
+        "since": T0,
+        "seen_at": T0,
+        "signal": "node-down",
+    }
     return Alert(**given | fields)
 
 

@@ -67,11 +67,13 @@ def fleet(*verdicts: NodeHealth, out: tuple[str, ...] = (), **fields: Any) -> Sn
         a_server(name, state=ServerState.MAINT if name in out else ServerState.READY) for name in names
     )
     given: dict[str, Any] = {
-        "at": T0, "started_at": T0, "ready": True,
+        "at": T0,
+        "started_at": T0,
+        "ready": True,
         "inventory": Inventory(nodes=tuple(map(an_iri, names)), index=1, read_at=T0),
         "judgement": FleetHealth(verdicts={one.node_id: one for one in verdicts}),
         "running": running(*servers),
-    }  # fmt: skip
+    }
     return Snapshot(**given | fields)
 
 
@@ -257,10 +259,14 @@ def test_up_to_three_dead_nodes_are_named_with_the_reason_and_of_more_only_some(
 def test_the_summary_has_neither_names_of_nodes_nor_quoted_answers() -> None:
     secret = "https://key@node.example"
     shown = fleet(
-        asked("hidden", Status.DOWN, reasons=(secret,)), asked("b"),
-        registry_error=secret, haproxy_error=secret, refused=(secret,), storage_faults=(secret,),
+        asked("hidden", Status.DOWN, reasons=(secret,)),
+        asked("b"),
+        registry_error=secret,
+        haproxy_error=secret,
+        refused=(secret,),
+        storage_faults=(secret,),
         plan=Plan(withheld=(replace(HELD, why=secret),)),
-    )  # fmt: skip
+    )
     assert shown.inventory is not None
     lost = replace(shown.inventory, faults=(secret,), loss=Loss(nodes=("hidden",), text=secret))
     shown = replace(shown, inventory=lost)

@@ -37,11 +37,13 @@ from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 def snapshot(*nodes: Node, verdicts: tuple[NodeHealth, ...] = (), **fields: Any) -> Snapshot:
     given: dict[str, Any] = {
-        "at": T0, "started_at": T0, "ready": True,
+        "at": T0,
+        "started_at": T0,
+        "ready": True,
         "inventory": Inventory(nodes=nodes, index=1, read_at=T0),
         "judgement": FleetHealth(verdicts={one.node_id: one for one in verdicts}),
         "running": running(*(a_server(node.id) for node in nodes)),
-    }  # fmt: skip
+    }
     return Snapshot(**given | fields)
 
 

@@ -93,9 +93,11 @@ async def test_the_first_channel_that_takes_an_alert_gets_what_fires_already(tmp
         command = {"kind": "command", "command": ["true"]}
         rule = {"on": ["node-down"], "severity": "warning"}
         alerts = {
-            "group": 0, "default_rules": False, "rules": {"down": rule},
+            "group": 0,
+            "default_rules": False,
+            "rules": {"down": rule},
             "channels": {name: command | {"severity": severity} for name, severity in channels.items()},
-        }  # fmt: skip
+        }
         settings = Settings.model_validate({"alerts": alerts})
         store = EventStore(tmp_path / "events.db", keep_events=1000, keep=Seconds(1e9))
         alerting = Alerting(settings, store, channels_of(settings), daemon.clock, gateway="gw1")
@@ -122,9 +124,11 @@ async def alerting_on_a_dead_node(
     daemon.add(an_iri("a"), a_verdict("a", Status.DOWN), a_server("a"))
     daemon.refresh()
     alerts = {
-        "group": 0, "default_rules": False, "rules": {"down": {"on": ["node-down"], "severity": "warning"}},
+        "group": 0,
+        "default_rules": False,
+        "rules": {"down": {"on": ["node-down"], "severity": "warning"}},
         "channels": {name: {"kind": "command", "command": ["true"], **own} for name, own in channels.items()},
-    }  # fmt: skip
+    }
     settings = Settings.model_validate({"alerts": alerts})
     store = EventStore(directory / "events.db", keep_events=1000, keep=Seconds(1e9))
     alerting = Alerting(settings, store, channels_of(settings), daemon.clock, gateway="gw1")

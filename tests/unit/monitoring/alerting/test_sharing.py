@@ -47,9 +47,12 @@ class Gateway:
 
     def at(self, now: Instant, signals: Iterable[Signal], records: Mapping[str, bytes], turn: int) -> None:
         others = peer_alerts_of(
-            {name: text for name, text in records.items() if name != self.name}, now,
-            me=self.name, living=records.keys(), turn=lambda rule: turn,
-        )  # fmt: skip
+            {name: text for name, text in records.items() if name != self.name},
+            now,
+            me=self.name,
+            living=records.keys(),
+            turn=lambda rule: turn,
+        )
         self.memory, due, _ = evaluate(
             [DOWN], {"down": self.channels}, self.memory, signals, now, silences=self.silences, others=others
         )
@@ -59,10 +62,13 @@ class Gateway:
     def record(self) -> bytes:
         return write_record(
             record_of(
-                self.memory.alerts, self.silences, {"down": self.channels},
-                lambda name, at: self.delivers and name not in self.broken, self.memory.ends,
+                self.memory.alerts,
+                self.silences,
+                {"down": self.channels},
+                lambda name, at: self.delivers and name not in self.broken,
+                self.memory.ends,
             )
-        )  # fmt: skip
+        )
 
     @property
     def said(self) -> tuple[int, int]:
@@ -196,8 +202,14 @@ def test_ends_are_published_for_a_day_and_only_the_newest(monkeypatch: pytest.Mo
     rule, channels, ends = Rule(name="down", on=("node-down",)), {"down": ("mail",)}, {}
     for place, name in enumerate("abca"):
         alert = Alert(
-            rule="down", subject=f"node/{name}", severity=rule.severity, text="", value=1, since=T0, seen_at=T0,
-        )  # fmt: skip
+            rule="down",
+            subject=f"node/{name}",
+            severity=rule.severity,
+            text="",
+            value=1,
+            since=T0,
+            seen_at=T0,
+        )
         ends = with_resolutions(ends, [Notice(rule=rule, ended=(alert,))], channels, Instant(T0 + place))
     assert [key for (_, key), _ in ends] == ["node/c", "node/a"]
     later = with_resolutions(ends, (), channels, Instant(T0 + 2 + RESOLUTION_TTL))

@@ -35,10 +35,13 @@ ALL = frozenset(SIGNALS)
 
 def snapshot(verdict: NodeHealth, intent: Intent = Intent.SERVE, **fields: Any) -> Snapshot:
     given: dict[str, Any] = {
-        "at": T0, "started_at": T0, "ready": True, "judgement": FleetHealth(verdicts={"a": verdict}),
+        "at": T0,
+        "started_at": T0,
+        "ready": True,
+        "judgement": FleetHealth(verdicts={"a": verdict}),
         "inventory": Inventory(nodes=(an_iri("a", intent=intent),), index=1, read_at=T0),
         "running": running(a_server("a")),
-    }  # fmt: skip
+    }
     return Snapshot(**given | fields)
 
 
@@ -150,9 +153,11 @@ def test_a_quota_that_is_spent_before_its_time_is_told(usage: dict[str, int], sp
 def test_the_gateways_own_troubles_are_told() -> None:
     lost = snapshot(a_verdict("a"), registry_error="gone", haproxy_error="away")
     facts = AlertFacts(
-        certificate_ends=Instant(NOW + 2 * DAY), policy_faults=("x",), gateways={"b": False, "c": True},
+        certificate_ends=Instant(NOW + 2 * DAY),
+        policy_faults=("x",),
+        gateways={"b": False, "c": True},
         failing={"ops": (T0, "away")},
-    )  # fmt: skip
+    )
     found = values(lost, facts)
     assert (found["registry-lost"], found["haproxy-lost"], found["certificate-days"]) == (100, 1, 2)
     assert (found["policy-faults"], found["peer-lost"], found["channel-failed"]) == (1, 1, 100)

@@ -100,9 +100,11 @@ async def test_it_goes_over_tls_with_a_login_whose_password_is_in_a_file(tmp_pat
         tls_context=context, require_starttls=True, authenticator=authenticate, auth_required=True
     ) as server:
         settings = MailSettings(
-            server=f"localhost:{server.port}", tls_ca=tmp_path / "ca.pem", username="fleet",
+            server=f"localhost:{server.port}",
+            tls_ca=tmp_path / "ca.pem",
+            username="fleet",
             password_file=tmp_path / "password",
-        )  # fmt: skip
+        )
         await send(MAIL, settings)
         assert seen == [(b"fleet", b"secret")]
         wrong = settings.model_copy(update={"password_file": None})
@@ -127,13 +129,18 @@ async def test_a_server_that_speaks_tls_from_the_first_byte_gets_login_and_mail(
         return AuthResult(success=True)
 
     with MailServer(
-        ssl_context=authority.context(tmp_path, "localhost"), authenticator=authenticate, auth_required=True,
+        ssl_context=authority.context(tmp_path, "localhost"),
+        authenticator=authenticate,
+        auth_required=True,
         auth_require_tls=False,
-    ) as server:  # fmt: skip
+    ) as server:
         settings = MailSettings(
-            server=f"localhost:{server.port}", security="tls", tls_ca=tmp_path / "ca.pem", username="fleet",
+            server=f"localhost:{server.port}",
+            security="tls",
+            tls_ca=tmp_path / "ca.pem",
+            username="fleet",
             timeout=60,
-        )  # fmt: skip
+        )
         await send(MAIL, settings, {"NODEGATE_MAIL_PASSWORD": "secret"})
         assert seen == [b"secret"]
         [mail] = server.mails

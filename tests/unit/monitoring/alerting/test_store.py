@@ -25,8 +25,15 @@ def happened(
 
 
 def an_alert(**fields: Any) -> Alert:
-    given = {"rule": "r", "subject": "node/a", "severity": Severity.CRITICAL, "text": "t", "value": 1.0,
-             "since": T0, "seen_at": T0}  # fmt: skip
+    given = {
+        "rule": "r",
+        "subject": "node/a",
+        "severity": Severity.CRITICAL,
+        "text": "t",
+        "value": 1.0,
+        "since": T0,
+        "seen_at": T0,
+    }
     return Alert(**given | fields)
 
 

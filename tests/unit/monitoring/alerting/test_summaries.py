@@ -30,9 +30,16 @@ MAIN = {"main": PoolState(nodes=5, serving=4, outcome=RequestCount(900, 0))}
 def alert(subject: str = "node/eu-1", signal: str = "node-down", **fields: Any) -> Alert:
     name = subject.partition("/")[2]
     given: dict[str, Any] = {
-        "rule": signal, "subject": subject, "severity": Severity.CRITICAL, "text": f"{name} is down: refused",
-        "value": 1.0, "since": Instant(T0), "seen_at": Instant(T0 + 720), "signal": signal, "pool": "main",
-    }  # fmt: skip
+        "rule": signal,
+        "subject": subject,
+        "severity": Severity.CRITICAL,
+        "text": f"{name} is down: refused",
+        "value": 1.0,
+        "since": Instant(T0),
+        "seen_at": Instant(T0 + 720),
+        "signal": signal,
+        "pool": "main",
+    }
     return Alert(**given | fields)
 
 
@@ -94,10 +101,12 @@ def test_the_first_line_says_what_is_wrong_and_how_bad_it_is(
 def test_a_dead_node_that_safety_keeps_in_service_does_not_count_as_serving() -> None:
     verdicts = {"a": a_verdict("a", Status.DOWN), "b": a_verdict("b")}
     shown = Snapshot(
-        at=T0, started_at=T0, judgement=FleetHealth(verdicts=verdicts),
+        at=T0,
+        started_at=T0,
+        judgement=FleetHealth(verdicts=verdicts),
         inventory=Inventory(nodes=(an_iri("a"), an_iri("b")), index=1, read_at=T0),
         running=running(a_server("a"), a_server("b")),
-    )  # fmt: skip
+    )
     assert pool_states(shown, RequestCounts(), T0) == {"main": PoolState(nodes=2, serving=1)}
 
 

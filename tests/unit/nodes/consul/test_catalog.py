@@ -85,11 +85,21 @@ def instance(name: str = "a", **changes: Any) -> Instance:
 def checks(**services: str) -> dict[CatalogKey, Check]:
     """Checks of the instances at these names, as Consul tells them: `a` is one of service `s`, `b` of `other`."""
     names = {"b": "other"}
-    return parse_checks([
-        {"Node": "n", "CheckID": name, "Name": name, "Status": "passing", "Output": None, "ServiceID": instance,
-         "ServiceName": names.get(instance, "s"), "ModifyIndex": 7}
-        for name, instance in services.items()
-    ])  # fmt: skip
+    return parse_checks(
+        [
+            {
+                "Node": "n",
+                "CheckID": name,
+                "Name": name,
+                "Status": "passing",
+                "Output": None,
+                "ServiceID": instance,
+                "ServiceName": names.get(instance, "s"),
+                "ModifyIndex": 7,
+            }
+            for name, instance in services.items()
+        ]
+    )
 
 
 def everything(name: str) -> bool:

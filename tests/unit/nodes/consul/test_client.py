@@ -40,8 +40,13 @@ class Scripted:
             while True:
                 head = (await reader.readuntil(b"\r\n\r\n")).decode()
                 length = next(
-                    (int(line.split(":")[1]) for line in head.lower().split("\r\n") if line.startswith("content-length")), 0
-                )  # fmt: skip
+                    (
+                        int(line.split(":")[1])
+                        for line in head.lower().split("\r\n")
+                        if line.startswith("content-length")
+                    ),
+                    0,
+                )
                 await reader.readexactly(length)
                 self.asked.append(" ".join(head.split()[:2]))
                 self.heads.append(head)
@@ -110,8 +115,13 @@ async def test_after_a_failure_and_where_the_index_fell_a_leader_is_to_be_certai
         await client.get("/v1/x")
         assert (await client.get("/v1/x", index=9)).index == 12
     assert [line.removeprefix("GET /v1/x") for line in server.asked] == [
-        "?consistent=", "", "", "?consistent=", "?index=9&wait=60000ms", "?consistent=",
-    ]  # fmt: skip
+        "?consistent=",
+        "",
+        "",
+        "?consistent=",
+        "?index=9&wait=60000ms",
+        "?consistent=",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -287,7 +297,11 @@ async def test_a_blocking_read_wakes_for_a_change_and_otherwise_ends_by_itself(
     assert index >= 1
 
     async def asked(wait: float) -> object:
-        return (await client.get("/v1/kv/blocking", params={"recurse": ""}, index=index, wait=Seconds(wait), missing_ok=True)).value  # fmt: skip
+        return (
+            await client.get(
+                "/v1/kv/blocking", params={"recurse": ""}, index=index, wait=Seconds(wait), missing_ok=True
+            )
+        ).value
 
     assert await asked(0.2) is None
     waiting: Awaitable[object] = asyncio.create_task(asked(60.0))

@@ -64,11 +64,23 @@ async def test_what_is_registered_is_read_with_all_that_counts(
     agent: ConsulAgent, watch: CatalogWatch
 ) -> None:
     agent.register(
-        "iri", "i1", Address="10.1.2.3", Port=14265, Tags=["urlprefix-/"], Meta={"k": "v"},
-        Weights={"Passing": 9, "Warning": 2}, Check=ttl("c1", "warning"),
-    )  # fmt: skip
+        "iri",
+        "i1",
+        Address="10.1.2.3",
+        Port=14265,
+        Tags=["urlprefix-/"],
+        Meta={"k": "v"},
+        Weights={"Passing": 9, "Warning": 2},
+        Check=ttl("c1", "warning"),
+    )
     one = by_id(await watch.read())["i1"]
-    assert (one.service, one.address, one.port, one.tags, one.meta) == ("iri", "10.1.2.3", 14265, ("urlprefix-/",), {"k": "v"})  # fmt: skip
+    assert (one.service, one.address, one.port, one.tags, one.meta) == (
+        "iri",
+        "10.1.2.3",
+        14265,
+        ("urlprefix-/",),
+        {"k": "v"},
+    )
     assert (one.weights_passing, one.node, one.datacenter) == (9, agent.node, "dc1")
     assert [(check.id, check.status) for check in one.checks] == [("c1", "warning")]
     assert [check.id for check in one.node_checks] == ["serfHealth"]

@@ -39,8 +39,12 @@ def test_a_service_with_only_a_tag_is_http_in_a_pool_of_its_name() -> None:
 
 def test_meta_names_kind_pool_bound_and_options() -> None:
     meta = {
-        "nodegate-kind": "iri", "nodegate-pool": "mainnet", "nodegate-pow": "true", "nodegate-maxconn": "7", "other": "x",
-    }  # fmt: skip
+        "nodegate-kind": "iri",
+        "nodegate-pool": "mainnet",
+        "nodegate-pow": "true",
+        "nodegate-maxconn": "7",
+        "other": "x",
+    }
     node = only(instance("web", "urlprefix-/", meta=meta))
     assert (node.kind, node.pool, node.maxconn, dict(node.options)) == ("iri", "mainnet", 7, {"pow": True})
 
@@ -96,9 +100,17 @@ def test_consuls_weights_count_unless_strict() -> None:
 
 def test_instances_with_one_id_on_two_consul_nodes_are_two_nodes() -> None:
     twins = [
-        Instance(service="web", id="web", node=node, address="10.0.0.1", port=80, tags=("urlprefix-/",), checks=CRITICAL)
+        Instance(
+            service="web",
+            id="web",
+            node=node,
+            address="10.0.0.1",
+            port=80,
+            tags=("urlprefix-/",),
+            checks=CRITICAL,
+        )
         for node in ("c1", "c2")
-    ]  # fmt: skip
+    ]
     found = convert_instances(twins, FabioSettings())
     assert [node.id for node in found.nodes] == ["web", "web-c2"]
     assert [target.node_id for target in found.routes[0].targets] == ["web", "web-c2"]
@@ -106,9 +118,12 @@ def test_instances_with_one_id_on_two_consul_nodes_are_two_nodes() -> None:
 
 def test_a_pool_holds_one_kind() -> None:
     found = convert_instances(
-        [instance("web", "urlprefix-/", number=1), instance("web", "urlprefix-/", number=2, meta={"nodegate-kind": "iri"})],
+        [
+            instance("web", "urlprefix-/", number=1),
+            instance("web", "urlprefix-/", number=2, meta={"nodegate-kind": "iri"}),
+        ],
         FabioSettings(),
-    )  # fmt: skip
+    )
     assert {(node.kind, node.pool) for node in found.nodes} == {("http", "web"), ("iri", "web.iri")}
 
 
@@ -116,8 +131,10 @@ def test_of_tags_for_one_route_all_count_that_differ_in_weight_or_in_where_they_
     tags = ("urlprefix-/x", "urlprefix-/x weight=0.25", "urlprefix-/x redirect=301,http://b.com/")
     found = convert_instances([instance("web", *tags)], FabioSettings())
     assert [(target.url, target.weight) for target in found.routes[0].targets] == [
-        ("http://b.com/", 0.0), ("http://127.0.0.1:80/", 0.25), ("http://127.0.0.1:80/", 0.0),
-    ]  # fmt: skip
+        ("http://b.com/", 0.0),
+        ("http://127.0.0.1:80/", 0.25),
+        ("http://127.0.0.1:80/", 0.0),
+    ]
     assert found.faults == ()
 
 
@@ -154,8 +171,12 @@ def test_a_port_that_is_none_is_a_fault_of_that_instance_alone() -> None:
 
 def test_the_predecessors_tags() -> None:
     tags = (
-        "haproxy.weight=3", "haproxy.maxconn=20", "haproxy.scheme=https", "haproxy.pow=true", "haproxy.sslverify=0",
-    )  # fmt: skip
+        "haproxy.weight=3",
+        "haproxy.maxconn=20",
+        "haproxy.scheme=https",
+        "haproxy.pow=true",
+        "haproxy.sslverify=0",
+    )
     node = only(instance("iri", *tags, port=14265, checks=()))
     assert (node.kind, node.pool, node.url, node.maxconn) == ("iri", "main", "https://127.0.0.1:14265", 20)
     assert (node.tls_verify, dict(node.options)) == (False, {"pow": True})
@@ -200,12 +221,16 @@ def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.D
     for _ in range(data.draw(st.integers(1, 5))):
         for _ in range(data.draw(st.integers(0, 3))):
             one = Instance(
-                service=data.draw(st.sampled_from("ab")), id=data.draw(st.sampled_from(["x", "y"])),
-                node=data.draw(st.sampled_from(["n", "m"])), address="10.0.0.1", port=data.draw(st.integers(0, 2)),
-                tags=tuple(data.draw(_tags)), checks=data.draw(st.sampled_from([(), CRITICAL])),
+                service=data.draw(st.sampled_from("ab")),
+                id=data.draw(st.sampled_from(["x", "y"])),
+                node=data.draw(st.sampled_from(["n", "m"])),
+                address="10.0.0.1",
+                port=data.draw(st.integers(0, 2)),
+                tags=tuple(data.draw(_tags)),
+                checks=data.draw(st.sampled_from([(), CRITICAL])),
                 meta=data.draw(st.sampled_from([{}, {"nodegate-kind": "iri"}])),
                 weights_passing=data.draw(st.integers(0, 3)),
-            )  # fmt: skip
+            )
             pool[one.node, one.id] = one
         for place in data.draw(st.sets(st.sampled_from(sorted(pool)))) if pool else ():
             del pool[place]
@@ -233,10 +258,18 @@ def test_tags_can_be_switched_off() -> None:
 _tags = st.lists(
     st.one_of(
         st.text(max_size=15).map(lambda text: f"urlprefix-{text}"),
-        st.sampled_from(["urlprefix-/", "urlprefix-a.com/x weight=0.3", "urlprefix-/ allow=ip:x", "haproxy.pow=only", "haproxy.weight=x"]),
+        st.sampled_from(
+            [
+                "urlprefix-/",
+                "urlprefix-a.com/x weight=0.3",
+                "urlprefix-/ allow=ip:x",
+                "haproxy.pow=only",
+                "haproxy.weight=x",
+            ]
+        ),
     ),
     max_size=4,
-)  # fmt: skip
+)
 
 
 @settings(max_examples=150)
@@ -247,10 +280,16 @@ def test_whatever_is_registered_never_touches_another_service(
     mine = instance("mine", "urlprefix-mine.example/p")
     strangers = [
         Instance(
-            service=f"z{name}", id=f"z{name}", node="c", address="10.0.0.1", port=port, tags=tuple(tags), checks=CRITICAL
+            service=f"z{name}",
+            id=f"z{name}",
+            node="c",
+            address="10.0.0.1",
+            port=port,
+            tags=tuple(tags),
+            checks=CRITICAL,
         )
         for name, tags, port in others
-    ]  # fmt: skip
+    ]
     alone, together = (
         convert_instances([mine], FabioSettings()),
         convert_instances([mine, *strangers], FabioSettings()),

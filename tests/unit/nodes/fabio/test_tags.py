@@ -160,8 +160,24 @@ def test_globs_do_not_count_where_they_are_switched_off() -> None:
 
 _words = st.one_of(
     st.text(max_size=12),
-    st.sampled_from(["weight=", "strip=/", "allow=ip:", "deny=ip:::/0", "redirect=301,", "host=", "proto=", "auth=", "[", "{", "$", "%", "\\"]),
-)  # fmt: skip
+    st.sampled_from(
+        [
+            "weight=",
+            "strip=/",
+            "allow=ip:",
+            "deny=ip:::/0",
+            "redirect=301,",
+            "host=",
+            "proto=",
+            "auth=",
+            "[",
+            "{",
+            "$",
+            "%",
+            "\\",
+        ]
+    ),
+)
 
 
 @settings(max_examples=200)

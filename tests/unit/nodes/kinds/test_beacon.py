@@ -55,9 +55,17 @@ def test_a_node_tells_its_slot_and_then_what_it_likes_to() -> None:
     assert (oldest.path, oldest.optional) == ("/eth/v1/beacon/headers/1", True)
     assert beacon.ask(a_node(), (an_answer(STATE), *map(an_answer, ANSWERS))) == ()
     assert read() == Reading(
-        height=12000320, claimed_tip=12000321, syncing=False, peers=80, chain="1", app="Prysm",
-        version="6.0.4", healthy=True, epoch=375008, first_block=0,
-    )  # fmt: skip
+        height=12000320,
+        claimed_tip=12000321,
+        syncing=False,
+        peers=80,
+        chain="1",
+        app="Prysm",
+        version="6.0.4",
+        healthy=True,
+        epoch=375008,
+        first_block=0,
+    )
     assert findings(read()) == []
 
 

@@ -72,6 +72,10 @@ def test_what_was_found_is_said_with_its_software_and_a_mere_service_without_pol
     )
     assert description(node, Reading(height=1)) == "http://h:1 is a node of kind iri"
     assert "treated as an HTTP service" in description(node, Reading())
-    assert [is_node(found) for found in (Reading(height=1), Reading(), Failure(kind=FailureKind.TLS, text=""))] == [
-        True, False, False,
-    ]  # fmt: skip
+    assert [
+        is_node(found) for found in (Reading(height=1), Reading(), Failure(kind=FailureKind.TLS, text=""))
+    ] == [
+        True,
+        False,
+        False,
+    ]

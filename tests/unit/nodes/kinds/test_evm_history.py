@@ -162,9 +162,17 @@ def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
     }
     all_of_them = {"disabled": False, "oldestBlock": "0x0"}
     told = {
-        "head": {"number": hex(HEAD), "hash": "0x37862fe5996d59db4cdcaa4472c4aadc0220dcd9d321f0ef594125da1471b438"},
-        "state": recent, "tx": year, "logs": year, "receipts": all_of_them, "blocks": all_of_them, "stateproofs": recent,
-    }  # fmt: skip
+        "head": {
+            "number": hex(HEAD),
+            "hash": "0x37862fe5996d59db4cdcaa4472c4aadc0220dcd9d321f0ef594125da1471b438",
+        },
+        "state": recent,
+        "tx": year,
+        "logs": year,
+        "receipts": all_of_them,
+        "blocks": all_of_them,
+        "stateproofs": recent,
+    }
 
     def reply(method: str, height: int) -> Mapping[str, Any]:
         return {"result": told} if method == "eth_capabilities" else with_state_since(0, {})(method, height)

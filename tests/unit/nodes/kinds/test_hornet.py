@@ -77,9 +77,16 @@ def test_a_node_of_the_second_generation_tells_its_info_and_its_routes() -> None
     assert paths(a_node(), an_answer(), ROUTES) == []
     assert hornet.learned(a_node(), (an_answer(), ROUTES)) == {}
     assert hornet.read(a_node(), (an_answer(), ROUTES)) == Reading(
-        height=1204, claimed_tip=1205, chain="shimmer", app="HORNET", version="2.0.1",
-        head_time=Instant(BORN), features=("RemotePOW", "core/v2", "mqtt/v1"), healthy=True, pruned=900,
-    )  # fmt: skip
+        height=1204,
+        claimed_tip=1205,
+        chain="shimmer",
+        app="HORNET",
+        version="2.0.1",
+        head_time=Instant(BORN),
+        features=("RemotePOW", "core/v2", "mqtt/v1"),
+        healthy=True,
+        pruned=900,
+    )
 
 
 def test_only_its_info_is_needed() -> None:
@@ -102,9 +109,16 @@ def test_a_node_of_the_first_generation_is_found_and_remembered(status: int) -> 
     assert paths(a_node(), unknown(status)) == ["/api/v1/info"]
     assert paths(a_node(), *answers) == []
     assert hornet.read(a_node(), answers) == Reading(
-        height=1205, claimed_tip=1205, chain="iota-mainnet", app="HORNET", version="1.2.4",
-        head_time=Instant(BORN), features=("RemotePOW",), healthy=True, pruned=900,
-    )  # fmt: skip
+        height=1205,
+        claimed_tip=1205,
+        chain="iota-mainnet",
+        app="HORNET",
+        version="1.2.4",
+        head_time=Instant(BORN),
+        features=("RemotePOW",),
+        healthy=True,
+        pruned=900,
+    )
     learned = hornet.learned(a_node(), answers)
     assert learned == {"generation": 1}
     assert paths(a_node(**learned)) == ["/api/v1/info"]

@@ -67,9 +67,14 @@ def test_all_answers_are_a_reading() -> None:
     document = {"openrpc": "1.2.6", "info": {"title": "IOTA JSON-RPC", "version": "1.15.1"}, "methods": []}
     answers = (newest(), result("6364aad5"), result(CHECKPOINT), result(document))
     assert rebased.read(a_node(version=True), answers) == Reading(
-        height=90210345, chain="6364aad5", version="1.15.1", head_time=Instant(BORN + 0.25), features=("history",),
-        epoch=612, pruned=0,
-    )  # fmt: skip
+        height=90210345,
+        chain="6364aad5",
+        version="1.15.1",
+        head_time=Instant(BORN + 0.25),
+        features=("history",),
+        epoch=612,
+        pruned=0,
+    )
 
 
 @pytest.mark.parametrize("odd", [UNKNOWN, {"result": None}, {"result": 7}, {"result": {"info": []}}, "no"])
@@ -173,13 +178,17 @@ def test_a_wrong_option_is_named(name: str, value: str | int) -> None:
 
 
 _JSON = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(max_size=9),
+    st.none()
+    | st.booleans()
+    | st.integers()
+    | st.floats(allow_nan=False, allow_infinity=False)
+    | st.text(max_size=9),
     lambda inner: (
         st.lists(inner, max_size=3)
         | st.dictionaries(st.sampled_from(["data", "info", "sequenceNumber", "timestampMs"]), inner)
     ),
     max_leaves=12,
-)  # fmt: skip
+)
 
 
 @settings(max_examples=200)

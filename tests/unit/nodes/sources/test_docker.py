@@ -49,8 +49,13 @@ async def test_a_container_drains_from_the_signal_on_and_goes_with_its_end(engin
             seen.append((event["Action"], await anext(lists)))
     leaving = [{**geth, "intent": "drain"}]
     assert seen == [
-        ("kill", leaving), ("die", []), ("start", [geth]), ("kill", leaving), ("die", []), ("destroy", []),
-    ]  # fmt: skip
+        ("kill", leaving),
+        ("die", []),
+        ("start", [geth]),
+        ("kill", leaving),
+        ("die", []),
+        ("destroy", []),
+    ]
     assert engine.filters["list"] == {"label": ["nodegate.kind"]}
     assert engine.filters["events"]["label"] == ["nodegate.kind"]
 

@@ -231,7 +231,11 @@ def test_the_last_node_gets_no_traffic_once_its_address_may_be_reused(found) -> 
 )
 def test_a_healthy_node_stays_until_its_replacement_is_healthy(old, new, reuses_addresses, expected) -> None:
     after = update_list(
-        take(SourceList(name="s"), A), [B], Instant(8.0), SETTINGS,
-        reuses_addresses=reuses_addresses, status_of=lambda node: old if node.id == "a" else new,
-    )  # fmt: skip
+        take(SourceList(name="s"), A),
+        [B],
+        Instant(8.0),
+        SETTINGS,
+        reuses_addresses=reuses_addresses,
+        status_of=lambda node: old if node.id == "a" else new,
+    )
     assert (ids(after), bool(after.faults)) == (expected, "a" in expected)

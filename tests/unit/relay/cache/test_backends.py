@@ -103,10 +103,15 @@ def test_entries_and_counts_are_shared_and_outlive_their_writer(opened: Opener) 
 )
 def test_a_selection_deletes_exactly_its_entries(opened: Opener, selection: Selection, deleted: str) -> None:
     backend = opened()
-    backend.put([
-        entry("a"), entry("b", pool="other"), entry("c", identity="b", method="n"),
-        entry("d", node="two", anchor="", request='["0xab"]'), entry("e", node="one@aa two@bb", request=""),
-    ])  # fmt: skip
+    backend.put(
+        [
+            entry("a"),
+            entry("b", pool="other"),
+            entry("c", identity="b", method="n"),
+            entry("d", node="two", anchor="", request='["0xab"]'),
+            entry("e", node="one@aa two@bb", request=""),
+        ]
+    )
     assert backend.delete(selection) == len(deleted)
     assert keys(backend) == sorted(set("abcde") - set(deleted))
     assert sum(size.entries for size in backend.usage().sizes.values()) == 5 - len(deleted)

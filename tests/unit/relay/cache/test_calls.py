@@ -54,7 +54,10 @@ def test_only_a_fixed_final_block_or_a_hash_is_cacheable(argument: object, block
 
 
 def test_fractions_keep_their_spelling_in_keys_and_in_rewritten_calls() -> None:
-    texts = [b'{"jsonrpc":"2.0","id":1.50,"method":"eth_call","params":[%b,"0x1"]}' % each for each in (b"100", b"1e2", b"100.0", b"100.00")]  # fmt: skip
+    texts = [
+        b'{"jsonrpc":"2.0","id":1.50,"method":"eth_call","params":[%b,"0x1"]}' % each
+        for each in (b"100", b"1e2", b"100.0", b"100.00")
+    ]
     calls = [parse_call(text) for text in texts]
     assert [call.with_params(call.params).text for call in calls] == texts
     assert len({as_cacheable(call, METHODS, 1).key for call in calls}) == len(texts)
@@ -166,7 +169,14 @@ def test_equivalent_filters_share_their_segments_and_others_do_not() -> None:
 
     assert series(address="0xA", topics=[["0x2", "0x1"]]) == series(address=["0xa"], topics=[["0x1", "0x2"]])
     assert series() == series(address=None, topics=[])
-    filters = [{}, {"topics": [None]}, {"topics": ["0xa"]}, {"address": "0xa"}, {"topics": [None, "0xa"]}, {"topics": ["0xa", None]}]  # fmt: skip
+    filters = [
+        {},
+        {"topics": [None]},
+        {"topics": ["0xa"]},
+        {"address": "0xa"},
+        {"topics": [None, "0xa"]},
+        {"topics": ["0xa", None]},
+    ]
     assert len({series(**each) for each in filters}) == len(filters)
     assert [query(TOBLOCK="latest"), query(3, 2), query(fromBlock="earliest"), query(blockHash=HASH)] == [
         None

@@ -49,9 +49,16 @@ class Service:
         await socket.prepare(request)
         assert request.transport is not None
         connection = Connection(
-            socket=socket, transport=request.transport, budget=self.budget, network="x", pool="main", policy="evm", worker="1",
-            target="/", headers={"host": "calls"},
-        )  # fmt: skip
+            socket=socket,
+            transport=request.transport,
+            budget=self.budget,
+            network="x",
+            pool="main",
+            policy="evm",
+            worker="1",
+            target="/",
+            headers={"host": "calls"},
+        )
         self.connections.append(connection)
         await connection.serve(self.gateway)
         return socket

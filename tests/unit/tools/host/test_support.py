@@ -43,8 +43,10 @@ def state(tmp_path: Path) -> Path:
 def test_texts_are_taken_and_links_pipes_and_secrets_are_not(state: Path) -> None:
     items = {item.name: item for item in state_files(state)}
     assert {name for name, item in items.items() if item.missing is None} == {
-        "state/LISTING", "state/access.log", "state/config/haproxy.cfg"
-    }  # fmt: skip
+        "state/LISTING",
+        "state/access.log",
+        "state/config/haproxy.cfg",
+    }
     assert items["state/linked.log"].missing == "a link: not followed"
     assert items["state/linked"].missing == "a link: not followed"
     assert items["state/token"].missing == "holds secrets by its nature"

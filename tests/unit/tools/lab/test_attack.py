@@ -18,7 +18,7 @@ from nodegate.tools.lab.attacks import ATTACKS
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port, until
 
-PATIENCE = 2.0
+ATTACKER_TIMEOUT = 2.0
 """Seconds after which an attacker leaves."""
 
 
@@ -93,7 +93,7 @@ async def test_the_stall_is_heard_by_honest_clients_of_a_bare_node() -> None:
         (report,) = (await run(options(node.url, "stall", seconds=1.5))).reports
         assert node.requests["getTransactionsToApprove"] == report.sent.sent
     assert report.sent.timed_out > 0
-    assert report.seconds < 1.5 + 3 * PATIENCE + 3.0  # patience of attackers, then of honest clients
+    assert report.seconds < 1.5 + 3 * ATTACKER_TIMEOUT + 3.0  # patience of attackers, then of honest clients
     assert "lookups" in report.harmed
     assert report.quiet["lookups"].failures == 0
 

@@ -30,8 +30,16 @@ async def test_nodes_are_shown_with_their_counters(control: str) -> None:
     assert status == 200
     assert [node["id"] for node in document["nodes"]] == ["iri-1", "iri-2"]
     assert set(document["nodes"][0]) == {
-        "id", "url", "kind", "fault", "height", "requests", "open", "max_open", "accepted",
-    }  # fmt: skip
+        "id",
+        "url",
+        "kind",
+        "fault",
+        "height",
+        "requests",
+        "open",
+        "max_open",
+        "accepted",
+    }
     assert (await call("GET", f"{control}/nodes/iri-2"))[1]["id"] == "iri-2"
 
 

@@ -48,11 +48,28 @@ def test_every_command_of_the_reference_is_there() -> None:
 def test_node_info_has_all_fields_of_the_release(asked: Ask) -> None:
     _, new = asked()(command="getNodeInfo")
     assert set(new) == {
-        "appName", "appVersion", "jreAvailableProcessors", "jreFreeMemory", "jreVersion", "jreMaxMemory",
-        "jreTotalMemory", "latestMilestone", "latestMilestoneIndex", "latestSolidSubtangleMilestone",
-        "latestSolidSubtangleMilestoneIndex", "milestoneStartIndex", "lastSnapshottedMilestoneIndex", "neighbors",
-        "packetsQueueSize", "time", "tips", "transactionsToRequest", "features", "coordinatorAddress", "dbSizeInBytes",
-    }  # fmt: skip
+        "appName",
+        "appVersion",
+        "jreAvailableProcessors",
+        "jreFreeMemory",
+        "jreVersion",
+        "jreMaxMemory",
+        "jreTotalMemory",
+        "latestMilestone",
+        "latestMilestoneIndex",
+        "latestSolidSubtangleMilestone",
+        "latestSolidSubtangleMilestoneIndex",
+        "milestoneStartIndex",
+        "lastSnapshottedMilestoneIndex",
+        "neighbors",
+        "packetsQueueSize",
+        "time",
+        "tips",
+        "transactionsToRequest",
+        "features",
+        "coordinatorAddress",
+        "dbSizeInBytes",
+    }
     assert new["appVersion"] == "1.8.6-RELEASE"
     assert new["latestMilestoneIndex"] == new["latestSolidSubtangleMilestoneIndex"] == FIRST_INDEX
     assert is_trytes(new["latestMilestone"], 81)
@@ -99,10 +116,18 @@ def test_neighbours_are_added_removed_and_listed(asked: Ask) -> None:
     listed = ask(command="getNeighbors")[1]["neighbors"]
     assert [each["address"] for each in listed] == ["192.0.2.1:15600", "192.0.2.9:15600"]
     assert set(listed[0]) == {
-        "address", "domain", "numberOfAllTransactions", "numberOfRandomTransactionRequests",
-        "numberOfNewTransactions", "numberOfInvalidTransactions", "numberOfStaleTransactions",
-        "numberOfSentTransactions", "numberOfDroppedSentPackets", "connectionType", "connected",
-    }  # fmt: skip
+        "address",
+        "domain",
+        "numberOfAllTransactions",
+        "numberOfRandomTransactionRequests",
+        "numberOfNewTransactions",
+        "numberOfInvalidTransactions",
+        "numberOfStaleTransactions",
+        "numberOfSentTransactions",
+        "numberOfDroppedSentPackets",
+        "connectionType",
+        "connected",
+    }
     assert ask(command="removeNeighbors", uris=uris) == (200, {"removedNeighbors": 2})
     assert ask(command="getNodeInfo")[1]["neighbors"] == 0
     many = [f"tcp://192.0.2.{place}:14600" for place in range(9)]

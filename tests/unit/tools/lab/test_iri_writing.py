@@ -89,7 +89,13 @@ def test_a_bundle_is_chained_head_first_and_returned_tail_first(asked: Ask) -> N
 
 def test_attaching_takes_as_long_as_there_are_transactions(asked: Ask) -> None:
     ask = asked(remote_limited=frozenset(), work=Seconds(0.5))
-    ask(command="attachToTangle", trunkTransaction=fake_trytes("t"), branchTransaction=fake_trytes("b"), minWeightMagnitude=9, trytes=[EMPTY] * 3)  # fmt: skip
+    ask(
+        command="attachToTangle",
+        trunkTransaction=fake_trytes("t"),
+        branchTransaction=fake_trytes("b"),
+        minWeightMagnitude=9,
+        trytes=[EMPTY] * 3,
+    )
     assert ask.held == [1.5]
 
 
@@ -163,10 +169,20 @@ def test_a_bad_transaction_is_dropped_from_a_broadcast_in_silence(asked: Ask, ta
 
 def test_exactly_the_synchronized_commands_share_the_lock(asked: Ask) -> None:
     params = {
-        "hashes": [], "trytes": [], "addresses": [], "transactions": [], "tips": [], "tails": [], "uris": [],
-        "depth": 3, "minWeightMagnitude": 9, "threshold": 100, "limit": 1,
-        "trunkTransaction": fake_trytes("t"), "branchTransaction": fake_trytes("b"),
-    }  # fmt: skip
+        "hashes": [],
+        "trytes": [],
+        "addresses": [],
+        "transactions": [],
+        "tips": [],
+        "tails": [],
+        "uris": [],
+        "depth": 3,
+        "minWeightMagnitude": 9,
+        "threshold": 100,
+        "limit": 1,
+        "trunkTransaction": fake_trytes("t"),
+        "branchTransaction": fake_trytes("b"),
+    }
     works = {}
     for release, name in product(RELEASES, COMMANDS):
         body, headers = json.dumps({**params, "command": name}).encode(), {"x-iota-api-version": "1"}

@@ -39,10 +39,11 @@ async def test_a_transaction_given_to_one_node_is_known_to_all(lab: Lab, connect
     one, two = [await connect(node) for node in await lab.start(2)]
     _, tips = await one.ask(command="getTransactionsToApprove", depth=3)
     _, attached = await one.ask(
-        command="attachToTangle", minWeightMagnitude=9, trytes=["A" * 2268 + "9" * 405], **{
-            key: tips[key] for key in ("trunkTransaction", "branchTransaction")
-        },
-    )  # fmt: skip
+        command="attachToTangle",
+        minWeightMagnitude=9,
+        trytes=["A" * 2268 + "9" * 405],
+        **{key: tips[key] for key in ("trunkTransaction", "branchTransaction")},
+    )
     await one.ask(command="broadcastTransactions", trytes=attached["trytes"])
     _, found = await two.ask(command="findTransactions", addresses=["A" * 81])
     assert len(found["hashes"]) == 1

@@ -46,9 +46,15 @@ def made(
     """A transaction of the sender's, whose first coins pay for it."""
     payment = tuple(coin.ref for coin in own(ledger)[:pays])
     return Transaction(
-        digest="digest", sender=SENDER, inputs=inputs, commands=commands, payment=payment, payer=SENDER,
-        price=GAS_PRICE, budget=10_000_000,
-    )  # fmt: skip
+        digest="digest",
+        sender=SENDER,
+        inputs=inputs,
+        commands=commands,
+        payment=payment,
+        payer=SENDER,
+        price=GAS_PRICE,
+        budget=10_000_000,
+    )
 
 
 def done(ledger: Ledger, *commands: dict[str, Any], **given: Any) -> Effects:
@@ -146,13 +152,21 @@ def test_memory_is_bounded_and_totals_go_on(ledger: Ledger, monkeypatch: pytest.
         transaction = replace(made(ledger), digest=f"d{place}")
         outcome = execute(transaction, validate_inputs(transaction, ledger))
         ledger.add(
-            Executed(transaction=transaction, raw=b"", signatures=(), outcome=outcome, node="n",
-                     checkpoint=height + 1 + place // 2)
-        )  # fmt: skip
+            Executed(
+                transaction=transaction,
+                raw=b"",
+                signatures=(),
+                outcome=outcome,
+                node="n",
+                checkpoint=height + 1 + place // 2,
+            )
+        )
     assert list(ledger.executed) == ["d1", "d2"]
     assert (ledger.included(height), ledger.included(height + 1), ledger.included(height + 2)) == (
-        [], ["d1"], ["d2"],
-    )  # fmt: skip
+        [],
+        ["d1"],
+        ["d2"],
+    )
     assert [ledger.total(height + more) for more in (1, 2)] == [height + 2 + 2, height + 3 + 3]
     spent = own(ledger)[0]
     assert spent.balance < GENESIS_BALANCE

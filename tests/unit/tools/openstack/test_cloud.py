@@ -77,8 +77,10 @@ def test_variables_are_checked_only_where_they_count() -> None:
 
 
 def test_a_region_that_the_cloud_lacks_is_named_with_those_it_has() -> None:
-    points = {"compute": [SimpleNamespace(region_name="two"), SimpleNamespace(region_name=None)],
-              "network": [SimpleNamespace(region_name="one")]}  # fmt: skip
+    points = {
+        "compute": [SimpleNamespace(region_name="two"), SimpleNamespace(region_name=None)],
+        "network": [SimpleNamespace(region_name="one")],
+    }
 
     def logged_in(wanted: str | None, catalog: Any) -> None:
         access = SimpleNamespace(service_catalog=SimpleNamespace(get_endpoints_data=lambda: catalog))

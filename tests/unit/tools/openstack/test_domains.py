@@ -15,9 +15,15 @@ XML = """<domain><os><type arch='aarch64'>hvm</type></os><devices>
   <interface type='user'><mac address='52:54:00:aa:00:03'/></interface>
   <interface type='user'/></devices></domain>"""
 MACHINE = Machine(
-    name="baremetalbrbm_2", uuid="u", running=False, arch="x86_64", cpus=2, memory_mib=1024, disk_gib=None,
+    name="baremetalbrbm_2",
+    uuid="u",
+    running=False,
+    arch="x86_64",
+    cpus=2,
+    memory_mib=1024,
+    disk_gib=None,
     macs=("52:54:00:aa:00:01", "52:54:00:aa:00:02"),
-)  # fmt: skip
+)
 
 
 def test_a_machine_is_read_with_its_addresses_on_one_network() -> None:

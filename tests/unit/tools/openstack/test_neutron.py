@@ -56,10 +56,14 @@ def test_a_floating_ip_goes_before_the_interface_that_it_leads_through() -> None
         thing(Kind.FLOATING_IP, "f1", qos_policy_id="q1", **address),
         thing(Kind.PORT, "i1", device_owner="network:router_interface", device_id="r1"),
         thing(Kind.PORT, "i2", device_owner="network:router_interface", device_id="r2"),
-    )  # fmt: skip
+    )
     assert uses(there["floating-ip/f1"]) == [
-        "network/ext", "port/p1", "qos-policy/q1", "router-interface/i1", "router/r1",
-    ]  # fmt: skip
+        "network/ext",
+        "port/p1",
+        "qos-policy/q1",
+        "router-interface/i1",
+        "router/r1",
+    ]
     forwarding = there["port-forwarding/w1"]
     assert (forwarding.name, forwarding.part_of) == ("198.51.100.7:80", ("floating-ip", "f1"))
     assert uses(forwarding) == ["floating-ip/f1", "port/p1"]
@@ -69,9 +73,16 @@ def test_a_router_has_its_interfaces_and_routes_apart() -> None:
     there = found(
         thing(Kind.ROUTER, "r1", external_gateway_info={"network_id": "ext"}, routes=[{"destination": "a"}]),
         thing(Kind.ROUTER, "r2"),
-        thing(Kind.PORT, "i1", name="", device_owner="network:router_interface", device_id="r1", network_id="n1",
-              fixed_ips=FIXED),
-    )  # fmt: skip
+        thing(
+            Kind.PORT,
+            "i1",
+            name="",
+            device_owner="network:router_interface",
+            device_id="r1",
+            network_id="n1",
+            fixed_ips=FIXED,
+        ),
+    )
     assert set(there) == {"router/r1", "route/r1", "router/r2", "router-interface/i1"}
     assert (uses(there["router/r1"]), there["router/r1"].note) == (["network/ext"], "with its gateway")
     assert (uses(there["router/r2"]), there["router/r2"].note) == ([], "")
@@ -93,9 +104,16 @@ def test_a_router_has_its_interfaces_and_routes_apart() -> None:
 )
 def test_a_port_says_whose_it_is_and_neutrons_own_are_left_out(owner: str, note: str | None) -> None:
     there = found(
-        thing(Kind.PORT, "p1", device_owner=owner, device_id="x", network_id="n1", fixed_ips=FIXED,
-              security_group_ids=["g1"])
-    )  # fmt: skip
+        thing(
+            Kind.PORT,
+            "p1",
+            device_owner=owner,
+            device_id="x",
+            network_id="n1",
+            fixed_ips=FIXED,
+            security_group_ids=["g1"],
+        )
+    )
     if note is None:
         assert there == {}
         return
@@ -122,9 +140,11 @@ def test_what_others_use_or_is_protected_is_spared() -> None:
     )
     spared = {key: each.protection for key, each in there.items()}
     assert spared == {
-        "network/mine": "", "network/ext": "external", "network/kept": "protected by the tag 'protected'",
+        "network/mine": "",
+        "network/ext": "external",
+        "network/kept": "protected by the tag 'protected'",
         "subnet-pool/sp": "shared",
-    }  # fmt: skip
+    }
     assert uses(there["subnet-pool/sp"]) == ["address-scope/as"]
 
 
@@ -156,8 +176,9 @@ def test_a_share_goes_along_with_what_is_shared_and_that_of_an_external_network_
         thing(Kind.RBAC, "b3", action="use", object_type="odd", object_id="n3"),
     )
     assert {key: each.part_of for key, each in there.items()} == {
-        "rbac-policy/b1": ("network", "n1"), "rbac-policy/b3": None,
-    }  # fmt: skip
+        "rbac-policy/b1": ("network", "n1"),
+        "rbac-policy/b3": None,
+    }
     assert there["rbac-policy/b1"].name == "access_as_shared on network"
 
 

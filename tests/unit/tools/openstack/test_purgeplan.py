@@ -27,14 +27,27 @@ NOW = Instant(1_800_000_000.0)  # 2027-01-15T08:00:00Z
 
 
 def made(
-    kind: Kind, name: str, *, uses: tuple[Resource, ...] = (), part_of: Resource | None = None, project: str = "p",
-    spared: str = "", created_at: str = "2027-01-01T00:00:00Z",
-) -> Resource:  # fmt: skip
+    kind: Kind,
+    name: str,
+    *,
+    uses: tuple[Resource, ...] = (),
+    part_of: Resource | None = None,
+    project: str = "p",
+    spared: str = "",
+    created_at: str = "2027-01-01T00:00:00Z",
+) -> Resource:
     keys: frozenset[Key] = frozenset(each.key for each in uses)
     return Resource(
-        kind=kind, id=f"id-{name}", name=name, project_id=project, uses=keys, protection=spared, created_at=created_at,
-        part_of=part_of.key if part_of else None, cascades=part_of is not None,
-    )  # fmt: skip
+        kind=kind,
+        id=f"id-{name}",
+        name=name,
+        project_id=project,
+        uses=keys,
+        protection=spared,
+        created_at=created_at,
+        part_of=part_of.key if part_of else None,
+        cascades=part_of is not None,
+    )
 
 
 NETWORK = made(Kind.NETWORK, "net")
@@ -130,10 +143,14 @@ def thing(
     number: int, *, uses: tuple[int, ...] = (), part_of: int | None = None, along: bool = False
 ) -> Resource:
     return Resource(
-        kind=Kind.PORT, id=str(number), name=f"p{number}", project_id="p",
+        kind=Kind.PORT,
+        id=str(number),
+        name=f"p{number}",
+        project_id="p",
         uses=frozenset((Kind.PORT.value, str(each)) for each in uses),
-        part_of=None if part_of is None else (Kind.PORT.value, str(part_of)), cascades=along,
-    )  # fmt: skip
+        part_of=None if part_of is None else (Kind.PORT.value, str(part_of)),
+        cascades=along,
+    )
 
 
 def numbers(layers: tuple[tuple[Resource, ...], ...]) -> list[list[int]]:

@@ -53,9 +53,12 @@ def run(
     wanted = plan(resources, Selection(), project_id="p", project="p", now=Instant(0.0))
     heard: list[str] = []
     results = purge(
-        SimpleNamespace(network=neutron), wanted, workers=2, stop=stop,  # type: ignore[arg-type]
+        SimpleNamespace(network=neutron),
+        wanted,
+        workers=2,
+        stop=stop,  # type: ignore[arg-type]
         progress=lambda result: heard.append(result.resource.name),
-    )  # fmt: skip
+    )
     return {each.resource.name: (each.outcome, each.why) for each in results}, heard
 
 

@@ -54,9 +54,11 @@ def neutron_port(name: str, mac: str, address: str) -> Any:
 def test_ironic_tells_deployed_machines_with_the_ports_that_are_theirs() -> None:
     def nic(node: str, mac: str, vif: str | None = None, extra: str | None = None) -> Any:
         return Thing(
-            node_id=node, address=mac, internal_info=vif and {"tenant_vif_port_id": vif},
+            node_id=node,
+            address=mac,
+            internal_info=vif and {"tenant_vif_port_id": vif},
             extra=extra and {"vif_port_id": extra},
-        )  # fmt: skip
+        )
 
     baremetal = Thing(
         allocations=listing(Thing(id="x", name="allocated")),
@@ -74,14 +76,17 @@ def test_ironic_tells_deployed_machines_with_the_ports_that_are_theirs() -> None
     network = Thing(
         find_network=lambda name: Thing(id="n") if name == "ctlplane" else None,
         ports=listing(
-            neutron_port("p1", "ff:01", "10.0.0.1"), neutron_port("p2", "ff:02", "10.0.0.2"),
+            neutron_port("p1", "ff:01", "10.0.0.1"),
+            neutron_port("p2", "ff:02", "10.0.0.2"),
             neutron_port("p3", "AA:01", "10.0.0.3"),
         ),
-    )  # fmt: skip
+    )
     found = servers_on(cloud("baremetal", baremetal=baremetal, network=network), "ctlplane")
     assert [(each.name, each.addresses) for each in found] == [
-        ("allocated", ("10.0.0.1", "10.0.0.3")), ("shown", ("10.0.0.2",)), ("own", ()),
-    ]  # fmt: skip
+        ("allocated", ("10.0.0.1", "10.0.0.3")),
+        ("shown", ("10.0.0.2",)),
+        ("own", ()),
+    ]
     with pytest.raises(NotFound, match="no network 'elsewhere'"):
         servers_on(cloud("baremetal", baremetal=baremetal, network=network), "elsewhere")
 
@@ -130,28 +135,33 @@ def around(nova: Nova) -> Any:
 
 
 SMALL = Template(image="debian", flavor="small", network="nodes")
-PATIENCE = Seconds(5.0)
+SERVER_TIMEOUT = Seconds(5.0)
 
 
 def test_a_nodes_server_is_made_once_and_only_it_is_deleted() -> None:
     nova = Nova(server(None), server({NODE_METADATA_KEY: "other"}))
-    assert start(around(nova), "iri-1", SMALL, timeout=PATIENCE) == "10.0.0.10"
+    assert start(around(nova), "iri-1", SMALL, timeout=SERVER_TIMEOUT) == "10.0.0.10"
     assert (nova.made["image_id"], nova.made["flavor_id"], nova.made["metadata"]) == (
         "i",
         "f",
         {NODE_METADATA_KEY: "iri-1"},
     )
     assert nova.made.keys() == {"name", "flavor_id", "networks", "metadata", "image_id"}
-    assert start(around(nova), "iri-1", SMALL, timeout=PATIENCE) == "10.0.0.10"
+    assert start(around(nova), "iri-1", SMALL, timeout=SERVER_TIMEOUT) == "10.0.0.10"
     assert len(nova.there) == 3
-    assert stop(around(nova), "iri-1", timeout=PATIENCE) is True
-    assert stop(around(nova), "iri-1", timeout=PATIENCE) is False
+    assert stop(around(nova), "iri-1", timeout=SERVER_TIMEOUT) is True
+    assert stop(around(nova), "iri-1", timeout=SERVER_TIMEOUT) is False
     assert len(nova.there) == 2
 
 
 def test_without_an_image_a_server_has_an_empty_disk() -> None:
     nova = Nova()
-    start(around(nova), "a", Template(image=None, flavor="small", network="nodes", disk=9), timeout=PATIENCE)
+    start(
+        around(nova),
+        "a",
+        Template(image=None, flavor="small", network="nodes", disk=9),
+        timeout=SERVER_TIMEOUT,
+    )
     (disk,) = nova.made["block_device_mapping_v2"]
     assert (disk["source_type"], disk["volume_size"], "image_id" in nova.made) == ("blank", 9, False)
 
@@ -159,9 +169,9 @@ def test_without_an_image_a_server_has_an_empty_disk() -> None:
 def test_a_server_that_fails_is_deleted_and_one_that_is_late_stays() -> None:
     failed, late = Nova(failure=exceptions.ResourceFailure()), Nova(failure=exceptions.ResourceTimeout())
     with pytest.raises(Unavailable, match="was deleted: no host has room"):
-        start(around(failed), "a", SMALL, timeout=PATIENCE)
+        start(around(failed), "a", SMALL, timeout=SERVER_TIMEOUT)
     with pytest.raises(Unavailable, match="not ACTIVE after 5 s; a retry continues to wait"):
-        start(around(late), "a", SMALL, timeout=PATIENCE)
+        start(around(late), "a", SMALL, timeout=SERVER_TIMEOUT)
     assert (len(failed.there), len(late.there)) == (0, 1)
 
 
@@ -169,4 +179,4 @@ def test_a_server_that_fails_is_deleted_and_one_that_is_late_stays() -> None:
 def test_what_the_cloud_lacks_is_named(changes: dict[str, str]) -> None:
     wanted = Template(**{"image": "debian", "flavor": "small", "network": "nodes", **changes})
     with pytest.raises(NotFound, match=r"the cloud has no .* 'none'"):
-        start(around(Nova()), "a", wanted, timeout=PATIENCE)
+        start(around(Nova()), "a", wanted, timeout=SERVER_TIMEOUT)

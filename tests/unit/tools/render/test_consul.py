@@ -67,9 +67,13 @@ def text_of(host: ConsulHost) -> str:
 
 def test_everything_that_opens_a_door_is_shut() -> None:
     for line in (
-        'default_policy = "deny"', "enable_script_checks = false", "disable_remote_exec = true",
-        "verify_incoming = true", "verify_server_hostname = true", 'client_addr = "127.0.0.1"',
-    ):  # fmt: skip
+        'default_policy = "deny"',
+        "enable_script_checks = false",
+        "disable_remote_exec = true",
+        "verify_incoming = true",
+        "verify_server_hostname = true",
+        'client_addr = "127.0.0.1"',
+    ):
         assert line in text_of(SERVER)
 
 

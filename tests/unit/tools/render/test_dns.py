@@ -13,9 +13,11 @@ from nodegate.tools.render.dns import NearestGateway, Site, parse_site, render_d
 
 FRANKFURT = "frankfurt=192.0.2.11,2001:db8::11@50.1,8.7"
 WANTED = NearestGateway(
-    host="api.example.org", nameservers=["ns1.example.org"], database="/var/lib/GeoIP/GeoLite2-City.mmdb",
+    host="api.example.org",
+    nameservers=["ns1.example.org"],
+    database="/var/lib/GeoIP/GeoLite2-City.mmdb",
     sites=[parse_site(FRANKFURT), parse_site("virginia=198.51.100.11@39.0,-77.5")],
-)  # fmt: skip
+)
 
 
 @pytest.mark.parametrize("text", [FRANKFURT, " frankfurt=192.0.2.11, 2001:db8::11@ 50.1 / 8.7 "])

@@ -20,9 +20,12 @@ from support import PATIENCE, free_port
 from support.netlab import Net, network
 
 VRRP = Vrrp(
-    addresses=("10.9.0.100/24",), interface="eth0", own="10.9.0.1", peers=("10.9.0.2", "10.9.0.3"),
+    addresses=("10.9.0.100/24",),
+    interface="eth0",
+    own="10.9.0.1",
+    peers=("10.9.0.2", "10.9.0.3"),
     health="127.0.0.1:9781",
-)  # fmt: skip
+)
 
 
 def text_of(vrrp: Vrrp, path: str = "keepalived.conf") -> str:

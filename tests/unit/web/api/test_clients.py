@@ -42,8 +42,11 @@ def test_clients_that_haproxy_does_not_count_are_listed_if_they_have_trouble_or_
         Tables(), {("iri", "listens"): OpenCounts(websockets=1)}, recent, top=9, by="cost"
     )
     assert {row.client: row.key for row in found.clients} == {
-        "refused": None, "failed": None, "listens": None, "key:wallet": "wallet",
-    }  # fmt: skip
+        "refused": None,
+        "failed": None,
+        "listens": None,
+        "key:wallet": "wallet",
+    }
     assert (found.seen, found.open) == (4, OpenCounts(websockets=1))
 
 

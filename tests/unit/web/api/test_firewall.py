@@ -21,8 +21,13 @@ TIPS_CLOSED = 'kind = "iri"\n[methods.getTips]\ndeny = true\n'
 
 def a_client(client: str, **fields: Any) -> ClientCount:
     numbers: dict[str, Any] = {
-        "requests": 10, "rate": 1, "concurrent": 0, "cost_10s": 5, "cost_1m": 20, "refusals_1m": 0,
-    }  # fmt: skip
+        "requests": 10,
+        "rate": 1,
+        "concurrent": 0,
+        "cost_10s": 5,
+        "cost_1m": 20,
+        "refusals_1m": 0,
+    }
     return ClientCount(**{"kind": "iri", "client": client, "key": None} | numbers | fields)
 
 

@@ -103,8 +103,10 @@ async def test_counter_files_become_usage_and_earlier_days_count_towards_the_mon
         file.write_bytes(struct.pack("=QQ", source, 3) + b"".join(records) + b"truncated")
     for _ in range(2):
         assert (await api.get("/api/v1/usage", params={"format": "csv"})).text.splitlines() == [
-            "day,key,method,calls,units", f"{earlier},acme,eth_call,40,200", f"{today},acme,eth_call,2,10",
-        ]  # fmt: skip
+            "day,key,method,calls,units",
+            f"{earlier},acme,eth_call,40,200",
+            f"{today},acme,eth_call,2,10",
+        ]
     assert list((tmp_path / "haproxy").glob("key-usage-*")) == [file]
     row = (await api.patch(f"{KEYS}/acme", json={"calls_per_day": 9})).json()
     assert (row["calls_today"], row["calls_this_month"]) == (2, 42)

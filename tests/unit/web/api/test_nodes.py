@@ -548,8 +548,12 @@ async def test_one_node_that_cannot_be_taken_stops_all_and_every_fault_is_told(
     assert response.status_code == 422
     faults = {fault["key"]: fault["message"] for fault in response.json()["error"]["faults"]}
     assert set(faults) == {
-        "nodes[1].kind", "nodes[2].kind", "nodes[3].kind", "nodes[5].kind", "nodes[7].weight",
-    }  # fmt: skip
+        "nodes[1].kind",
+        "nodes[2].kind",
+        "nodes[3].kind",
+        "nodes[5].kind",
+        "nodes[7].weight",
+    }
     assert "holds iri nodes" in faults["nodes[1].kind"]
     assert "nodegate.toml declares this node" in faults["nodes[7].weight"]
     assert list(daemon.registry.nodes) == ["eth-1", "old"]

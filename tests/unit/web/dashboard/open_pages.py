@@ -83,12 +83,24 @@ class Portal:
     async def listed(self, state: str | None = None) -> RegistrationsDocument:
         rows = [
             RegistrationRow(
-                id=state, state=state, email=f"{state}@example.org", url=f"http://{state}.example.org", address="192.0.2.1",
-                kind="iri", pool="main", node=None, reason="", created_at=iso(T0), confirmed_at=None, ended_at=ended,
-                proven_seconds=7200, weight=None, paused=False,
+                id=state,
+                state=state,
+                email=f"{state}@example.org",
+                url=f"http://{state}.example.org",
+                address="192.0.2.1",
+                kind="iri",
+                pool="main",
+                node=None,
+                reason="",
+                created_at=iso(T0),
+                confirmed_at=None,
+                ended_at=ended,
+                proven_seconds=7200,
+                weight=None,
+                paused=False,
             )
             for state, ended in (("waiting", None), ("active", None), ("left", iso(T0)))
-        ]  # fmt: skip
+        ]
         mails = MailsView(
             waiting=0, oldest_seconds=None, error="", given_up=("confirm to x@example.org: no",)
         )
@@ -137,9 +149,12 @@ async def a_daemon(directory: Path) -> DaemonDouble:
     )
     daemon.gateways = GatewaysDocument(
         me="east",
-        gateways=(a_gateway("west", alive=False, why="no heartbeat", differs=("iri",)), a_gateway("east", this=True, address="")),
+        gateways=(
+            a_gateway("west", alive=False, why="no heartbeat", differs=("iri",)),
+            a_gateway("east", this=True, address=""),
+        ),
         faults=("west is gone",),
-    )  # fmt: skip
+    )
     clients = (
         a_client("198.51.100.1", 0),
         a_client("198.51.100.2", 5),
@@ -164,9 +179,16 @@ async def a_daemon(directory: Path) -> DaemonDouble:
 def happened() -> list[Event]:
     return [
         event(T0, Kind.NODE_DOWN, "node/bad", "bad is down"),
-        event(T0, Kind.ALERT_FIRING, "node/bad", "alert node-down: bad is down", severity=Severity.CRITICAL, rule="node-down"),
+        event(
+            T0,
+            Kind.ALERT_FIRING,
+            "node/bad",
+            "alert node-down: bad is down",
+            severity=Severity.CRITICAL,
+            rule="node-down",
+        ),
         event(T0, Kind.STARTED, "gateway", "nodegate was started"),
-    ]  # fmt: skip
+    ]
 
 
 def shown(page: Client) -> dict[str, Any]:
@@ -199,8 +221,15 @@ async def main(directory: Path, paths: list[str]) -> None:
     daemon = await a_daemon(directory)
     log = [
         raw(0, id="first", node="good", method="getNodeInfo", client="198.51.100.1"),
-        refused(1, id="told", rule="method-denied", reason="no such method", method="addNeighbors", client="198.51.100.2"),
-    ]  # fmt: skip
+        refused(
+            1,
+            id="told",
+            rule="method-denied",
+            reason="no such method",
+            method="addNeighbors",
+            client="198.51.100.2",
+        ),
+    ]
     (directory / "access.log").write_bytes(b"\n".join([*log, b""]))
     context = daemon.context()
     context.history.add_events(happened())

@@ -115,9 +115,13 @@ class Socket:
         self.incoming: list[Message] = []
         self._auth = rig.auth
         self.scope: Scope = {
-            "type": "websocket", "path": path, "query_string": b"", "scheme": "ws", "server": ("127.0.0.1", 80),
+            "type": "websocket",
+            "path": path,
+            "query_string": b"",
+            "scheme": "ws",
+            "server": ("127.0.0.1", 80),
             "headers": Headers(headers={name: value for name, value in pairs.items() if value}).raw,
-        }  # fmt: skip
+        }
 
     async def run(self, *texts: str) -> None:
         messages: list[Message] = [{"type": "websocket.connect"}]
@@ -286,10 +290,17 @@ async def test_a_form_of_many_fields_or_half_of_one_is_no_fault_of_ours(
         sent.append(message)
 
     scope: Scope = {
-        "type": "http", "method": "POST", "path": "/ui/login", "raw_path": b"/ui/login", "query_string": b"",
-        "root_path": "", "scheme": "http", "server": ("127.0.0.1", 80), "client": ("192.0.2.9", 1),
+        "type": "http",
+        "method": "POST",
+        "path": "/ui/login",
+        "raw_path": b"/ui/login",
+        "query_string": b"",
+        "root_path": "",
+        "scheme": "http",
+        "server": ("127.0.0.1", 80),
+        "client": ("192.0.2.9", 1),
         "headers": Headers(headers={"host": HOST, **OWN}).raw,
-    }  # fmt: skip
+    }
     await rig.auth(scope, receive, send)
     assert sent[0]["status"] == 413
 

@@ -107,9 +107,16 @@ async def test_a_browser_that_goes_away_leaves_no_half_file_for_the_next_one() -
         """Nobody reads it."""
 
     scope = {
-        "type": "http", "method": "GET", "path": "/ui/_nicegui/1/vue.js", "raw_path": b"", "query_string": b"",
-        "headers": [(b"accept-encoding", b"gzip")], "http_version": "1.1", "scheme": "http", "root_path": "",
-    }  # fmt: skip
+        "type": "http",
+        "method": "GET",
+        "path": "/ui/_nicegui/1/vue.js",
+        "raw_path": b"",
+        "query_string": b"",
+        "headers": [(b"accept-encoding", b"gzip")],
+        "http_version": "1.1",
+        "scheme": "http",
+        "root_path": "",
+    }
     await files(scope, receive, send)
     async with browser(files) as client:
         assert (await client.get("/ui/_nicegui/1/vue.js")).text == SCRIPT

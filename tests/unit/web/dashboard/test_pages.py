@@ -37,8 +37,12 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Pages:
     place = tmp_path_factory.mktemp("pages")
     done = subprocess.run(
         [sys.executable, str(Path(__file__).with_name("open_pages.py")), str(place), *PATHS],
-        capture_output=True, text=True, timeout=300, check=False, cwd=place,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=300,
+        check=False,
+        cwd=place,
+    )
     assert done.returncode == 0, done.stderr
     assert "rror" not in done.stderr
     found: Pages = json.loads(done.stdout.splitlines()[-1])
@@ -50,7 +54,18 @@ def cells(page: Any, table: str, *names: str) -> list[list[Any]]:
 
 
 def test_only_operators_can_change_something(pages: Pages) -> None:
-    changing = {"Add a node", "Ban a client", "Ban 10 min", "Lift the ban", "Drain", "Serve", "Change", "Apply", "Probe", "Allow it"}  # fmt: skip
+    changing = {
+        "Add a node",
+        "Ban a client",
+        "Ban 10 min",
+        "Lift the ban",
+        "Drain",
+        "Serve",
+        "Change",
+        "Apply",
+        "Probe",
+        "Allow it",
+    }
     offered = {path: sorted(changing & set(pages[f"operator {path}"]["texts"])) for path in PATHS}
     assert {path: words for path, words in offered.items() if words} == {
         "/nodes": ["Add a node"],
@@ -70,8 +85,15 @@ def test_only_operators_can_change_something(pages: Pages) -> None:
     }
     with_buttons = {table for path in PATHS for table in pages[f"operator {path}"]["buttons"]}
     assert with_buttons == {
-        "Nodes", "Clients", "Bans", "Alerts", "Silences", "Methods", "Waiting registrations", "Registrations",
-    }  # fmt: skip
+        "Nodes",
+        "Clients",
+        "Bans",
+        "Alerts",
+        "Silences",
+        "Methods",
+        "Waiting registrations",
+        "Registrations",
+    }
     for place, seen in pages.items():
         if place.startswith("operator"):
             continue
@@ -233,6 +255,9 @@ def test_a_node_has_its_height_beside_that_of_its_pool_and_a_chart_of_one_line_h
     )
     fleet = pages["viewer /"]["charts"]["Nodes by status, last hour"]
     assert {line["name"]: line["data"][-1][1] for line in fleet["series"]} == {
-        "up": 2, "degraded": 0, "down": 1, "unknown": 120,
-    }  # fmt: skip
+        "up": 2,
+        "degraded": 0,
+        "down": 1,
+        "unknown": 120,
+    }
     assert fleet["yAxis"]["min"] == 0

@@ -21,7 +21,18 @@ def test_a_pool_shows_what_is_known_of_it(
     serving: int | None, height: int | None, age: float | None, hits: float | None, text: str
 ) -> None:
     pool = PoolRow(
-        name="main", kinds=("iri",), nodes=2, serving=serving, up=1, degraded=0, down=1, unknown=0, height=height,
-        height_age_seconds=age, step_seconds=None, voters=1, chain=None,
-    )  # fmt: skip
+        name="main",
+        kinds=("iri",),
+        nodes=2,
+        serving=serving,
+        up=1,
+        degraded=0,
+        down=1,
+        unknown=0,
+        height=height,
+        height_age_seconds=age,
+        step_seconds=None,
+        voters=1,
+        chain=None,
+    )
     assert pool_text(pool, hits) == text

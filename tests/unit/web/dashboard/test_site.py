@@ -56,8 +56,12 @@ def test_files_are_made_ready_and_only_the_page_of_a_real_viewer_stays(tmp_path:
     tests = Path(__file__).parents[3]
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(tests), str(tmp_path)],
-        capture_output=True, text=True, timeout=120, check=True, cwd=tmp_path,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=True,
+        cwd=tmp_path,
+    )
     found = json.loads(done.stdout.splitlines()[-1])
     names = {path.rpartition("/")[2] for path in found["files"]}
     assert {"vue.esm-browser.prod.js", "quasar.umd.prod.js", "nicegui.js", "grid.js", "plot.js"} <= names

@@ -37,8 +37,12 @@ def test_a_share_is_of_the_nodes_own_pool_and_no_requests_give_no_rate() -> None
         rows, {"a": Traffic(30, 3), "b": Traffic(10, 0), "c": Traffic(5, 5), "gone": Traffic(9, 9)}
     )
     assert {name: (row["share"], row["error_rate"]) for name, row in found.items()} == {
-        "a": (0.75, 0.1), "b": (0.25, 0), "idle": (0, None), "c": (1, 1), "d": (None, None),
-    }  # fmt: skip
+        "a": (0.75, 0.1),
+        "b": (0.25, 0),
+        "idle": (0, None),
+        "c": (1, 1),
+        "d": (None, None),
+    }
 
 
 def test_nodes_that_need_attention_come_first() -> None:
@@ -57,8 +61,9 @@ def test_nodes_that_need_attention_come_first() -> None:
 def test_pools_that_need_attention_come_first_and_the_others_by_name() -> None:
     serving = {"out": 0, "down": 1, "failing": 1, "a-empty": 0, "b-backup": 1, "c-fine": 1}
     pools = [
-        PoolRow.model_construct(name=name, nodes=int(name != "a-empty"), serving=count) for name, count in serving.items()
-    ]  # fmt: skip
+        PoolRow.model_construct(name=name, nodes=int(name != "a-empty"), serving=count)
+        for name, count in serving.items()
+    ]
     rows = [
         node("1", "out", intent=Intent.DRAIN),
         node("2", "down", status=Status.DOWN),
@@ -114,9 +119,13 @@ def test_an_alert_is_merged_into_the_event_that_caused_it_and_its_end_is_not_rep
         happened(80, Kind.ALERT_RESOLVED, rule="node-down"),
         happened(85, Kind.NODE_DOWN),
     ) == [
-        (0, "warning", None), (5, "info", None), (10, "critical", "node-down"), (11, "warning", None),
-        (80, "info", None), (85, "warning", None),
-    ]  # fmt: skip
+        (0, "warning", None),
+        (5, "info", None),
+        (10, "critical", "node-down"),
+        (11, "warning", None),
+        (80, "info", None),
+        (85, "warning", None),
+    ]
 
 
 def test_an_alert_is_merged_if_it_is_logged_first_or_its_event_has_another_name() -> None:

@@ -95,10 +95,19 @@ async def test_a_client_that_goes_away_in_the_middle_of_a_form_leaves_no_fault_i
     ]
     kind = (b"content-type", b"application/x-www-form-urlencoded")
     scope = {
-        "type": "http", "asgi": {"version": "3.0"}, "http_version": "1.1", "method": "POST", "scheme": "http",
-        "path": "/", "raw_path": b"/", "query_string": b"", "root_path": "", "headers": [kind],
-        "client": ("198.51.100.1", 1), "server": ("127.0.0.1", 9790),
-    }  # fmt: skip
+        "type": "http",
+        "asgi": {"version": "3.0"},
+        "http_version": "1.1",
+        "method": "POST",
+        "scheme": "http",
+        "path": "/",
+        "raw_path": b"/",
+        "query_string": b"",
+        "root_path": "",
+        "headers": [kind],
+        "client": ("198.51.100.1", 1),
+        "server": ("127.0.0.1", 9790),
+    }
     answers = []
 
     async def receive() -> dict[str, Any]:
@@ -177,9 +186,16 @@ async def test_a_link_that_expired_is_renewed_for_its_own_node_also_when_another
 ) -> None:
     one = await confirmed(rig, browser)
     waiting = replace(
-        one, id="5f0c1d2e3a4b5c6d", url="http://8.8.8.8:14265", address="8.8.8.8", counted_as="8.8.8.8",
-        state=State.UNCONFIRMED, node_id=None, confirmed_at=None, created_at=rig.clock.now(),
-    )  # fmt: skip
+        one,
+        id="5f0c1d2e3a4b5c6d",
+        url="http://8.8.8.8:14265",
+        address="8.8.8.8",
+        counted_as="8.8.8.8",
+        state=State.UNCONFIRMED,
+        node_id=None,
+        confirmed_at=None,
+        created_at=rig.clock.now(),
+    )
     await rig.service.store.transact(lambda db: save(db, waiting))
     expired = rig.service.outbox.render(mail_to(waiting, MailKind.CONFIRM, rig.clock.now()), waiting)
     rig.clock.forward(86_401)

@@ -93,9 +93,17 @@ async def test_a_ban_is_audited_but_the_end_of_an_unconfirmed_form_is_no_event(
 @pytest.mark.parametrize("state", [State.APPROVED, State.REJECTED, State.BANNED, State.LEFT, State.REMOVED])
 def test_hostile_words_are_data_and_not_a_pattern(state: State) -> None:
     registration = Registration(
-        id="1", email="o@example.org", url="http://{kind}.example/{0}", address="192.0.2.1", counted_as="192.0.2.1",
-        kind="iri", pool="main", state=state, created_at=Instant(0.0), reason="{url}<b>",
-    )  # fmt: skip
+        id="1",
+        email="o@example.org",
+        url="http://{kind}.example/{0}",
+        address="192.0.2.1",
+        counted_as="192.0.2.1",
+        kind="iri",
+        pool="main",
+        state=state,
+        created_at=Instant(0.0),
+        reason="{url}<b>",
+    )
     event = registration_event(registration, Instant(1.0))
     assert "http://{kind}.example/{0}" in event.text
     assert event.severity is event.kind.severity

@@ -15,9 +15,16 @@ from nodegate.web.portal.nodes import Nodes
 from nodegate.web.portal.records import Registration, State
 
 MINE = Registration(
-    id="0123456789", email="ann@example.org", url="http://a.example:14265", address="192.0.2.1", counted_as="192.0.2.1",
-    kind="iri", pool="main", state=State.APPROVED, created_at=Instant(1.0),
-)  # fmt: skip
+    id="0123456789",
+    email="ann@example.org",
+    url="http://a.example:14265",
+    address="192.0.2.1",
+    counted_as="192.0.2.1",
+    kind="iri",
+    pool="main",
+    state=State.APPROVED,
+    created_at=Instant(1.0),
+)
 
 
 @pytest.fixture

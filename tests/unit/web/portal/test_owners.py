@@ -14,9 +14,19 @@ from nodegate.web.portal.records import Registration, State
 from support.daemon_double import T0, a_verdict, an_iri
 
 MINE = Registration(
-    id="r", email="ann@example.org", url="http://a.example:14265", address="192.0.2.1", counted_as="192.0.2.1",
-    kind="iri", pool="main", state=State.ACTIVE, created_at=T0, node_id="n", weight=10, reason="as before",
-)  # fmt: skip
+    id="r",
+    email="ann@example.org",
+    url="http://a.example:14265",
+    address="192.0.2.1",
+    counted_as="192.0.2.1",
+    kind="iri",
+    pool="main",
+    state=State.ACTIVE,
+    created_at=T0,
+    node_id="n",
+    weight=10,
+    reason="as before",
+)
 
 
 def page(registration: Registration = MINE, status: Status = Status.UP, **node: Any) -> dict[str, Any]:

@@ -16,9 +16,16 @@ from nodegate.web.portal.records import MailKind, Registration, State, mail_to
 T0 = Instant(1_700_000_000.0)
 DAY = 86_400.0
 ONE = Registration(
-    id="one", email="Ann@example.org", url="http://a.example:14265", address="192.0.2.1", counted_as="192.0.2.1",
-    kind="iri", pool="main", state=State.ACTIVE, created_at=T0,
-)  # fmt: skip
+    id="one",
+    email="Ann@example.org",
+    url="http://a.example:14265",
+    address="192.0.2.1",
+    counted_as="192.0.2.1",
+    kind="iri",
+    pool="main",
+    state=State.ACTIVE,
+    created_at=T0,
+)
 NEAR = replace(ONE, id="near", url="http://b.example:14265")
 FAR = replace(NEAR, id="far", address="192.0.2.2", counted_as="192.0.2.2")
 
@@ -42,9 +49,13 @@ async def test_nodes_conflict_at_the_same_url_and_when_there_are_too_many_at_one
         found = [
             queries.conflicting(db, registration, per_address=allowed)
             for registration, allowed in (
-                (ONE, 1), (NEAR, 1), (NEAR, 2), (FAR, 1), (replace(FAR, url=ONE.url), 2),
+                (ONE, 1),
+                (NEAR, 1),
+                (NEAR, 2),
+                (FAR, 1),
+                (replace(FAR, url=ONE.url), 2),
             )
-        ]  # fmt: skip
+        ]
         queries.save(db, replace(ONE, state=State.LEFT))
         return [each and each.id for each in (*found, queries.conflicting(db, NEAR, per_address=1))]
 

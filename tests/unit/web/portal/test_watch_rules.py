@@ -16,9 +16,19 @@ from nodegate.web.portal.records import Mail, MailKind, Registration, State
 NOW = Instant(1_700_000_000.0)
 PORTAL = PortalSettings(tell_after=100, remove_after=1000, probation=1000)
 ACTIVE = Registration(
-    id="r1", email="o@example.org", url="http://8.8.8.8:14265", address="8.8.8.8", counted_as="8.8.8.8", kind="iri",
-    pool="main", state=State.ACTIVE, created_at=NOW, node_id="n", weight=10, joined_at=NOW,
-)  # fmt: skip
+    id="r1",
+    email="o@example.org",
+    url="http://8.8.8.8:14265",
+    address="8.8.8.8",
+    counted_as="8.8.8.8",
+    kind="iri",
+    pool="main",
+    state=State.ACTIVE,
+    created_at=NOW,
+    node_id="n",
+    weight=10,
+    joined_at=NOW,
+)
 
 
 def seen(status: Status | None, intent: Intent = Intent.SERVE, *, fleet_up: bool = True) -> NodeState:

@@ -120,10 +120,14 @@ class PoolState:
         }
         history = self.history if self.history.is_current else History()
         return Consensus(
-            head=self.head, safe=history.safe, finalized=history.finalized, identity=history.identity,
-            verified=frozenset(trusted - {name for name, _ in self.disputes.open}), mismatches=mismatches,
+            head=self.head,
+            safe=history.safe,
+            finalized=history.finalized,
+            identity=history.identity,
+            verified=frozenset(trusted - {name for name, _ in self.disputes.open}),
+            mismatches=mismatches,
             doubts=self.doubts.raised,
-        )  # fmt: skip
+        )
 
     def without(self, node_ids: Collection[str]) -> PoolState:
         """The state without the results of nodes that were removed or have a new address."""
@@ -164,9 +168,16 @@ class PoolState:
             # With slow blocks, a fork that is already deep must not wait for further ones.
             heights.update(range(max(0, low - FORK_DEPTH + 1), low))
         return Round(
-            at=now, view=view, unit=unit, members=tuple(members), head=head, low=low, depth=depth, conflicts=conflicts,
+            at=now,
+            view=view,
+            unit=unit,
+            members=tuple(members),
+            head=head,
+            low=low,
+            depth=depth,
+            conflicts=conflicts,
             heights=tuple(sorted(heights if self.has_finality else heights | {depth})),
-        )  # fmt: skip
+        )
 
     def _spot_heights(self, low: int) -> set[int]:
         """The heights of earlier samples that may be checked again, to see that no reorg has removed them."""
@@ -236,11 +247,16 @@ class PoolState:
             block_time=planned.view.step,
         )
         state = replace(
-            self, disputes=self.disputes.after(results, reports, progress, planned.at), passed=passed,
+            self,
+            disputes=self.disputes.after(results, reports, progress, planned.at),
+            passed=passed,
             schedule=self.schedule.after(nodes, [each.node.id for each in planned.members], planned.at),
-            doubts=self.doubts.after(results, planned.at), conflicts=planned.conflicts, round_at=planned.at,
-            spot=spot or self.spot, spot_at=self.spot_at if spot is None else planned.at,
-        )  # fmt: skip
+            doubts=self.doubts.after(results, planned.at),
+            conflicts=planned.conflicts,
+            round_at=planned.at,
+            spot=spot or self.spot,
+            spot_at=self.spot_at if spot is None else planned.at,
+        )
         if spot is not None:
             state = state._with_spot_check(spot, responses or {}, compared)
         return state._with_blocks(

@@ -171,6 +171,17 @@ def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
 def block_unavailable(error: Var, status: int = 200) -> Words:
     """The action that responds with the errors in this variable. The default status is that of JSON-RPC."""
     return words(
-        "return", "status", status, "content-type", "application/json", "hdr", "Cache-Control", "no-store",
-        "hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE, "lf-string", f"%[var({error}),{ESCAPE_DEL}]",
-    )  # fmt: skip
+        "return",
+        "status",
+        status,
+        "content-type",
+        "application/json",
+        "hdr",
+        "Cache-Control",
+        "no-store",
+        "hdr",
+        "X-Nodegate-Rule",
+        BLOCK_UNAVAILABLE,
+        "lf-string",
+        f"%[var({error}),{ESCAPE_DEL}]",
+    )

@@ -216,9 +216,17 @@ def _retry_lines(repeatable: tuple[Words, ...]) -> tuple[Words, ...]:
 def _no_websocket(traffic: Traffic) -> Words:
     body = errors.body(error_responses.style_of(traffic), 403, "this pool does not allow WebSockets")
     return words(
-        "http-request", "return", "status", 403, "content-type", "application/json", "string", body,
-        "if", *cond("req.hdr(upgrade)", "-m", "found"),
-    )  # fmt: skip
+        "http-request",
+        "return",
+        "status",
+        403,
+        "content-type",
+        "application/json",
+        "string",
+        body,
+        "if",
+        *cond("req.hdr(upgrade)", "-m", "found"),
+    )
 
 
 def _protect_cookies() -> Words:

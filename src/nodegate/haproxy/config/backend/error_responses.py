@@ -87,9 +87,19 @@ def overloaded(style: Style, pool: str, retry: str) -> Words:
     else:
         content = _content(style, 503, text, of_pool=True, by_call=True)
     return words(
-        "status", 503, *content, "hdr", "Cache-Control", "no-store",
-        "hdr", "Retry-After", retry_after(style, f"%[{retry}]"), "hdr", "X-Nodegate-Rule", "queue",
-    )  # fmt: skip
+        "status",
+        503,
+        *content,
+        "hdr",
+        "Cache-Control",
+        "no-store",
+        "hdr",
+        "Retry-After",
+        retry_after(style, f"%[{retry}]"),
+        "hdr",
+        "X-Nodegate-Rule",
+        "queue",
+    )
 
 
 def _retry_seconds(policy: str) -> str:

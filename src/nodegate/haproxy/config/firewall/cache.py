@@ -87,8 +87,19 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
     tenth = cond(f"sc_http_req_cnt({TRACK_SHORT}),mod({HITS_PER_UNIT})", "eq", 0)
     delivered = if_state("hit--|@", "stale|@")
     charged = (*tenth, "or", *delivered, *cond(_lookup_field(3), "gt", LARGE_HIT_BYTES))
-    respond = words("http-request", "return", "status", 200, "content-type", "application/json",
-                 "hdr", "X-Cache", f"%[{_lookup_bytes(0, 5)},rtrim(-)]", "lf-string", f"%[{_lookup_bytes(6)}]")  # fmt: skip
+    respond = words(
+        "http-request",
+        "return",
+        "status",
+        200,
+        "content-type",
+        "application/json",
+        "hdr",
+        "X-Cache",
+        f"%[{_lookup_bytes(0, 5)},rtrim(-)]",
+        "lf-string",
+        f"%[{_lookup_bytes(6)}]",
+    )
     lines = (
         set_var(Var.VERDICT, "str(served)"),
         *(
@@ -169,18 +180,29 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     return (
         _track_leader(),
         # If the leader is queued, a waiter with a better place in the queue replaces it.
-        words("http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *first, *cond("queue", "gt", 0)),
+        words(
+            "http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *first, *cond("queue", "gt", 0)
+        ),
         # The cache can read no other compression than gzip.
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
         # A request diverted for a new block does not identify the client's own node.
-        *([words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))] if sticky else []),
+        *(
+            [words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))]
+            if sticky
+            else []
+        ),
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
         words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *cacheable, *good),
         words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),
         # Runs for every outcome, including HAProxy's own responses.
-        words("http-after-response", f"set-var({Var.STORED})", f"status,concat(|,{Var.CACHE}),lua.nodegate_cache_end",
-              "if", *first),
-    )  # fmt: skip
+        words(
+            "http-after-response",
+            f"set-var({Var.STORED})",
+            f"status,concat(|,{Var.CACHE}),lua.nodegate_cache_end",
+            "if",
+            *first,
+        ),
+    )
 
 
 def if_state(*states: str) -> Words:

@@ -118,10 +118,20 @@ def pick_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     return (
         words("http-request", "lua.nodegate_pick", "if", *picks),
         words("http-request", "set-log-level", "silent", "if", *no_such_node),
-        words("http-request", "return", "status", NO_SUCH_NODE, "hdr", PICK, f"%[var({Var.PICK})]", "if", *no_such_node),
+        words(
+            "http-request",
+            "return",
+            "status",
+            NO_SUCH_NODE,
+            "hdr",
+            PICK,
+            f"%[var({Var.PICK})]",
+            "if",
+            *no_such_node,
+        ),
         words("http-response", "del-header", QUORUM),  # a node's
         words("http-response", "set-header", ANSWERED, f"%[{gateway.node}]", "if", *picks),
-    )  # fmt: skip
+    )
 
 
 def relay_lines() -> tuple[Words, ...]:

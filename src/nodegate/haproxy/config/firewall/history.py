@@ -51,12 +51,27 @@ def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]
         set_var(Var.RETRY_PATH, "pathq", *reads, *others),
         set_var(Var.HEADERS, "req.hdrs", *older),
         # A larger body is not fully buffered.
-        set_var(Var.RETRY_BODY, "req.body", *older, *cond("method", "POST"), *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
-                "!", *cond("req.body", "-m", "sub", _MUTATION)),
+        set_var(
+            Var.RETRY_BODY,
+            "req.body",
+            *older,
+            *cond("method", "POST"),
+            *cond("req.body_size", "le", MAX_BUFFERED_BYTES),
+            "!",
+            *cond("req.body", "-m", "sub", _MUTATION),
+        ),
         words("http-request", "del-header", "Accept-Encoding", "if", *if_found(Var.RETRY_BODY)),
         *not_found_lines(),
-        words("http-response", "lua.nodegate_history", gateway.paths.history_socket, pool, max_bytes, "if", *if_found(Var.NOT_FOUND)),
-    )  # fmt: skip
+        words(
+            "http-response",
+            "lua.nodegate_history",
+            gateway.paths.history_socket,
+            pool,
+            max_bytes,
+            "if",
+            *if_found(Var.NOT_FOUND),
+        ),
+    )
 
 
 def not_found_lines() -> tuple[Words, ...]:

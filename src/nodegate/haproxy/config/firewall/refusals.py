@@ -72,25 +72,56 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.REASON, f"var({Var.REASON}),field(3,|)", *by_rule),
         set_var(Var.RULE, "str(policy)", *unless_found(Var.RULE)),
         set_var(Var.REASON, "str(the gateway could not validate the request)", *unless_found(Var.REASON)),
-        set_var(Var.RETRY, f"var({client_network}),table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL}),div(1000)", *if_equals(Var.RULE, "banned")),
+        set_var(
+            Var.RETRY,
+            f"var({client_network}),table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL}),div(1000)",
+            *if_equals(Var.RULE, "banned"),
+        ),
         set_var(Var.VERDICT, "str(refused)"),
         # A Lua service's response counts as a node's, and would be logged as "served".
-        words("http-after-response", f"set-var({Var.VERDICT})", "str(refused)", "if", *if_equals(Var.ID, "[")),
-        words("http-request", f"track-sc{TRACK_RULE}", f"str({policy.name}/),concat(,{Var.RULE})", "table", RULES),
+        words(
+            "http-after-response", f"set-var({Var.VERDICT})", "str(refused)", "if", *if_equals(Var.ID, "[")
+        ),
+        words(
+            "http-request",
+            f"track-sc{TRACK_RULE}",
+            f"str({policy.name}/),concat(,{Var.RULE})",
+            "table",
+            RULES,
+        ),
         words("http-request", f"sc-inc-gpc0({TRACK_RULE})"),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", units, "if", *tracked, *if_found(Var.BY_GUARD)),
         words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", units, "if", *tracked, *if_found(Var.BY_GUARD)),
         words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *tracked, *suspect),
         set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *tracked, *suspect),
-        set_var(Var.PENALTY, limit(f"str({policy.name}/ban/seconds)"), *cond(bound, "le", 0), *may_be_banned(gateway)),
-        words("http-request", f"track-sc{TRACK_BAN}", f"var({client_network})", "table", BANS, "if", *if_found(Var.PENALTY)),
+        set_var(
+            Var.PENALTY,
+            limit(f"str({policy.name}/ban/seconds)"),
+            *cond(bound, "le", 0),
+            *may_be_banned(gateway),
+        ),
+        words(
+            "http-request",
+            f"track-sc{TRACK_BAN}",
+            f"var({client_network})",
+            "table",
+            BANS,
+            "if",
+            *if_found(Var.PENALTY),
+        ),
         # An operator may have set a longer ban while this request was in flight.
         set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *if_found(Var.PENALTY)),
         set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),
         words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL)),
         words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL)),
-        *(_grpc_responses() if speaks_grpc else _rpc_responses() if policy.style is errors.Style.JSON_RPC else _responses(policy.style)),
-    )  # fmt: skip
+        *(
+            _grpc_responses()
+            if speaks_grpc
+            else _rpc_responses()
+            if policy.style is errors.Style.JSON_RPC
+            else _responses(policy.style)
+        ),
+    )
 
 
 def _responses(style: errors.Style) -> tuple[Words, ...]:
@@ -150,11 +181,20 @@ def _grpc_responses() -> tuple[Words, ...]:
     """gRPC: a trailers-only response with a gRPC status."""
     codes = errors.GRPC_CODES
     response = (
-        "http-request", "return", "status", 200,
-        "hdr", "grpc-status", f"%[var({Var.CODE})]",
-        "hdr", "grpc-message", f"%[var({Var.ERROR}),url_enc]",
-        "hdr", "X-Nodegate-Rule", f"%[var({Var.RULE})]",
-    )  # fmt: skip
+        "http-request",
+        "return",
+        "status",
+        200,
+        "hdr",
+        "grpc-status",
+        f"%[var({Var.CODE})]",
+        "hdr",
+        "grpc-message",
+        f"%[var({Var.ERROR}),url_enc]",
+        "hdr",
+        "X-Nodegate-Rule",
+        f"%[var({Var.RULE})]",
+    )
     pushback = ("hdr", "grpc-retry-pushback-ms", f"%[var({Var.RETRY},1),mul(1000)]")
     return (
         set_var(Var.CODE, f"int({codes[503]})"),
@@ -179,10 +219,23 @@ def _response(style: errors.Style, status: int, text: str, *when: str) -> Words:
     after = errors.retry_after(style, f"%[var({Var.RETRY},1)]")
     retry = ("hdr", "Retry-After", after) if status in {429, 503} else ()
     return words(
-        "http-request", "return", "status", status, "content-type", "application/json",
-        "hdr", "Cache-Control", "no-store", "hdr", "X-Nodegate-Rule", f"%[var({Var.RULE})]", *retry,
-        "lf-string", text, *(("if", *when) if when else ()),
-    )  # fmt: skip
+        "http-request",
+        "return",
+        "status",
+        status,
+        "content-type",
+        "application/json",
+        "hdr",
+        "Cache-Control",
+        "no-store",
+        "hdr",
+        "X-Nodegate-Rule",
+        f"%[var({Var.RULE})]",
+        *retry,
+        "lf-string",
+        text,
+        *(("if", *when) if when else ()),
+    )
 
 
 _GATEWAY_HEADERS = "authorization,cache-control,x-api-key"
@@ -195,10 +248,23 @@ def _preflight(policy: EnforcedPolicy) -> tuple[Words, ...]:
     return (
         set_var(Var.VERDICT, "str(served)", *is_preflight),
         words(
-            "http-request", "return", "status", 204,
-            "hdr", "Access-Control-Allow-Methods", f"%[str({policy.name}/cors/methods),{lookup}]",
-            "hdr", "Access-Control-Allow-Headers", f"%[str({policy.name}/cors/headers),{lookup}],{_GATEWAY_HEADERS}",
-            "hdr", "Access-Control-Max-Age", f"%[str({policy.name}/cors/age),{lookup}]",
-            "hdr", "Vary", "Origin", "if", *is_preflight,
+            "http-request",
+            "return",
+            "status",
+            204,
+            "hdr",
+            "Access-Control-Allow-Methods",
+            f"%[str({policy.name}/cors/methods),{lookup}]",
+            "hdr",
+            "Access-Control-Allow-Headers",
+            f"%[str({policy.name}/cors/headers),{lookup}],{_GATEWAY_HEADERS}",
+            "hdr",
+            "Access-Control-Max-Age",
+            f"%[str({policy.name}/cors/age),{lookup}]",
+            "hdr",
+            "Vary",
+            "Origin",
+            "if",
+            *is_preflight,
         ),
-    )  # fmt: skip
+    )

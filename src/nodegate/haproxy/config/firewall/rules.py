@@ -161,8 +161,12 @@ def _shared_budgets(sharing: Sharing) -> tuple[Words, ...]:
             set_var(Var.SPENT, f"sc_gpc_rate(0,{tracked})"),
             *spent_elsewhere(from_guard("account"), f"table_gpc_rate(0,{table})", sharing),
             set_var(Var.SPENT, f"{from_guard('cost')},add({Var.SPENT})"),
-            set_var(Var.RULE, f"str({rule})", *cond(f"{from_guard(rule.replace('-', '_'))},sub({Var.SPENT})", "lt", 0)),
-        ]  # fmt: skip
+            set_var(
+                Var.RULE,
+                f"str({rule})",
+                *cond(f"{from_guard(rule.replace('-', '_'))},sub({Var.SPENT})", "lt", 0),
+            ),
+        ]
     return tuple(lines)
 
 
@@ -180,9 +184,16 @@ def sanitize_headers(*, forwarded: bool) -> tuple[Words, ...]:
         words("http-request", "del-header", "Upgrade", "unless", *websocket),
         words("http-request", "set-header", "Upgrade", "websocket", "if", *websocket),
         *(words("http-request", "del-header", *names) for names in forwarding),
-        words("http-request", "set-header", "Cookie", f"%[{others}]", "if", *cond(cookies, "-m", "sub", COOKIE_PREFIX)),
+        words(
+            "http-request",
+            "set-header",
+            "Cookie",
+            f"%[{others}]",
+            "if",
+            *cond(cookies, "-m", "sub", COOKIE_PREFIX),
+        ),
         words("http-request", "del-header", "Cookie", "if", *cond(cookies, "-m", "len", 0)),
-    )  # fmt: skip
+    )
 
 
 def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
@@ -190,12 +201,25 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
     rated, mine = if_found(Var.RATED), if_found(Var.PAIR)
     pair, overall = f"var({Var.PAIR})", f"var({Var.RATED})"
     lines = [
-        set_var(Var.RATED, from_guard("key"), *if_outcome(Outcome.EXTRA_RULES, Outcome.FAN_OUT), *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.RATE_LIMITS)),
+        set_var(
+            Var.RATED,
+            from_guard("key"),
+            *if_outcome(Outcome.EXTRA_RULES, Outcome.FAN_OUT),
+            *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.RATE_LIMITS),
+        ),
         set_var(Var.METHOD, from_guard("method"), *rated),
         set_var(Var.PAIR, f"{from_guard('account')},concat(|,{Var.METHOD})", *rated),
         words("http-request", f"track-sc{TRACK_RATE}", own_key(pair, sharing), "table", RATES, "if", *mine),
-        words("http-request", f"track-sc{TRACK_RATE_ALL}", own_key(overall, sharing), "table", RATES, "if", *rated),
-    ]  # fmt: skip
+        words(
+            "http-request",
+            f"track-sc{TRACK_RATE_ALL}",
+            own_key(overall, sharing),
+            "table",
+            RATES,
+            "if",
+            *rated,
+        ),
+    ]
     limits = (
         ("client_10s", 0, TRACK_RATE, "rate"),
         ("client_1m", 1, TRACK_RATE, "rate"),

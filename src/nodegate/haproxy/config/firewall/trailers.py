@@ -22,10 +22,12 @@ def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     stay open, and are exempt."""
     unsized = (
         *if_outcome(Outcome.EXTRA_RULES),
-        "!", *cond("req.hdr(content-length)", "-m", "found"),
-        "!", *cond("req.hdr(upgrade)", "-m", "found"),
+        "!",
+        *cond("req.hdr(content-length)", "-m", "found"),
+        "!",
+        *cond("req.hdr(upgrade)", "-m", "found"),
         *(("!", *if_equals(Var.POOL, *gateway.grpc)) if gateway.grpc else ()),
-    )  # fmt: skip
+    )
     parts = ("internal.htx_blk.size(first)", "req.hdrs,length", "req.body_len")
     surplus = cond(f"internal.htx.data,sub({Var.SIZE})", "gt", 0)
     return (

@@ -96,16 +96,20 @@ def _http_lines(pools: Sequence[str]) -> tuple[Words, ...]:
         set_var(Var.LEFT, f"var({Var.READY}),sub({Var.WANTED})"),
         _response(503, "if", *cond(f"var({Var.LEFT})", "lt", 0)),
         _response(200),
-    )  # fmt: skip
+    )
 
 
 def empty_get_lines() -> tuple[Words, ...]:
     """Respond to an empty `GET /` for a JSON-RPC pool, which health checks that were written for geth send. The guard
     refuses it, so these rules are in the refusals' backend and cost other requests nothing."""
     empty_get = (
-        *if_equals(Var.RULE, "http-method", "key-required"), *cond("method", "GET", "HEAD"), *cond("path", "/"),
-        *cond("req.body_size", "eq", 0), "!", *cond("req.hdr(upgrade)", "-m", "found"),
-    )  # fmt: skip
+        *if_equals(Var.RULE, "http-method", "key-required"),
+        *cond("method", "GET", "HEAD"),
+        *cond("path", "/"),
+        *cond("req.body_size", "eq", 0),
+        "!",
+        *cond("req.hdr(upgrade)", "-m", "found"),
+    )
     # The main lane's backend has the pool's name alone.
     ready = f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv"
     is_check, none_ready = if_found(Var.READY), cond(f"var({Var.READY})", "eq", 0)
@@ -114,15 +118,37 @@ def empty_get_lines() -> tuple[Words, ...]:
         set_var(Var.READY, ready, *empty_get),
         *(words("http-request", f"unset-var({name})", "if", *is_check) for name in (Var.RULE, Var.REASON)),
         set_var(Var.RULE, "str(no-node)", *none_ready),
-        words(*respond, 503, *uncached, "hdr", "X-Nodegate-Rule", "no-node", "hdr", "Retry-After", 1, "if", *none_ready),
+        words(
+            *respond,
+            503,
+            *uncached,
+            "hdr",
+            "X-Nodegate-Rule",
+            "no-node",
+            "hdr",
+            "Retry-After",
+            1,
+            "if",
+            *none_ready,
+        ),
         set_var(Var.VERDICT, "str(served)", *is_check),
         words(*respond, 200, *uncached, "if", *is_check),
-    )  # fmt: skip
+    )
 
 
 def _response(status: int, *condition: str) -> Words:
     text = f"%[var({Var.READY})] ready, %[var({Var.WANTED})] wanted"
     return words(
-        "http-request", "return", "status", status, "content-type", "text/plain",
-        "hdr", "Cache-Control", "no-store", "lf-string", text, *condition,
-    )  # fmt: skip
+        "http-request",
+        "return",
+        "status",
+        status,
+        "content-type",
+        "text/plain",
+        "hdr",
+        "Cache-Control",
+        "no-store",
+        "lf-string",
+        text,
+        *condition,
+    )

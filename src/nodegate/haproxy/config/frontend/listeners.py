@@ -58,9 +58,21 @@ def clients(gateway: GatewaySpec) -> Frontend:
 def _close_when_busy(maxconn: int) -> Words:
     """Disable keep-alive near `maxconn`: clients that wait to connect matter more than those that have their response."""
     return words(
-        "http-after-response", "set-header", "Connection", "close",
-        "if", "{", "fe_conn", "gt", int(maxconn * KEEP_ALIVE_SHARE), "}", "!{", "status", 101, "}",
-    )  # fmt: skip
+        "http-after-response",
+        "set-header",
+        "Connection",
+        "close",
+        "if",
+        "{",
+        "fe_conn",
+        "gt",
+        int(maxconn * KEEP_ALIVE_SHARE),
+        "}",
+        "!{",
+        "status",
+        101,
+        "}",
+    )
 
 
 def calls(gateway: GatewaySpec) -> Frontend:

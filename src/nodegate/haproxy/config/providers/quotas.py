@@ -107,21 +107,33 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
         set_var(Var.SPENT, "sc_get_gpc(1,1)", *metered),
         set_var(Var.SPENT, f"sc_get_gpc(0,1),add({Var.COUNTED}),sub({Var.SPENT})", *metered),
         set_var(
-            Var.REFUSAL, "str(provider-quota)", *admitted, *cond(quota, "-m", "found"),
+            Var.REFUSAL,
+            "str(provider-quota)",
+            *admitted,
+            *cond(quota, "-m", "found"),
             *cond(f"{quota},add(0),sub({Var.SPENT})", "lt", 0),
         ),
         set_var(Var.SPENT, f"sc_gpc_rate(0,1),add({Var.COUNTED})", *metered),
         set_var(
-            Var.REFUSAL, "str(provider-rate)", *admitted, *cond(_term(Term.RATE), "gt", 0),
+            Var.REFUSAL,
+            "str(provider-rate)",
+            *admitted,
+            *cond(_term(Term.RATE), "gt", 0),
             *cond(f"{_term(Term.RATE)},sub({Var.SPENT})", "lt", 0),
         ),
         # Not a cooldown, but it lets nodegate notice the rate limit.
-        words("http-request", "sc-set-gpt0(0)", f"var({Var.NOW})", "if", *if_equals(Var.REFUSAL, "provider-rate")),
+        words(
+            "http-request",
+            "sc-set-gpt0(0)",
+            f"var({Var.NOW})",
+            "if",
+            *if_equals(Var.REFUSAL, "provider-rate"),
+        ),
         *_responses("http-request", refused, has_lua=has_lua),
         words("http-request", "sc-add-gpc(0,1)", counted, "if", *metered),
         # A compressed response cannot be inspected.
         words("http-request", "del-header", "Accept-Encoding", "if", *metered),
-    )  # fmt: skip
+    )
 
 
 def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: bool) -> tuple[Words, ...]:
@@ -131,24 +143,67 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
     over, json = if_found(Var.REFUSAL), (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
     after = f"var({Var.RETRY})"
     return (
-        words("http-response", "wait-for-body", "time", "1h", "at-least", ERROR_SCAN_BYTES, "if", *cond("status", 200, 429), *json),
-        *(words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *external, *each)
-          for each in _throttling_conditions(coded, has_lua=has_lua)),
+        words(
+            "http-response",
+            "wait-for-body",
+            "time",
+            "1h",
+            "at-least",
+            ERROR_SCAN_BYTES,
+            "if",
+            *cond("status", 200, 429),
+            *json,
+        ),
+        *(
+            words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *external, *each)
+            for each in _throttling_conditions(coded, has_lua=has_lua)
+        ),
         # An HTML page instead of an API response: the endpoint is closed, or something else responds in its place.
-        words("http-response", f"set-var({Var.REFUSAL})", "str(provider-page)", "if", *if_found(Var.TERMS),
-              "!", *cond(_term(Term.POLICY), "-m", "str", NO_POLICY), *cond("res.hdr(content-type)", "-m", "beg", "text/html"),
-              *cond("status", *PAUSING_PAGE_STATUSES)),
+        words(
+            "http-response",
+            f"set-var({Var.REFUSAL})",
+            "str(provider-page)",
+            "if",
+            *if_found(Var.TERMS),
+            "!",
+            *cond(_term(Term.POLICY), "-m", "str", NO_POLICY),
+            *cond("res.hdr(content-type)", "-m", "beg", "text/html"),
+            *cond("status", *PAUSING_PAGE_STATUSES),
+        ),
         words("http-response", f"set-var({Var.RETRY})", "res.hdr(retry-after),add(0)", "if", *over),
-        words("http-response", f"set-var({Var.RETRY})", f"int({DEFAULT_COOLDOWN})", "if", *over, "!", *cond(after, "ge", MIN_COOLDOWN)),
-        words("http-response", f"set-var({Var.RETRY})", f"int({MAX_COOLDOWN})", "if", *over, *cond(after, "gt", MAX_COOLDOWN)),
+        words(
+            "http-response",
+            f"set-var({Var.RETRY})",
+            f"int({DEFAULT_COOLDOWN})",
+            "if",
+            *over,
+            "!",
+            *cond(after, "ge", MIN_COOLDOWN),
+        ),
+        words(
+            "http-response",
+            f"set-var({Var.RETRY})",
+            f"int({MAX_COOLDOWN})",
+            "if",
+            *over,
+            *cond(after, "gt", MAX_COOLDOWN),
+        ),
         words("http-response", f"set-var({Var.UNTIL})", f"date,add({Var.RETRY})", "if", *over),
         words("http-response", "sc-set-gpt0(0)", f"var({Var.UNTIL})", "if", *over),
         # Providers do not count what they refuse.
         words("http-response", "sc-add-gpc(1,1)", f"var({Var.COUNTED})", "if", *over, *if_found(Var.METER)),
         *_responses("http-response", over, has_lua=has_lua),
-        words("http-response", "track-sc2", f"var({Var.METER}),concat(|,{Var.CALLED})", "table", METHODS, "if", *if_found(Var.CALLED)),
+        words(
+            "http-response",
+            "track-sc2",
+            f"var({Var.METER}),concat(|,{Var.CALLED})",
+            "table",
+            METHODS,
+            "if",
+            *if_found(Var.CALLED),
+        ),
         words("http-response", "sc-inc-gpc(0,2)", "if", *if_found(Var.CALLED)),
-    )  # fmt: skip
+    )
 
 
 def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Iterator[Words]:
@@ -210,8 +265,27 @@ def _responses(when: str, refused: Words, *, has_lua: bool) -> tuple[Words, ...]
     )
     kind = "lf-string" if has_lua else "string"
     return tuple(
-        words(when, "return", "status", status, "content-type", "application/json", "hdr", "Cache-Control", "no-store",
-              "hdr", "Retry-After", retry_after(Style.JSON_RPC, f"%[var({Var.RETRY},1)]"),
-              "hdr", "X-Nodegate-Rule", f"%[var({Var.REFUSAL})]", kind, text, "if", *refused, *these)
+        words(
+            when,
+            "return",
+            "status",
+            status,
+            "content-type",
+            "application/json",
+            "hdr",
+            "Cache-Control",
+            "no-store",
+            "hdr",
+            "Retry-After",
+            retry_after(Style.JSON_RPC, f"%[var({Var.RETRY},1)]"),
+            "hdr",
+            "X-Nodegate-Rule",
+            f"%[var({Var.REFUSAL})]",
+            kind,
+            text,
+            "if",
+            *refused,
+            *these,
+        )
         for status, these in ((REFUSED, if_found(Var.TERMS)), (503, ()))
-    )  # fmt: skip
+    )

@@ -68,12 +68,17 @@ def hit_lines() -> tuple[Words, ...]:
     hit = ("if", *cond(f"res.hdr({HITS})", "-m", "found"))
     return (
         words("http-response", f"set-var({Var.DECISION})", f"res.fhdr({HITS}),b64dec", *hit),
-        *(words("http-response", f"sc-add-gpc(0,{each})", from_guard("cost"), *hit) for each in (TRACK_SHORT, TRACK_LONG)),
+        *(
+            words("http-response", f"sc-add-gpc(0,{each})", from_guard("cost"), *hit)
+            for each in (TRACK_SHORT, TRACK_LONG)
+        ),
         words("http-response", f"track-sc{TRACK_METHOD}", from_guard("key"), "table", METHODS, *hit),
         words("http-response", f"sc-inc-gpc(0,{TRACK_METHOD})", *hit),
-        words("http-response", "lua.nodegate_unfinalized", "if", *cond(f"res.hdr({UNFINALIZED})", "-m", "found")),
+        words(
+            "http-response", "lua.nodegate_unfinalized", "if", *cond(f"res.hdr({UNFINALIZED})", "-m", "found")
+        ),
         *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED, SOURCE)),
-    )  # fmt: skip
+    )
 
 
 def report_lines() -> tuple[Words, ...]:

@@ -102,10 +102,26 @@ def authentication_lines(services: Services, fabio: FabioSettings) -> tuple[Word
     return (
         set_var(Var.AUTH, treatment_of("auth"), *if_found(Var.TREATMENT)),
         *(
-            words("http-request", "auth", "realm", scheme.realm or name, "if",
-                  *if_equals(Var.AUTH, name), "!", *cond(f"http_auth({auth_name(name)})"), *others.get(name, ()))
+            words(
+                "http-request",
+                "auth",
+                "realm",
+                scheme.realm or name,
+                "if",
+                *if_equals(Var.AUTH, name),
+                "!",
+                *cond(f"http_auth({auth_name(name)})"),
+                *others.get(name, ()),
+            )
             for name, scheme in sorted(fabio.auth.items())
         ),
-        words("http-request", "deny", "deny_status", 401, "if", *if_found(Var.AUTH),
-              *(word for name in sorted(fabio.auth) for word in ("!", *if_equals(Var.AUTH, name)))),
-    )  # fmt: skip
+        words(
+            "http-request",
+            "deny",
+            "deny_status",
+            401,
+            "if",
+            *if_found(Var.AUTH),
+            *(word for name in sorted(fabio.auth) for word in ("!", *if_equals(Var.AUTH, name))),
+        ),
+    )

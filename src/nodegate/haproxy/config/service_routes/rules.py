@@ -53,17 +53,26 @@ def path_lines() -> tuple[Words, ...]:
     doubled, dots = cond("path", "-m", "sub", "//"), cond("path", "-m", "sub", "/.")
     encoded = (*cond("path", "-m", "sub", "%"), *cond("path,url_dec", "-m", "sub", "//"))
     return (
-        set_var(Var.RAW_PATH, "path,regsub(^//+,/)", *doubled, *cond("path", "-m", "reg", "[^/]//"), "!", *dots),
+        set_var(
+            Var.RAW_PATH, "path,regsub(^//+,/)", *doubled, *cond("path", "-m", "reg", "[^/]//"), "!", *dots
+        ),
         words("http-request", "normalize-uri", "path-merge-slashes", "if", *doubled),
         words("http-request", "normalize-uri", "path-strip-dot", "if", *dots),
-        words("http-request", "normalize-uri", "path-strip-dotdot", "full", "if", *cond("path", "-m", "sub", "/..")),
+        words(
+            "http-request",
+            "normalize-uri",
+            "path-strip-dotdot",
+            "full",
+            "if",
+            *cond("path", "-m", "sub", "/.."),
+        ),
         _refused(*cond("path", "-m", "sub", "%"), *cond("path,url_dec", "-m", "reg", dotted)),
         _refused(*cond("path", "-m", "sub", "%00")),
         _refused(*cond("req.hdr(host)", "-m", "sub", "/")),
         set_var(Var.DECODED, "path,url_dec"),
         set_var(Var.RAW_PATH, "path", *unless_found(Var.RAW_PATH), *encoded),
         set_var(Var.DECODED, f"var({Var.DECODED}),regsub(//+,/,g)", *if_found(Var.RAW_PATH)),
-    )  # fmt: skip
+    )
 
 
 def declared_lookups(path: str) -> tuple[Words, ...]:
@@ -102,14 +111,24 @@ def treatment_lines(services: Services, settings: Settings) -> tuple[Words, ...]
         *(access.access_lines() if services.guarded else ()),
         *access.authentication_lines(services, settings.fabio),
         # Return the redirect, or continue with the new path.
-        set_var_fmt(Var.QUERY, "?%[query]", *cond(treatment_of("query"), "-m", "found"), *cond("query", "-m", "found")),
+        set_var_fmt(
+            Var.QUERY, "?%[query]", *cond(treatment_of("query"), "-m", "found"), *cond("query", "-m", "found")
+        ),
         *(
-            words("http-request", "redirect", "location", f"%[var({Var.LOCATION})]%[var({Var.QUERY})]", "code", code,
-                  "if", *cond(f"var({Var.REDIRECT})", "eq", code))
+            words(
+                "http-request",
+                "redirect",
+                "location",
+                f"%[var({Var.LOCATION})]%[var({Var.QUERY})]",
+                "code",
+                code,
+                "if",
+                *cond(f"var({Var.REDIRECT})", "eq", code),
+            )
             for code in (301, 302, 303, 307, 308)
         ),
         words("http-request", "set-path", f"%[var({Var.NEW_PATH})]", "if", *if_found(Var.TREATMENT)),
-    )  # fmt: skip
+    )
 
 
 def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
@@ -129,13 +148,23 @@ def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         # As in Fabio, `Forwarded` has ws or wss for a WebSocket. X-Forwarded-Proto has only http or https.
         set_var(Var.SCHEME, f"var({Var.PROTO})"),
         set_var(Var.SCHEME, gateway.by_scheme("wss", "ws"), *socket, *own),
-        *_forwarded_header("Forwarded", f"for=%[var({gateway.client})]; {element}", "%[req.fhdr(forwarded)]; by=%[dst]; httpproto=http/%[req.ver]", trusted),
+        *_forwarded_header(
+            "Forwarded",
+            f"for=%[var({gateway.client})]; {element}",
+            "%[req.fhdr(forwarded)]; by=%[dst]; httpproto=http/%[req.ver]",
+            trusted,
+        ),
         *_forwarded_header("X-Real-IP", f"%[var({gateway.client})]", "", trusted),
-        *_forwarded_header("X-Forwarded-For", f"%[var({gateway.client})]", f"%[req.fhdr(x-forwarded-for)], %[var({gateway.client})]", trusted),
+        *_forwarded_header(
+            "X-Forwarded-For",
+            f"%[var({gateway.client})]",
+            f"%[req.fhdr(x-forwarded-for)], %[var({gateway.client})]",
+            trusted,
+        ),
         *_forwarded_header("X-Forwarded-Host", "%[req.hdr(host)]", "", trusted),
         words("http-request", "set-header", "X-Forwarded-Proto", f"%[var({Var.PROTO})]"),
         *_forwarded_header("X-Forwarded-Port", port, "", trusted),
-    ]  # fmt: skip
+    ]
     if gateway.settings.gateway.tls_listen:  # a plain connection has no TLS version
         lines.append(words("http-request", "replace-header", "Forwarded", "^(.*); tlsver=-?$", r"\1"))
     untrusted = ("!", *if_found(Var.TRUSTED)) if trusted else ()
@@ -143,10 +172,19 @@ def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     lines.append(words("http-request", "set-header", "X-Forwarded-Port", f"%[{sent}]", "if", *has_port))
     if services.treated:
         lines += [
-            words("http-request", "set-header", "X-Forwarded-Prefix", f"%[{treatment_of('strip')}]", "if", *if_found(Var.STRIP)),
+            words(
+                "http-request",
+                "set-header",
+                "X-Forwarded-Prefix",
+                f"%[{treatment_of('strip')}]",
+                "if",
+                *if_found(Var.STRIP),
+            ),
             set_var(Var.TO_HOST, treatment_of("host"), *if_found(Var.TREATMENT)),
-            words("http-request", "set-header", "Host", f"%[var({Var.TO_HOST})]", "if", *if_found(Var.TO_HOST)),
-        ]  # fmt: skip
+            words(
+                "http-request", "set-header", "Host", f"%[var({Var.TO_HOST})]", "if", *if_found(Var.TO_HOST)
+            ),
+        ]
     return tuple(lines)
 
 

@@ -43,9 +43,12 @@ class AppriseChannel(Channel):
         title, _, text = as_text(document).partition("\n")
         resolved = document["status"] == "resolved"
         result = await apprise.async_notify(
-            title=title, body=text.strip() or title, body_format="text", timeout=self.settings.timeout,
+            title=title,
+            body=text.strip() or title,
+            body_format="text",
+            timeout=self.settings.timeout,
             notify_type="success" if resolved else _TYPES[document["severity"]],
-        )  # fmt: skip
+        )
         if not result:
             message = "; ".join(entry.message for entry in result.logs()) or "the service did not accept it"
             raise Unavailable(on_one_line(Redactor(known=with_url_parts((url,)))(message))[:300])

@@ -40,10 +40,13 @@ class EmailChannel(Channel):
             if to in done:
                 continue
             message = compose_mail(
-                sender=self.mail.sender, to=to, subject=document["title"], text=as_text(document),
+                sender=self.mail.sender,
+                to=to,
+                subject=document["title"],
+                text=as_text(document),
                 name=f"nodegate on {document['gateway']}",
                 headers={"X-Nodegate-Rule": document["rule"], "X-Nodegate-Severity": document["severity"]},
-            )  # fmt: skip
+            )
             try:
                 await send(message, self.mail)
             except Refused as error:

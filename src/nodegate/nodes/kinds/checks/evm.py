@@ -51,8 +51,11 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
         each.block.height: each.block.hash for each in (*samples.values(), latest, safe, finalized) if each
     }
     return BlockReport(
-        hashes=hashes, samples=samples, safe=safe.block if safe else None, finalized=finalized.block if finalized else None
-    )  # fmt: skip
+        hashes=hashes,
+        samples=samples,
+        safe=safe.block if safe else None,
+        finalized=finalized.block if finalized else None,
+    )
 
 
 def sample_of(block: Any) -> BlockSample | None:

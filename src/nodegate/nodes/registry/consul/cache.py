@@ -148,4 +148,4 @@ def _parse_cache(document: Any, confirmed: float) -> CachedInventory:
         lost=frozenset(map(str, document.get("lost", ()))),
         lost_instances=frozenset((str(node), str(name)) for node, name in document.get("lost_instances", ())),
         origin=tuple(map(str, document.get("origin", ()))),
-    )  # fmt: skip
+    )

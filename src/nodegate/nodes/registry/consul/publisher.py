@@ -166,10 +166,11 @@ class Publisher:
                 one.node, adapters().get(one.node.kind), self._settings.registry, self._settings.probe
             )
             for one in self._registry.stored.values()
-            if one.agent == self._registry.agent and one.node.source is Source.REGISTRY
+            if one.agent == self._registry.agent
+            and one.node.source is Source.REGISTRY
             and one.node.intent is not Intent.REMOVE
             and one.node.key is None  # consumers of the catalogue could not use it without the key
-        }  # fmt: skip
+        }
 
     def _is_own(self, service: Mapping[str, Any]) -> bool:
         """True if nodegate registered the service: for a record, or as an alias of this gateway."""

@@ -59,9 +59,12 @@ class ConsulRegistry:
         self._records = RecordKeys(client, clock, datacenter=settings.datacenter, copy_file=copy_file)
         self.shared = self._records.shared
         damper = Damper(
-            client, share=settings.max_vanish, hold=Seconds(settings.vanish_hold),
-            counts=lambda instance: is_node(instance, fabio), intact=self._records.intact,
-        )  # fmt: skip
+            client,
+            share=settings.max_vanish,
+            hold=Seconds(settings.vanish_hold),
+            counts=lambda instance: is_node(instance, fabio),
+            intact=self._records.intact,
+        )
         self._watch = CatalogWatch(client, clock, _service_filter(settings.services), damper)
         self._cache = CacheWriter(cache_file, clock)
         self._budget = CpuBudget()
@@ -245,10 +248,14 @@ class ConsulRegistry:
 
     def _to_cache(self, catalog: Catalog, inventory: Inventory) -> CachedInventory:
         return CachedInventory(
-            store=self._records.store, index=inventory.index, read_at=inventory.read_at,
-            entries=self._records.entries, instances=catalog.instances,
-            lost_instances=self._watch.damper.lost, origin=self.client.addresses,
-        )  # fmt: skip
+            store=self._records.store,
+            index=inventory.index,
+            read_at=inventory.read_at,
+            entries=self._records.entries,
+            instances=catalog.instances,
+            lost_instances=self._watch.damper.lost,
+            origin=self.client.addresses,
+        )
 
     def _assemble(self, catalog: Catalog) -> Inventory:
         found = assemble(self._records.records, catalog.instances, self._fabio, self._assembly_cache)
@@ -259,10 +266,13 @@ class ConsulRegistry:
         services = (node_id for node_id, key in found.instance_keys.items() if key in self._watch.damper.lost)
         store = f"Consul at {self.client.current}"
         return Inventory(
-            nodes=found.nodes, index=1, read_at=catalog.read_at, routes=found.routes,
+            nodes=found.nodes,
+            index=1,
+            read_at=catalog.read_at,
+            routes=found.routes,
             loss=joined(describe_loss(self.shared, store), loss_of(services, f"{store} has lost data")),
             faults=(*found.faults, *self._watch.notes, *self.extra_errors()),
-        )  # fmt: skip
+        )
 
     def _nodes(self) -> tuple[Node, ...]:
         return self._last.nodes if self._last is not None else ()

@@ -75,8 +75,11 @@ def _meta(node: Node, scheme: str, path: str) -> dict[str, str]:
     }
     meta = {
         **{key: text for key, text in options.items() if _fits(key, text)},
-        RECORD_META_KEY: node.id, f"{META_PREFIX}kind": node.kind, f"{META_PREFIX}pool": node.pool, f"{META_PREFIX}scheme": scheme,
-    }  # fmt: skip
+        RECORD_META_KEY: node.id,
+        f"{META_PREFIX}kind": node.kind,
+        f"{META_PREFIX}pool": node.pool,
+        f"{META_PREFIX}scheme": scheme,
+    }
     if path:
         meta[f"{META_PREFIX}path"] = path[:MAX_META_CHARS]
     return dict(sorted(meta.items())[:60])
@@ -102,11 +105,20 @@ def _check(
             "Name": "nodegate check",
             "Timeout": f"{probe.timeout + SCRIPT_STARTUP_SECONDS:g}s",
             "Args": [
-                *settings.check_command, node.url, "--kind", node.kind, "--timeout", f"{probe.timeout:g}",
+                *settings.check_command,
+                node.url,
+                "--kind",
+                node.kind,
+                "--timeout",
+                f"{probe.timeout:g}",
                 *(() if node.tls_verify else ("--insecure",)),
-                *(word for key, value in sorted(node.options.items()) for word in ("-o", f"{key}={_option_text(value)}")),
+                *(
+                    word
+                    for key, value in sorted(node.options.items())
+                    for word in ("-o", f"{key}={_option_text(value)}")
+                ),
             ],
-        }  # fmt: skip
+        }
     request = None if adapter is None else single_question(adapter, node)
     if settings.check == "none" or request is None:
         return None
@@ -136,9 +148,13 @@ def health_check(service: str, health: NodeHealth | None, settings: RegistrySett
     """The body of `/v1/agent/check/register` for the TTL check of the service with this id."""
     status, output = health_status(health)
     return {
-        "ID": f"{HEALTH_CHECK_PREFIX}{service}", "Name": "nodegate's verdict", "ServiceID": service, "Status": status,
-        "Notes": output, "TTL": f"{settings.verdict_ttl:g}s",
-    }  # fmt: skip
+        "ID": f"{HEALTH_CHECK_PREFIX}{service}",
+        "Name": "nodegate's verdict",
+        "ServiceID": service,
+        "Status": status,
+        "Notes": output,
+        "TTL": f"{settings.verdict_ttl:g}s",
+    }
 
 
 def health_status(health: NodeHealth | None) -> tuple[str, str]:
@@ -172,9 +188,14 @@ def alias_definitions(
             )
         else:
             key, own = f"{name}-{gateway}", f"{cluster.service}-{gateway}"
-            documents[key] = with_digest({
-                "ID": key, "Name": name, "Port": split_host_port(settings.gateway.listen[0])[1], "Meta": {ALIAS_META_KEY: gateway},
-                "Checks": [{"CheckID": f"{key}:alias", "Name": "the gateway lives", "AliasService": own}],
-                **({} if cluster.address is None else {"Address": cluster.address}),
-            })  # fmt: skip
+            documents[key] = with_digest(
+                {
+                    "ID": key,
+                    "Name": name,
+                    "Port": split_host_port(settings.gateway.listen[0])[1],
+                    "Meta": {ALIAS_META_KEY: gateway},
+                    "Checks": [{"CheckID": f"{key}:alias", "Name": "the gateway lives", "AliasService": own}],
+                    **({} if cluster.address is None else {"Address": cluster.address}),
+                }
+            )
     return documents, errors

@@ -47,7 +47,7 @@ _TABLES = """
 # "nodg". FULL: an acknowledged intent ("drained") must survive a power cut. Our writes hold the lock for milliseconds.
 _FORM = DatabaseSpec(
     name="registry", application=0x6E6F6467, schema=SCHEMA, tables=_TABLES, synchronous="FULL", busy=2.0
-)  # fmt: skip
+)
 
 _Fingerprint = tuple[int, int, int, int]
 

@@ -120,9 +120,12 @@ def to_json(contents: Contents) -> bytes:
         except UnicodeDecodeError:
             keys[key] = [entry.version, "base64", b64encode(entry.value).decode()]
     document = {
-        "format": FORMAT, "index": contents.index, "keys": keys, "migration": contents.migration,
+        "format": FORMAT,
+        "index": contents.index,
+        "keys": keys,
+        "migration": contents.migration,
         "tombstones": contents.tombstones,
-    }  # fmt: skip
+    }
     return json.dumps(document, separators=(",", ":")).encode()
 
 

@@ -30,12 +30,16 @@ class KubernetesKeys:
         self._settings, self._clock = settings, system_clock(clock)
         self.shards = {
             part: Shard(
-                self.api, namespace=self.namespace, cluster=self.cluster, resource=group.resource, part=part,
+                self.api,
+                namespace=self.namespace,
+                cluster=self.cluster,
+                resource=group.resource,
+                part=part,
                 changed=self._notify,
             )
             for group in GROUPS
             for part in group.shards
-        }  # fmt: skip
+        }
         self._api: Api | None = None
         self._connecting, self._connection = asyncio.Lock(), AsyncExitStack()
         self._watches: dict[str, asyncio.Task[None]] = {}

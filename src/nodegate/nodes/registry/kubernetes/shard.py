@@ -53,9 +53,15 @@ class Shard:
     All methods raise Unavailable, and Refused for a missing permission."""
 
     def __init__(
-        self, api: Callable[[], Awaitable[Api]], *, namespace: str, cluster: str, resource: Resource, part: str,
+        self,
+        api: Callable[[], Awaitable[Api]],
+        *,
+        namespace: str,
+        cluster: str,
+        resource: Resource,
+        part: str,
         changed: Callable[[], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._api, self._changed = api, changed
         self._name, self._labels = object_name(cluster, part), {CLUSTER_LABEL: cluster}
         self._kind, self._field = ("Secret", "data") if resource == "secrets" else ("ConfigMap", "binaryData")

@@ -45,9 +45,14 @@ def conflicts(node: Node, inventory: Inventory, settings: Settings, *, file: str
 def endpoint_key(node: Node) -> Hashable:
     """The key under which two ids are the same node. A different API key, or headers, may mean another account."""
     return (
-        node.pool, url_host_port(node.url), url_path(node.url).rstrip("/"), node.url.partition("?")[2], node.address,
-        node.secret.value or node.key, frozenset(node.headers.items()),
-    )  # fmt: skip
+        node.pool,
+        url_host_port(node.url),
+        url_path(node.url).rstrip("/"),
+        node.url.partition("?")[2],
+        node.address,
+        node.secret.value or node.key,
+        frozenset(node.headers.items()),
+    )
 
 
 def ids_by_endpoint(nodes: Iterable[Node]) -> dict[Hashable, list[str]]:
@@ -93,11 +98,15 @@ def enforce_pool_kinds(
     for pool in mixed:
         ranks = {
             (
-                (pool, kind, Source.FILE) not in owned, kind not in known, kind != before.get(pool),
-                (pool, kind, Source.REGISTRY) not in owned, -count, kind,
+                (pool, kind, Source.FILE) not in owned,
+                kind not in known,
+                kind != before.get(pool),
+                (pool, kind, Source.REGISTRY) not in owned,
+                -count,
+                kind,
             ): kind
             for kind, count in seen[pool].items()
-        }  # fmt: skip
+        }
         kinds[pool] = settings.pool(pool).kind or ranks[min(ranks)]
     mismatched = [
         node for node in inventory.nodes if node.kind != kinds[node.pool] and node.intent is not Intent.REMOVE

@@ -119,10 +119,15 @@ def _finding(group: UnansweredGroup, cause: Cause) -> CaptureFinding:
         "{see}", f"see policy rule {cause.rule} ({cause.key} of policy {cause.kind})"
     )
     return CaptureFinding(
-        cause=cause.name, command=group.command, count=group.count, shortest=group.shortest,
-        longest=group.longest, rule=cause.rule, key=cause.key,
+        cause=cause.name,
+        command=group.command,
+        count=group.count,
+        shortest=group.shortest,
+        longest=group.longest,
+        rule=cause.rule,
+        key=cause.key,
         text=f"{group.count:,} {group.command}{reference} unanswered for > {span(group.shortest)}{summary}; {advice}",
-    )  # fmt: skip
+    )
 
 
 def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:

@@ -101,9 +101,12 @@ class Conversation:
             )
             if side == "server":
                 parser = ResponseParser(
-                    synchronised=synchronised, loss=self._lossy, began=self._on_response, ended=self._on_response_end,
+                    synchronised=synchronised,
+                    loss=self._lossy,
+                    began=self._on_response,
+                    ended=self._on_response_end,
                     next_is_head=lambda: bool(self.open) and self.open[0].head,
-                )  # fmt: skip
+                )
             self._streams[side] = Stream(parser, start)
         return self._streams[side]
 
@@ -112,9 +115,15 @@ class Conversation:
 
     def _on_request(self, method: str, target: bytes, body: bytes, size: int, mark: int, time: float) -> None:
         request = Request(
-            began=time, client=self._client, commands=commands_of(method, target, body), size=size, mark=mark,
-            head=method == "HEAD", excerpt=body[: MAX_EXCERPT * 4], reference=has_reference(body),
-        )  # fmt: skip
+            began=time,
+            client=self._client,
+            commands=commands_of(method, target, body),
+            size=size,
+            mark=mark,
+            head=method == "HEAD",
+            excerpt=body[: MAX_EXCERPT * 4],
+            reference=has_reference(body),
+        )
         self._book.record_request(request)
         while self._early and self._early[0][0] < mark:
             self._early.popleft()

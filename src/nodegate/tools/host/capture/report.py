@@ -131,7 +131,7 @@ def report_of(
         oldest=tuple(_single(item) for item in sorted(stats.given_up, reverse=True)[:top]),
         findings=findings_of(list(stats.silent.values()), stats.commands),
         notes=_notes(analysis, dropped, damage),
-    )  # fmt: skip
+    )
 
 
 def _row(command: str, tally: Tally) -> Row:
@@ -190,5 +190,5 @@ def _notes(analysis: Analysis, dropped: int, damage: str | None) -> tuple[str, .
             f"more than {MAX_CLIENTS:,} clients: the list of clients lacks those that came later",
         ),
         (stats.forgotten > 0, f"{stats.forgotten:,} requests were forgotten: too many connections at once"),
-    )  # fmt: skip
+    )
     return tuple(text for holds, text in notes if holds)

@@ -41,9 +41,11 @@ def next_requests(kind: str, responses: Sequence[Answer]) -> tuple[Question, ...
 
 def as_json(request: Question) -> dict[str, object]:
     return {
-        "method": request.method, "path": request.path, "headers": dict(request.headers),
+        "method": request.method,
+        "path": request.path,
+        "headers": dict(request.headers),
         "body": request.body.decode(),
-    }  # fmt: skip
+    }
 
 
 def first_requests() -> dict[str, dict[str, object]]:

@@ -100,9 +100,19 @@ async def offered_methods(host: Host) -> list[str]:
     """The SSH daemon's authentication methods, read from its rejection of a keyless login. Raises Unavailable."""
     target = Host(name="127.0.0.1") if host.is_local else host
     command = target.ssh(
-        "-o", "PreferredAuthentications=none", "-o", "PubkeyAuthentication=no", "-o", "StrictHostKeyChecking=no",
-        "-o", "UserKnownHostsFile=/dev/null", "-o", "ControlPath=none", "-o", "LogLevel=ERROR",
-    )  # fmt: skip
+        "-o",
+        "PreferredAuthentications=none",
+        "-o",
+        "PubkeyAuthentication=no",
+        "-o",
+        "StrictHostKeyChecking=no",
+        "-o",
+        "UserKnownHostsFile=/dev/null",
+        "-o",
+        "ControlPath=none",
+        "-o",
+        "LogLevel=ERROR",
+    )
     _, _, errors = await _run([*command, "true"], b"", CONNECT_TIMEOUT + 5.0, host.name)
     _, denied, methods = errors.rpartition("Permission denied (")
     if not denied:

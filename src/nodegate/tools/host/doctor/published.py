@@ -29,12 +29,16 @@ class Published:
 
 def published_ports(ruleset: Ruleset) -> list[Published]:
     """All published ports, except those on loopback addresses."""
-    return sorted({
-        port
-        for key, rules in ruleset.rules.items() if ruleset.chains.get(key, {}).get("hook") != "output"
-        for rule in rules if any("dnat" in item or (item.get("xt") or {}).get("name") == "DNAT" for item in rule)
-        for port in _ports(rule)
-    })  # fmt: skip
+    return sorted(
+        {
+            port
+            for key, rules in ruleset.rules.items()
+            if ruleset.chains.get(key, {}).get("hook") != "output"
+            for rule in rules
+            if any("dnat" in item or (item.get("xt") or {}).get("name") == "DNAT" for item in rule)
+            for port in _ports(rule)
+        }
+    )
 
 
 def _ports(rule: list[Mapping[str, Any]]) -> Iterator[Published]:

@@ -57,10 +57,15 @@ def json_document(audits: Sequence[Audit], expired: Sequence[Fault]) -> dict[str
 
 def _result(result: Result) -> dict[str, Any]:
     return {
-        "rule": result.rule.id, "severity": result.rule.severity.value, "state": result.state.value,
-        "title": result.rule.title, "reason": result.text, "why": result.rule.why, "mend": result.rule.mend,
+        "rule": result.rule.id,
+        "severity": result.rule.severity.value,
+        "state": result.state.value,
+        "title": result.rule.title,
+        "reason": result.text,
+        "why": result.rule.why,
+        "mend": result.rule.mend,
         "silenced": result.silenced,
-    }  # fmt: skip
+    }
 
 
 def sarif_document(audits: Sequence[Audit], *, version: str) -> dict[str, Any]:
@@ -77,14 +82,22 @@ def sarif_document(audits: Sequence[Audit], *, version: str) -> dict[str, Any]:
         "version": "2.1.0",
         "runs": [
             {
-                "tool": {"driver": {"name": "nodegate doctor", "version": version, "rules": [_sarif_rule(rule) for rule in RULES]}},
+                "tool": {
+                    "driver": {
+                        "name": "nodegate doctor",
+                        "version": version,
+                        "rules": [_sarif_rule(rule) for rule in RULES],
+                    }
+                },
                 "invocations": [invocation],
                 "results": [
-                    _sarif_result(audit.host, result, index[result.rule.id]) for audit in audits for result in audit.results
+                    _sarif_result(audit.host, result, index[result.rule.id])
+                    for audit in audits
+                    for result in audit.results
                 ],
             }
         ],
-    }  # fmt: skip
+    }
 
 
 def _sarif_rule(rule: Rule) -> dict[str, Any]:

@@ -121,9 +121,12 @@ async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapp
         unknown = {"unknown": f"nothing could be seen from outside: {error}"}
         return {"outside": unknown, "exposed": unknown}
     statuses = {
-        str(port): found[0][0] if isinstance(found[0], list) else str(found[0])  # a status or an error message
-        for port, found in responses.items() if found
-    }  # fmt: skip
+        str(port): found[0][0]
+        if isinstance(found[0], list)
+        else str(found[0])  # a status or an error message
+        for port, found in responses.items()
+        if found
+    }
     name = "this machine" if prober.is_local else prober.name
     return {
         "outside": {"value": {"name": name, "ports": states, "answers": statuses}},
@@ -162,9 +165,10 @@ async def _exposed(responses: Mapping[int, Sequence[Any]], kind: str) -> dict[st
     """The commands that any open port accepts. Raises NodegateError if that is inconclusive."""
     commands = [
         command
-        for port, found in responses.items() if has_exposure_check(kind)
+        for port, found in responses.items()
+        if has_exposure_check(kind)
         for command in exposed(kind, tuple(_parse_response(item, port) for item in found))
-    ]  # fmt: skip
+    ]
     return {"asked": list(responses), "commands": list(dict.fromkeys(commands))}
 
 

@@ -203,8 +203,11 @@ def vrrp_address(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if not state["addresses"]:
         return None
     holders = facts.get("vrrp_holders")
-    wrong = [f"{address} is held by {format_list(hosts) or 'nobody'}" for address, hosts in holders.items()
-             if address in state["addresses"] and len(hosts) != 1]  # fmt: skip
+    wrong = [
+        f"{address} is held by {format_list(hosts) or 'nobody'}"
+        for address, hosts in holders.items()
+        if address in state["addresses"] and len(hosts) != 1
+    ]
     return bad(format_list(wrong)) if wrong else good(f"{format_list(state['addresses'])}: one holder")
 
 

@@ -48,9 +48,15 @@ def parse_ufw(text: str) -> Ufw | None:
     default = re.search(r"^Default: (\w+) \(incoming\)", text, re.MULTILINE)
     rows = (_UFW.match(line.rstrip()) for line in text.splitlines())
     return Ufw(
-        default=_DEFAULTS.get(default.group(1), FirewallAction.UNKNOWN) if default else FirewallAction.UNKNOWN,
-        rules=tuple((row["to"], _UFW_ACTIONS[row["action"]], row["source"]) for row in rows if row and " OUT" not in row.group()),
-    )  # fmt: skip
+        default=_DEFAULTS.get(default.group(1), FirewallAction.UNKNOWN)
+        if default
+        else FirewallAction.UNKNOWN,
+        rules=tuple(
+            (row["to"], _UFW_ACTIONS[row["action"]], row["source"])
+            for row in rows
+            if row and " OUT" not in row.group()
+        ),
+    )
 
 
 def _ufw_port(to: str, packet: Packet) -> bool:

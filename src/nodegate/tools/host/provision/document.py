@@ -57,17 +57,21 @@ Argument = Annotated[str, Field(min_length=1), _LINE]
 Network = Annotated[str, _is("an address or a network such as 192.0.2.0/24", ip_network)]
 RemotePath = Annotated[str, _matching(_PATH + r"/[A-Za-z0-9._/+@-]+", "an absolute path without spaces")]
 Below = Annotated[
-    str, _matching(_PATH + r"[A-Za-z0-9._+@-][A-Za-z0-9._/+@-]*", "a file's name below the node's data directory")
-]  # fmt: skip
+    str,
+    _matching(_PATH + r"[A-Za-z0-9._+@-][A-Za-z0-9._/+@-]*", "a file's name below the node's data directory"),
+]
 Variable = Annotated[str, _matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable's name")]
 Package = Annotated[str, _matching(r"[a-z0-9][a-z0-9+.-]+", "a Debian package's name")]
 PEER_ID = "/p2p/"
 """Occurs only in HORNET peer addresses."""
 Neighbour = Annotated[
-    str, _matching(r"(tcp|udp)://(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+):[0-9]{1,5}"
-                   r"|/(ip4|ip6|dns|dns4|dns6)/[0-9A-Za-z.:-]+/tcp/[0-9]{1,5}/p2p/[0-9A-Za-z]+",
-                   "a neighbour such as tcp://192.0.2.20:15600, or /dns/peer.example.org/tcp/15600/p2p/12D3… for HORNET")
-]  # fmt: skip
+    str,
+    _matching(
+        r"(tcp|udp)://(\[[0-9a-fA-F:]+\]|[A-Za-z0-9.-]+):[0-9]{1,5}"
+        r"|/(ip4|ip6|dns|dns4|dns6)/[0-9A-Za-z.:-]+/tcp/[0-9]{1,5}/p2p/[0-9A-Za-z]+",
+        "a neighbour such as tcp://192.0.2.20:15600, or /dns/peer.example.org/tcp/15600/p2p/12D3… for HORNET",
+    ),
+]
 
 
 class Ssh(Section):
@@ -116,9 +120,9 @@ class System(Section):
     may reboot the host; None: never."""
 
     upgrades: bool = True
-    reboot: Annotated[str, _matching(r"([01][0-9]|2[0-3]):[0-5][0-9]", "a time such as 04:30")] | None = None  # fmt: skip
+    reboot: Annotated[str, _matching(r"([01][0-9]|2[0-3]):[0-5][0-9]", "a time such as 04:30")] | None = None
     time_servers: tuple[Annotated[str, _matching(_HOST, "a server's name")], ...] = ()
-    journal: Annotated[str, _matching(_SIZE, "a size such as 500M")] = WANTED.journal_max_use  # fmt: skip
+    journal: Annotated[str, _matching(_SIZE, "a size such as 500M")] = WANTED.journal_max_use
 
 
 class Node(Section):

@@ -80,10 +80,14 @@ class HostReport:
 
     def document(self) -> dict[str, Any]:
         return {
-            "host": self.name, "outcome": self.outcome.value, "changed": len(self.changes),
-            "changes": self.changes, "diffs": self.diffs, "message": self.message,
+            "host": self.name,
+            "outcome": self.outcome.value,
+            "changed": len(self.changes),
+            "changes": self.changes,
+            "diffs": self.diffs,
+            "message": self.message,
             "login": self.login,
-        }  # fmt: skip
+        }
 
 
 class Progress:

@@ -98,10 +98,14 @@ def read_inputs(source: FleetFile, folder: Path) -> Inputs:
     if gateway is not None and gateway.own_extras is not None:
         uploads[OWN] = _upload(own_wheel(folder, releases=source.folder))
     return Inputs(
-        keys=tuple(dict.fromkeys(chain(*keys))), own_key=own, settings=settings, gossip_key=(gossip or "").strip(),
-        uploads=uploads, tor4=tuple(str(item) for item in tor if item.version == 4),
+        keys=tuple(dict.fromkeys(chain(*keys))),
+        own_key=own,
+        settings=settings,
+        gossip_key=(gossip or "").strip(),
+        uploads=uploads,
+        tor4=tuple(str(item) for item in tor if item.version == 4),
         tor6=tuple(str(item) for item in tor if item.version == 6),
-    )  # fmt: skip
+    )
 
 
 def own_key(path: Path) -> str | None:
@@ -109,8 +113,12 @@ def own_key(path: Path) -> str | None:
     with path.open("rb"):
         pass  # report a missing or unreadable file here; ssh-keygen would blame the format
     process = subprocess.run(
-        ["ssh-keygen", "-y", "-P", "", "-f", str(path)], capture_output=True, text=True, check=False, timeout=30
-    )  # fmt: skip
+        ["ssh-keygen", "-y", "-P", "", "-f", str(path)],
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=30,
+    )
     public = path.with_name(path.name + ".pub")
     if process.returncode == 0:
         text = process.stdout
@@ -136,8 +144,9 @@ def _public_keys(path: Path) -> list[str]:
         if _KEY.fullmatch(text) is None:
             message = (
                 "a key with options: remove the options (firewall.ssh_from says where SSH may come from)"
-                if _KEY.search(text) else "not a public key (a private one must never be named here)"
-            )  # fmt: skip
+                if _KEY.search(text)
+                else "not a public key (a private one must never be named here)"
+            )
             raise BadDocument.at(str(path), message, line=number)
         found.append(text)
     if not found:

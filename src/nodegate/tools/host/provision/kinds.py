@@ -34,10 +34,15 @@ class NodeKind:
     def defaults(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Fill in defaults for [node]. A `command` means that the program is already on the host."""
         return {
-            "name": self.name, "port": self.port, "fd_limit": self.fd_limit, "files": dict(self.files),
+            "name": self.name,
+            "port": self.port,
+            "fd_limit": self.fd_limit,
+            "files": dict(self.files),
             "peer_ports": [{"port": port, "protocol": protocol} for port, protocol in self.peers],
-            "grpc_port": self.grpc, **({} if given.get("command") else {"program": self.program}), **given,
-        }  # fmt: skip
+            "grpc_port": self.grpc,
+            **({} if given.get("command") else {"program": self.program}),
+            **given,
+        }
 
 
 KINDS: Mapping[str, NodeKind] = {

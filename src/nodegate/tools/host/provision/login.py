@@ -53,7 +53,7 @@ def _known(file: Path, name: str) -> list[str]:
     """The lines for a host, whose names may be hashed."""
     found = subprocess.run(
         ["ssh-keygen", "-F", name, "-f", str(file)], capture_output=True, text=True, check=False, timeout=20
-    )  # fmt: skip
+    )
     return [line for line in found.stdout.splitlines() if line and not line.startswith(("#", "@"))]
 
 

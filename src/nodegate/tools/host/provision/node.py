@@ -24,9 +24,15 @@ class Build:
         self.source, self.inputs, self.host = source, inputs, host
         packages = [*PACKAGES, *(["unattended-upgrades"] if source.fleet.system.upgrades else [])]
         self.variables: dict[str, Any] = {
-            "nodehost_packages": packages, "nodehost_users": [], "nodehost_directories": [], "nodehost_part_files": [],
-            "nodehost_uploads": [], "nodehost_part_units": [], "nodehost_node": {}, "nodehost_pip": "",
-        }  # fmt: skip
+            "nodehost_packages": packages,
+            "nodehost_users": [],
+            "nodehost_directories": [],
+            "nodehost_part_files": [],
+            "nodehost_uploads": [],
+            "nodehost_part_units": [],
+            "nodehost_node": {},
+            "nodehost_pip": "",
+        }
 
     @property
     def fleet(self) -> Fleet:
@@ -42,9 +48,15 @@ class Build:
     def upload(self, name: str, path: str, *, owner: str = "root", mode: str = "0644") -> None:
         file = self.inputs.uploads[name]
         self.add(
-            "uploads", src=str(file.path), sha256=file.sha256, text=file.text, path=path,
-            owner=owner, group=owner, mode=mode,
-        )  # fmt: skip
+            "uploads",
+            src=str(file.path),
+            sha256=file.sha256,
+            text=file.text,
+            path=path,
+            owner=owner,
+            group=owner,
+            mode=mode,
+        )
 
     def program(self, name: str, path: str, *, mode: str) -> None:
         """A file that root owns and the node runs."""
@@ -172,9 +184,19 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
     match node.kind:
         case "iri":
             return [
-                node.java, *node.java_options, "-jar", jar_path(node), "--port", str(node.port), "--api-host", host,
-                "--remote-limit-api", ", ".join(node.remote_limit), "--neighbors", "${NEIGHBORS}",
-            ]  # fmt: skip
+                node.java,
+                *node.java_options,
+                "-jar",
+                jar_path(node),
+                "--port",
+                str(node.port),
+                "--api-host",
+                host,
+                "--remote-limit-api",
+                ", ".join(node.remote_limit),
+                "--neighbors",
+                "${NEIGHBORS}",
+            ]
         case "hornet":  # Peers that are added on the host are in its peering.json, which it writes itself.
             peers = [f"--p2p.peers={','.join(neighbours)}"] if neighbours else []
             return ["--config", "config.json", f"--restAPI.bindAddress={host}:{node.port}", *peers]

@@ -109,17 +109,24 @@ def chosen(source: FleetFile, limit: Sequence[str]) -> tuple[Host, ...]:
 
 def _connection(host: Host, login: SshLogin) -> dict[str, Any]:
     return {
-        "ansible_host": host.address, "ansible_port": login.port, "ansible_user": login.user,
-        "ansible_become": login.user != "root", "ansible_python_interpreter": "/usr/bin/python3",
+        "ansible_host": host.address,
+        "ansible_port": login.port,
+        "ansible_user": login.user,
+        "ansible_become": login.user != "root",
+        "ansible_python_interpreter": "/usr/bin/python3",
         # Use one host key alias for all ports, so that a moved port is not a new host.
         "ansible_ssh_extra_args": f"-o HostKeyAlias={host.address}",
-    }  # fmt: skip
+    }
 
 
 def _play(
-    program: str, source: FleetFile, hosts: Mapping[str, Mapping[str, Any]], options: Options, progress: Progress,
+    program: str,
+    source: FleetFile,
+    hosts: Mapping[str, Mapping[str, Any]],
+    options: Options,
+    progress: Progress,
     watch: WATCH,
-) -> None:  # fmt: skip
+) -> None:
     with _workspace() as workdir:
         listing, config = workdir / "inventory.yml", workdir / "ansible.cfg"
         listing.write_text(_yaml({"all": {"hosts": hosts}}))
@@ -135,8 +142,13 @@ def _play(
         environ |= {"ANSIBLE_CONFIG": str(config), "LC_ALL": "C.UTF-8", "PYTHONUNBUFFERED": "1"}
         with (workdir / "errors").open("w") as errors:
             process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, text=True, env=environ
-            )  # fmt: skip
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                text=True,
+                env=environ,
+            )
             _follow(process, progress, watch)
         if not progress.ended:
             message = (workdir / "errors").read_text().strip()[-2000:] or "no reason given"
@@ -168,17 +180,23 @@ def _workspace() -> Iterator[Path]:
         finally:
             for master in (workdir / "c").iterdir():
                 subprocess.run(
-                    ["ssh", "-o", f"ControlPath={master}", "-O", "exit", "x"], capture_output=True, check=False, timeout=20
-                )  # fmt: skip
+                    ["ssh", "-o", f"ControlPath={master}", "-O", "exit", "x"],
+                    capture_output=True,
+                    check=False,
+                    timeout=20,
+                )
 
 
 def _configuration(source: FleetFile, workdir: Path) -> str:
     ssh = source.fleet.ssh
     options = {
-        "ControlMaster": "auto", "ControlPersist": "60s", "BatchMode": "yes",
-        "ServerAliveInterval": "5", "ServerAliveCountMax": "4",
+        "ControlMaster": "auto",
+        "ControlPersist": "60s",
+        "BatchMode": "yes",
+        "ServerAliveInterval": "5",
+        "ServerAliveCountMax": "4",
         "StrictHostKeyChecking": "accept-new" if ssh.host_keys == "accept-new" else "yes",
-    }  # fmt: skip
+    }
     if ssh.known_hosts is not None:
         options["UserKnownHostsFile"] = f'"{source.path(ssh.known_hosts)}"'
     if ssh.key is not None:
@@ -216,9 +234,13 @@ class _Dumper(yaml.SafeDumper):
 
 # Only these: Ansible reads `!unsafe "no"` as a boolean, quoted or not.
 _Dumper.add_representer(
-    str, lambda dumper, text: dumper.represent_scalar("!unsafe", text, style='"') if re.search(r"\{[{%#]", text)
-    else dumper.represent_str(text),
-)  # fmt: skip
+    str,
+    lambda dumper, text: (
+        dumper.represent_scalar("!unsafe", text, style='"')
+        if re.search(r"\{[{%#]", text)
+        else dumper.represent_str(text)
+    ),
+)
 
 
 def _yaml(document: Mapping[str, Any]) -> str:

@@ -123,10 +123,17 @@ def _add_keepalived(build: Build) -> None:
         raise build.source.fault(("gateway", "config"), message)
     group = [host for host in build.fleet.hosts if "keepalived" in build.fleet.parts(host)]
     vrrp = Vrrp(
-        addresses=table.addresses, interface=table.interface, own=_own(build.host), health=settings.gateway.health,
-        peers=[_own(host) for host in group if host is not build.host], pool=table.pool, ready=table.ready,
-        priority=max(1, PRIORITY - 10 * group.index(build.host)), router_id=table.router_id, advert=table.advert,
-    )  # fmt: skip
+        addresses=table.addresses,
+        interface=table.interface,
+        own=_own(build.host),
+        health=settings.gateway.health,
+        peers=[_own(host) for host in group if host is not build.host],
+        pool=table.pool,
+        ready=table.ready,
+        priority=max(1, PRIORITY - 10 * group.index(build.host)),
+        router_id=table.router_id,
+        advert=table.advert,
+    )
     build.variables["nodehost_packages"].append("keepalived")
     build.directory("/etc/keepalived")
     build.directory("/etc/systemd/system/keepalived.service.d")
@@ -139,9 +146,14 @@ def _add_consul(build: Build) -> None:
     assert table is not None
     tls = "/etc/consul.d/tls"
     agent = ConsulHost(
-        node=build.host.name.replace(".", "-"), bind=_own(build.host), join=table.join, key=build.inputs.gossip_key,
-        datacenter=table.datacenter, tls=tls if table.ca else None, modern=table.modern,
-    )  # fmt: skip
+        node=build.host.name.replace(".", "-"),
+        bind=_own(build.host),
+        join=table.join,
+        key=build.inputs.gossip_key,
+        datacenter=table.datacenter,
+        tls=tls if table.ca else None,
+        modern=table.modern,
+    )
     build.add("users", name="consul", home="/var/lib/consul", comment="Consul agent")
     build.directory("/var/lib/consul", owner="consul", mode="0700")
     build.directory("/etc/consul.d", owner="consul", mode="0750")

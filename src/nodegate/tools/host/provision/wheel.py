@@ -62,8 +62,10 @@ def _package_files() -> dict[str, bytes]:
     return {
         f"nodegate/{path.relative_to(package).as_posix()}": path.read_bytes()
         for path in sorted(package.rglob("*"))
-        if path.is_file() and "__pycache__" not in path.parts and (path.suffix != ".so" or path == library.FILE)
-    }  # fmt: skip
+        if path.is_file()
+        and "__pycache__" not in path.parts
+        and (path.suffix != ".so" or path == library.FILE)
+    }
 
 
 def _missing_guards(release: Path, files: Mapping[str, bytes]) -> dict[str, bytes]:

@@ -75,9 +75,13 @@ class Gauge(Collector):
     """Samples ports' sockets on demand, caching their process. Raises like InetDiag, or NotFound for an unknown `pid`."""
 
     def __init__(
-        self, ports: Sequence[int], *, pid: int | None = None, owed_after: float = OWED_AFTER,
+        self,
+        ports: Sequence[int],
+        *,
+        pid: int | None = None,
+        owed_after: float = OWED_AFTER,
         thresholds: Thresholds | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._ports = tuple(ports)
         self._pid = pid
         self._owed_after = owed_after
@@ -154,23 +158,27 @@ def evaluate_sockets(
         return Level.CRITICAL, ("nothing listens on the port, and it has no connections",)
     values: tuple[tuple[float, Bounds, str], ...] = (
         (
-            counts.close_wait, thresholds.close_wait,
+            counts.close_wait,
+            thresholds.close_wait,
             f"{counts.close_wait:,} connections in CLOSE_WAIT: clients gave up, and the node has not noticed",
         ),
         (
-            counts.owed, thresholds.owed,
+            counts.owed,
+            thresholds.owed,
             f"{counts.owed:,} connections wait for a response for {owed_after:g} s or longer: "
             "`nodegate capture` says for which",
         ),
         (
-            _share(process.files, process.files_limit), thresholds.files,
+            _share(process.files, process.files_limit),
+            thresholds.files,
             f"{process.files} of {process.files_limit} descriptors are open: raise LimitNOFILE, or find what leaks",
         ),
         (
-            _share(counts.backlog, counts.backlog_limit), thresholds.backlog,
+            _share(counts.backlog, counts.backlog_limit),
+            thresholds.backlog,
             f"{counts.backlog} of {counts.backlog_limit} connections wait to be accepted",
         ),
-    )  # fmt: skip
+    )
     found = [(_level(value, bounds), text) for value, bounds, text in values]
     return max(level for level, _ in found), tuple(text for level, text in found if level is not Level.OK)
 

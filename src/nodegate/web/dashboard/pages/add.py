@@ -154,9 +154,12 @@ async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str)
     """Declare a node that was found, with an id made of its address if `name` is empty. Raises as `intents.declare`."""
     fields: dict[str, object] = {"url": node.url, "kind": node.kind, "tls_verify": node.tls_verify}
     given = {
-        "options": dict(node.options), "id": name.strip(), "pool": pool.strip(), "headers": dict(node.headers),
+        "options": dict(node.options),
+        "id": name.strip(),
+        "pool": pool.strip(),
+        "headers": dict(node.headers),
         "key": node.key,
-    }  # fmt: skip
+    }
     stored = await intents.declare(
         context, fields | {key: value for key, value in given.items() if value}, by=ACTOR
     )

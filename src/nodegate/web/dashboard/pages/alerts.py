@@ -22,18 +22,42 @@ async def build(frame: Frame) -> None:
     error = error_line()
     with card("Firing"):
         firing = Grid(
-            frame, "Alerts", "alert", _firing(frame), key=lambda row: f"{row.rule}|{row.subject}", sort=("severity", True),
+            frame,
+            "Alerts",
+            "alert",
+            _firing(frame),
+            key=lambda row: f"{row.rule}|{row.subject}",
+            sort=("severity", True),
             search_text=lambda row: f"{row.severity} {_about(row)} {row.text} {row.rule}",
-            act=lambda row: None if row.silenced_until else RowAction("Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row)),
+            act=lambda row: (
+                None
+                if row.silenced_until
+                else RowAction(
+                    "Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row)
+                )
+            ),
             empty="No alerts are firing.",
-        )  # fmt: skip
+        )
         others = note()
     with card("Silences"):
         silences = Grid(
-            frame, "Silences", "silence", SILENCES, key=lambda row: f"{row.id} {row.gateway}".strip(), sort=("until", False),
-            act=lambda row: None if row.gateway else RowAction("End", f"End the silence of {row.rule} of {row.subject}", partial(frame.run, actions.unsilence, row.id)),
+            frame,
+            "Silences",
+            "silence",
+            SILENCES,
+            key=lambda row: f"{row.id} {row.gateway}".strip(),
+            sort=("until", False),
+            act=lambda row: (
+                None
+                if row.gateway
+                else RowAction(
+                    "End",
+                    f"End the silence of {row.rule} of {row.subject}",
+                    partial(frame.run, actions.unsilence, row.id),
+                )
+            ),
             empty="No active silences.",
-        )  # fmt: skip
+        )
     channels = note()
 
     def show(data: LiveData) -> None:
@@ -68,13 +92,23 @@ def _firing(frame: Frame) -> tuple[Column, ...]:
 
     return (
         Column(
-            "severity", "Severity", "status", key=lambda row: (Severity(row.severity).rank, row.since),
+            "severity",
+            "Severity",
+            "status",
+            key=lambda row: (Severity(row.severity).rank, row.since),
             under=lambda row: f"silenced until {zone.date(row.silenced_until)}" if row.silenced_until else "",
         ),
-        Column("about", "Subject", key=_about, text=_about, href=lambda row: subject_page(row.subject, row.rule), under=age),
+        Column(
+            "about",
+            "Subject",
+            key=_about,
+            text=_about,
+            href=lambda row: subject_page(row.subject, row.rule),
+            under=age,
+        ),
         Column("text", "Problem", "reasons"),
         Column("advice", "Suggested action", "reasons"),
-    )  # fmt: skip
+    )
 
 
 SILENCES = (

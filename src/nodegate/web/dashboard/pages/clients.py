@@ -36,17 +36,34 @@ def columns(zone: Zone) -> tuple[Column, ...]:
     return (
         Column("client", "Client", key="client", href=lambda row: search_page(row.client), under=about),
         Column("refused", "Refused, 1 min", "number", key="refused"),
-        Column("told", "Most frequent refusal", "reasons", key=_rule, text=lambda row: _use(row).reason, under=_rule),
+        Column(
+            "told",
+            "Most frequent refusal",
+            "reasons",
+            key=_rule,
+            text=lambda row: _use(row).reason,
+            under=_rule,
+        ),
         Column("rate_10s", "Requests, 10 s", "number", key="rate_10s"),
         Column(
-            "node_ms", "Node time, 1 min", "number", key=lambda row: _use(row).node_ms,
+            "node_ms",
+            "Node time, 1 min",
+            "number",
+            key=lambda row: _use(row).node_ms,
             text=lambda row: f"{_use(row).node_ms:,} ms",
         ),
         Column(
-            "cost_1m", "Compute units, 1 min", "number", key="cost_1m", under=lambda row: f"{row.cost_10s:,} in 10 s", extra=True
+            "cost_1m",
+            "Compute units, 1 min",
+            "number",
+            key="cost_1m",
+            under=lambda row: f"{row.cost_10s:,} in 10 s",
+            extra=True,
         ),
-        Column("open", "Open", key=lambda row: _open(row).total, text=lambda row: _open(row).text, extra=True),
-    )  # fmt: skip
+        Column(
+            "open", "Open", key=lambda row: _open(row).total, text=lambda row: _open(row).text, extra=True
+        ),
+    )
 
 
 def _use(row: ClientRow) -> RecentUse:
@@ -89,17 +106,29 @@ async def build(frame: Frame) -> None:
     error = error_line()
     with card("Top clients"):
         clients = Grid(
-            frame, "Clients", "client", columns(frame.zone), key=lambda row: f"{row.kind}|{row.client}",
-            sort=("refused", True), act=ban,
+            frame,
+            "Clients",
+            "client",
+            columns(frame.zone),
+            key=lambda row: f"{row.kind}|{row.client}",
+            sort=("refused", True),
+            act=ban,
             search_text=lambda row: f"{row.client} {row.kind} {_rule(row)} {_use(row).reason or ''}",
             empty="No clients to show: there were no recent requests, all clients are trusted, or no pool has a policy.",
-        )  # fmt: skip
+        )
         chosen = clients.choice("by", BY, "Top clients by", again)
         seen = note()
     with card("Bans"):
         bans = Grid(
-            frame, "Bans", "ban", BANS, key="client", sort=("until", False), act=unban, empty="No clients are banned."
-        )  # fmt: skip
+            frame,
+            "Bans",
+            "ban",
+            BANS,
+            key="client",
+            sort=("until", False),
+            act=unban,
+            empty="No clients are banned.",
+        )
         if frame.may_write:
             button("Ban a client", lambda: ask_ban(frame))
 

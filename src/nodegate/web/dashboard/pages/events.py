@@ -28,10 +28,17 @@ ACTORS = {"all": "All events", ANY_ACTOR: "All changes"} | {
 async def build(frame: Frame) -> None:
     with card("Latest events"):
         grid = Grid(
-            frame, "Events", "event", COLUMNS, key=event_key, sort=("at", True),
-            search_text=lambda event: f"{event.severity} {event.kind} {event.subject} {event.text} {alert_caption(event)} {event.actor or ''}",
+            frame,
+            "Events",
+            "event",
+            COLUMNS,
+            key=event_key,
+            sort=("at", True),
+            search_text=lambda event: (
+                f"{event.severity} {event.kind} {event.subject} {event.text} {alert_caption(event)} {event.actor or ''}"
+            ),
             empty="No events.",
-        )  # fmt: skip
+        )
     note(
         "Up to 1,000 events are shown, and an alert shares the row of its cause. For the full log, run nodegate events."
     )

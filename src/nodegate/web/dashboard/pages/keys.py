@@ -48,21 +48,47 @@ METHOD_COLUMNS = (
 def _columns(*, with_notes: bool) -> tuple[Column, ...]:
     return (
         Column(
-            "name", "Key", key="name", href=lambda row: f"{ROOT}/keys?key={row.name}",
+            "name",
+            "Key",
+            key="name",
+            href=lambda row: f"{ROOT}/keys?key={row.name}",
             under=lambda row: row.note if with_notes else "",
         ),
         Column(
-            "status", "State", "status", key="status",
+            "status",
+            "State",
+            "status",
+            key="status",
             under=lambda row: "in a policy" if row.source == "policy" else f"ends with {row.ends_with}",
         ),
-        Column("today", "Calls today", "number", key="calls_today", text=lambda row: of_quota(row.calls_today, row.calls_per_day)),
         Column(
-            "month", "Calls this month", "number", key="calls_this_month",
+            "today",
+            "Calls today",
+            "number",
+            key="calls_today",
+            text=lambda row: of_quota(row.calls_today, row.calls_per_day),
+        ),
+        Column(
+            "month",
+            "Calls this month",
+            "number",
+            key="calls_this_month",
             text=lambda row: of_quota(row.calls_this_month, row.calls_per_month),
         ),
-        Column("limited", "Limited to", text=lambda row: ", ".join((*row.pools, *row.methods, *row.origins)), extra=True),
-        Column("expires", "Expires", "time", text=lambda row: row.expires_at and row.expires_at.isoformat(), extra=True),
-    )  # fmt: skip
+        Column(
+            "limited",
+            "Limited to",
+            text=lambda row: ", ".join((*row.pools, *row.methods, *row.origins)),
+            extra=True,
+        ),
+        Column(
+            "expires",
+            "Expires",
+            "time",
+            text=lambda row: row.expires_at and row.expires_at.isoformat(),
+            extra=True,
+        ),
+    )
 
 
 def days_of(period: str, today: date) -> tuple[date, date]:
@@ -116,10 +142,16 @@ async def build(frame: Frame) -> None:
     error = error_line()
     with card("Keys"):
         table = Grid(
-            frame, "API keys", "key", _columns(with_notes=with_notes), key="name", sort=("month", True), act=act,
+            frame,
+            "API keys",
+            "key",
+            _columns(with_notes=with_notes),
+            key="name",
+            sort=("month", True),
+            act=act,
             search_text=lambda row: f"{row.name} {row.status} {row.ends_with or ''} {row.note * with_notes}",
             empty="There are no API keys.",
-        )  # fmt: skip
+        )
         if frame.may_write:
             with table.tools:
                 button("Add a key", partial(edit, None), main=True).classes("last")

@@ -209,9 +209,13 @@ def _history(frame: Frame, node_id: str) -> None:
 async def _methods(frame: Frame, node_id: str) -> None:
     with card("Traffic by method"):
         grid = Grid(
-            frame, "Traffic by method", "method", METHODS, sort=("requests", True),
+            frame,
+            "Traffic by method",
+            "method",
+            METHODS,
+            sort=("requests", True),
             empty="The access log has no recent requests for this node.",
-        )  # fmt: skip
+        )
         note = ui.label("").classes("soft")
 
         async def read() -> None:

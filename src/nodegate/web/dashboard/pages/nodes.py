@@ -37,13 +37,23 @@ def _columns(frame: Frame) -> tuple[Column, ...]:
 
     return (
         Column(
-            "id", "Node", key="id", href=lambda row: node_page(row["id"]), under=lambda row: "; ".join(row["reasons"])
+            "id",
+            "Node",
+            key="id",
+            href=lambda row: node_page(row["id"]),
+            under=lambda row: "; ".join(row["reasons"]),
         ),
         NODE_STATE,
         Column("pool", "Pool", key=lambda row: (row["pool"], row["id"]), under=_kind_and_labels, extra=True),
         Column(
-            "height_text", "Height", "count", text="height", key="height", line=partial(line, HEIGHT),
-            under=lambda row: height_age(row, clock.now()), ages=True,
+            "height_text",
+            "Height",
+            "count",
+            text="height",
+            key="height",
+            line=partial(line, HEIGHT),
+            under=lambda row: height_age(row, clock.now()),
+            ages=True,
         ),
         LAG,
         replace(NODE_LATENCY, line=partial(line, LATENCY)),
@@ -51,17 +61,24 @@ def _columns(frame: Frame) -> tuple[Column, ...]:
         SHARE,
         Column("weight", "Weight", "number", key="weight", extra=True),
         Column("requests_text", "Requests", "count", text="requests", key="requests", extra=True),
-    )  # fmt: skip
+    )
 
 
 async def build(frame: Frame) -> None:
     with card("All nodes"):
         grid = Grid(
-            frame, "Nodes", "node", _columns(frame), key="id", sort=("state", False),
-            search_text=lambda row: f"{row['id']} {row['alias']} {row['url']} {_kind_and_labels(row)} {row['pool']} {row['status']} {' '.join(row['reasons'])}",
+            frame,
+            "Nodes",
+            "node",
+            _columns(frame),
+            key="id",
+            sort=("state", False),
+            search_text=lambda row: (
+                f"{row['id']} {row['alias']} {row['url']} {_kind_and_labels(row)} {row['pool']} {row['status']} {' '.join(row['reasons'])}"
+            ),
             act=lambda row: RowAction("Change", f"Change {row['id']}", partial(ask_change, frame, row)),
             empty="No nodes yet.",
-        )  # fmt: skip
+        )
         chosen = grid.choice("status", STATUSES, "Status")
         if frame.may_write:
             with grid.tools:

@@ -132,14 +132,25 @@ def _tables(frame: Frame, kind: str, change: PolicyChange | None) -> None:
     )
     with card("Methods"):
         methods = Grid(
-            frame, "Methods", "method", METHODS, key="name", sort=("asked", True), act=act if change else None,
+            frame,
+            "Methods",
+            "method",
+            METHODS,
+            key="name",
+            sort=("asked", True),
+            act=act if change else None,
             search_text=lambda row: f"{row['name']} {row['open']} {row['class_']}",
-        )  # fmt: skip
+        )
     with card("Refused requests by rule"):
         refusals = Grid(
-            frame, "Refusals by rule", "rule", rules, key="rule", sort=("count", True),
+            frame,
+            "Refusals by rule",
+            "rule",
+            rules,
+            key="rule",
+            sort=("count", True),
             empty="No requests have been refused since HAProxy started.",
-        )  # fmt: skip
+        )
 
     def show(data: LiveData) -> None:
         if data.tables is None or kind not in policies.kinds():
@@ -177,11 +188,15 @@ def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, An
     methods = {**policy.methods, OTHERS: policy.unlisted}
     rows = {
         name: {
-            **dict(method), "name": name, "open": "open" if is_open(policy, UNLISTED if name == OTHERS else name) else "closed",
-            "asked": 0, "cached": 0, "failures": 0,
+            **dict(method),
+            "name": name,
+            "open": "open" if is_open(policy, UNLISTED if name == OTHERS else name) else "closed",
+            "asked": 0,
+            "cached": 0,
+            "failures": 0,
         }
         for name, method in methods.items()
-    }  # fmt: skip
+    }
     others = False
     for count in counts:
         if count.kind == policy.kind:
@@ -226,9 +241,14 @@ def _trial(frame: Frame, kind: str) -> None:
                         policy = with_key_required(policy)
                     refresh_keys(Paths(directory=context.directory / "haproxy").api_keys)
                     document = dry_run_request(
-                        policy, head=max(filter(None, heads), default=None), method=str(http.value), path=str(path.value or "/"), body=str(body.value or ""),
-                        headers=str(headers.value or ""), client=str(client.value or ""),
-                    )  # fmt: skip
+                        policy,
+                        head=max(filter(None, heads), default=None),
+                        method=str(http.value),
+                        path=str(path.value or "/"),
+                        body=str(body.value or ""),
+                        headers=str(headers.value or ""),
+                        client=str(client.value or ""),
+                    )
                 except NodegateError as error:
                     ui.label(str(error)).classes("faults")
                     return

@@ -46,15 +46,27 @@ async def build(frame: Frame) -> None:
     error = error_line()
     with card("Pending approval"):
         waiting = Grid(
-            frame, "Waiting registrations", "registration", columns, key="id", sort=("created", False), act=act,
+            frame,
+            "Waiting registrations",
+            "registration",
+            columns,
+            key="id",
+            sort=("created", False),
+            act=act,
             empty="No pending registrations.",
-        )  # fmt: skip
+        )
     with card("Other registrations"):
         others = Grid(
-            frame, "Registrations", "registration", (*columns, *OUTCOME_COLUMNS), key="id", sort=("created", True),
-            act=act, search_text=lambda row: f"{row.url} {row.email} {row.state} {row.address}",
+            frame,
+            "Registrations",
+            "registration",
+            (*columns, *OUTCOME_COLUMNS),
+            key="id",
+            sort=("created", True),
+            act=act,
+            search_text=lambda row: f"{row.url} {row.email} {row.state} {row.address}",
             empty="No other registrations.",
-        )  # fmt: skip
+        )
 
     def show(data: LiveData) -> None:
         document = data.registrations

@@ -107,9 +107,13 @@ def _nodes(frame: Frame, data: LiveData, query: str) -> bool | None:
     """Show matching nodes. Returns True for an exact name or address, False for partial matches, None for none."""
     exact = node_detail(data.snapshot, query)
     text = query.casefold()
-    found = [data.rows[exact.id]] if exact is not None else [
-        row for row in data.rows.values() if text in f"{row['id']} {row['url']} {row['alias']}".casefold()
-    ]  # fmt: skip
+    found = (
+        [data.rows[exact.id]]
+        if exact is not None
+        else [
+            row for row in data.rows.values() if text in f"{row['id']} {row['url']} {row['alias']}".casefold()
+        ]
+    )
     if not found:
         return None
     with card("Nodes"), ui.element("ul").classes("found"):

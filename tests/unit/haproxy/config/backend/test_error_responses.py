@@ -56,5 +56,7 @@ def test_errors_without_a_pool_suit_the_beacon_api_only_where_the_gateway_serves
 
 def test_json_rpc_errors_have_a_code() -> None:
     assert json.loads(body(Style.JSON_RPC, 429, "slow down")) == {
-        "jsonrpc": "2.0", "id": None, "error": {"code": -32005, "message": "slow down"},
-    }  # fmt: skip
+        "jsonrpc": "2.0",
+        "id": None,
+        "error": {"code": -32005, "message": "slow down"},
+    }

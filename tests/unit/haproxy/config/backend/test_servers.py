@@ -25,9 +25,13 @@ PUBLIC = Transport(ca_bundle=CaBundle(file="/etc/ca.pem", private=False))
 
 def a_server(**more: Any) -> Server:
     values: dict[str, Any] = {
-        "backend": "pool_main", "name": "n", "address": "192.0.2.1", "port": 14265, "weight": 100,
+        "backend": "pool_main",
+        "name": "n",
+        "address": "192.0.2.1",
+        "port": 14265,
+        "weight": 100,
         "state": ServerState.READY,
-    }  # fmt: skip
+    }
     return Server(**(values | more))
 
 

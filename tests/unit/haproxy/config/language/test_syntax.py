@@ -150,9 +150,11 @@ def test_more_words_than_haproxy_reads_are_refused() -> None:
 
 def test_the_digest_changes_with_any_directive() -> None:
     other = Config(
-        process=CONFIG.process, defaults=(words("mode", "tcp"),),
-        frontends=CONFIG.frontends, backends=CONFIG.backends,
-    )  # fmt: skip
+        process=CONFIG.process,
+        defaults=(words("mode", "tcp"),),
+        frontends=CONFIG.frontends,
+        backends=CONFIG.backends,
+    )
     assert hash_config(CONFIG) == hash_config(CONFIG)
     assert hash_config(other) != hash_config(CONFIG)
 

@@ -60,7 +60,9 @@ def by_maps(routes: list[PlacedRoute], host: str, path: str, settings: Settings)
 
 
 _hosts = ["", "a.com", "*.a.com", "*a.com", "b.a.com", "{a,b}.com", "[ab].com", "a.com:81", "?.com", "*"]
-_place = st.builds(lambda host, path: host + path, st.sampled_from(_hosts), st.sampled_from(["/", "/x", "/x/", "/x/y", "/y"]))  # fmt: skip
+_place = st.builds(
+    lambda host, path: host + path, st.sampled_from(_hosts), st.sampled_from(["/", "/x", "/x/", "/x/y", "/y"])
+)
 
 
 @settings(max_examples=200)
@@ -109,14 +111,21 @@ def test_pools_of_services_have_their_own_routes_only_and_main_takes_the_rest() 
         document, ("web", "main", "plain"), {}, Paths(directory=Path("/state")), services=services
     )
     assert route_entries(gateway) == {
-        "*": "main/0", "/f/": "fixed/1", "/plain/": "plain/1",
-    }  # fmt: skip
+        "*": "main/0",
+        "/f/": "fixed/1",
+        "/plain/": "plain/1",
+    }
 
 
 def test_lots_are_drawn_in_proportion() -> None:
     shared = PlacedRoute(
-        host="", path="/", variants=(Variant(pool="a", share=0.1), Variant(pool="b", share=0.9, treatment=RouteActions(strip="/x")))
-    )  # fmt: skip
+        host="",
+        path="/",
+        variants=(
+            Variant(pool="a", share=0.1),
+            Variant(pool="b", share=0.9, treatment=RouteActions(strip="/x")),
+        ),
+    )
     lots = list(maps_of(services_of([shared], Settings()), GuardedPools())[BUCKETS].values())
     assert len(lots) == BUCKET_COUNT
     assert lots.count("a/0") == BUCKET_COUNT // 10
@@ -125,7 +134,13 @@ def test_lots_are_drawn_in_proportion() -> None:
 def test_a_pattern_of_a_redirect_in_pieces() -> None:
     assert location_entries("http://a.com") == {"a": "http://a.com/"}
     assert location_entries("http://a.com/$path") == {"a": "http://a.com", "x": "path", "query": "1"}
-    assert location_entries("https://$host/b$path?q=1") == {"a": "https://", "x": "host", "b": "/b", "y": "path", "c": "?q=1"}  # fmt: skip
+    assert location_entries("https://$host/b$path?q=1") == {
+        "a": "https://",
+        "x": "host",
+        "b": "/b",
+        "y": "path",
+        "c": "?q=1",
+    }
     assert location_entries("/b") == {"a": "/b"}
 
 

@@ -26,11 +26,26 @@ from support import until
 
 CHECK = Check(id="c", name="c", status="passing", service_id="a")
 MEMORY = CachedInventory(
-    store=StoreIdentity(id="s", after="r", confirmed="x"), index=42, read_at=Instant(1e9),
+    store=StoreIdentity(id="s", after="r", confirmed="x"),
+    index=42,
+    read_at=Instant(1e9),
     entries={"nodegate/nodes/ü": Entry(key="nodegate/nodes/ü", value=b"\x00\xff", version=7)},
-    instances=(Instance(service="s", id="a", node="n", address="::1", port=1, tags=("t",), meta={"k": "v"}, checks=(CHECK,)),),
-    lost=frozenset({"nodegate/nodes/ü"}), lost_instances=frozenset({("n", "a")}), origin=("http://127.0.0.1:8500",),
-)  # fmt: skip
+    instances=(
+        Instance(
+            service="s",
+            id="a",
+            node="n",
+            address="::1",
+            port=1,
+            tags=("t",),
+            meta={"k": "v"},
+            checks=(CHECK,),
+        ),
+    ),
+    lost=frozenset({"nodegate/nodes/ü"}),
+    lost_instances=frozenset({("n", "a")}),
+    origin=("http://127.0.0.1:8500",),
+)
 
 
 def test_what_is_kept_comes_back_as_it_was(tmp_path: Path) -> None:

@@ -42,9 +42,12 @@ def test_two_services_of_one_address_keep_their_names_and_tags(shop: str, blog: 
 
 def test_an_id_and_a_pool_of_their_own_are_no_obstacle_where_one_service_is() -> None:
     (found,) = service_definitions(
-        [node("x", "web", port=81)], "route add shop /shop http://10.0.0.1:81/",
-        RegistrySettings(), ProbeSettings(), "urlprefix-",
-    )["services"]  # fmt: skip
+        [node("x", "web", port=81)],
+        "route add shop /shop http://10.0.0.1:81/",
+        RegistrySettings(),
+        ProbeSettings(),
+        "urlprefix-",
+    )["services"]
     assert (found["name"], found["tags"]) == ("shop", ["urlprefix-/shop"])
 
 
@@ -123,7 +126,13 @@ def test_a_node_comes_back_from_its_service_with_all_that_was_said_of_it() -> No
         document = service_definitions([node], "", RegistrySettings(), ProbeSettings(), "urlprefix-")
         (service,) = document["services"]
         there = Instance(
-            service=service["name"], id=service["id"], node="consul-1", address=service["address"], port=service["port"],
-            tags=tuple(service["tags"]), meta=service["meta"], weights_passing=service["weights"]["passing"],
-        )  # fmt: skip
+            service=service["name"],
+            id=service["id"],
+            node="consul-1",
+            address=service["address"],
+            port=service["port"],
+            tags=tuple(service["tags"]),
+            meta=service["meta"],
+            weights_passing=service["weights"]["passing"],
+        )
         assert import_services([there], FabioSettings()).nodes == (node,)

@@ -39,9 +39,14 @@ LOST = Check(id="serfHealth", name="serf", status="critical")
 
 def instance(name: str = "their", **changes: Any) -> Instance:
     fields: dict[str, Any] = {
-        "service": "iri", "id": name, "node": "n", "address": "10.0.0.2", "port": 14265, "checks": (PASSING,),
+        "service": "iri",
+        "id": name,
+        "node": "n",
+        "address": "10.0.0.2",
+        "port": 14265,
+        "checks": (PASSING,),
         "meta": {"nodegate-kind": "iri"},
-    }  # fmt: skip
+    }
     return Instance(**{**fields, **changes})
 
 
@@ -96,15 +101,29 @@ def test_the_marker_is_no_node_and_an_unchanged_record_is_not_read_again() -> No
 
 def test_meta_makes_a_node_of_a_service() -> None:
     meta = {
-        "nodegate-kind": "evm", "nodegate-pool": "eth", "nodegate-scheme": "https", "nodegate-path": "/rpc",
-        "nodegate-tls_verify": "false", "nodegate-maxconn": "9", "nodegate-chain_id": "1", "nodegate-note": "01",
-        "nodegate-flag": "true", "other": "x",
-    }  # fmt: skip
+        "nodegate-kind": "evm",
+        "nodegate-pool": "eth",
+        "nodegate-scheme": "https",
+        "nodegate-path": "/rpc",
+        "nodegate-tls_verify": "false",
+        "nodegate-maxconn": "9",
+        "nodegate-chain_id": "1",
+        "nodegate-note": "01",
+        "nodegate-flag": "true",
+        "other": "x",
+    }
     (node,) = assembled([instance("a/b", meta=meta, weights_passing=500)]).nodes
     assert node == Node(
-        id="a-b", url="https://10.0.0.2:14265/rpc", kind="evm", pool="eth", tls_verify=False, maxconn=9, weight=256,
-        source=Source.SERVICE, options={"chain_id": 1, "note": "01", "flag": True},
-    )  # fmt: skip
+        id="a-b",
+        url="https://10.0.0.2:14265/rpc",
+        kind="evm",
+        pool="eth",
+        tls_verify=False,
+        maxconn=9,
+        weight=256,
+        source=Source.SERVICE,
+        options={"chain_id": 1, "note": "01", "flag": True},
+    )
 
 
 def test_what_did_not_change_stays_the_same_object_whatever_it_is_made_of() -> None:
@@ -134,11 +153,17 @@ def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.D
     )
     for _ in range(data.draw(st.integers(1, 4))):
         found = [
-            instance(name, node=node, checks=data.draw(checks), meta=data.draw(metas), port=data.draw(st.integers(0, 2)))
+            instance(
+                name,
+                node=node,
+                checks=data.draw(checks),
+                meta=data.draw(metas),
+                port=data.draw(st.integers(0, 2)),
+            )
             for name in ("a", "own")
             for node in ("n", "m")
             if data.draw(st.booleans())
-        ]  # fmt: skip
+        ]
         intent = data.draw(st.sampled_from(Intent))
         service = Node(id="a", url="http://x:1", kind="iri", intent=intent, source=Source.SERVICE, version=4)
         stored = records(*data.draw(st.sampled_from([(), (OWN,), (service,), (OWN, service)])))
@@ -262,8 +287,9 @@ def test_a_service_whose_record_is_gone_is_no_node() -> None:
 def test_tags_make_nodes_too() -> None:
     found = assembled([instance("web", tags=("urlprefix-/web",), meta={}), instance("plain")])
     assert [(node.id, node.kind, node.source) for node in found.nodes] == [
-        ("plain", "iri", Source.SERVICE), ("web", "http", Source.SERVICE),
-    ]  # fmt: skip
+        ("plain", "iri", Source.SERVICE),
+        ("web", "http", Source.SERVICE),
+    ]
     assert len(found.routes) == 1
 
 

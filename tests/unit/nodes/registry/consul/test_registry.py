@@ -67,11 +67,14 @@ async def open_(agent: ConsulAgent, tmp_path: Path) -> AsyncIterator[Open]:
         )
         opened.append(
             ConsulRegistry(
-                client, SteadyClock(), RegistrySettings(**settings), FabioSettings(),
+                client,
+                SteadyClock(),
+                RegistrySettings(**settings),
+                FabioSettings(),
                 cache_file=tmp_path / memory if memory else None,
                 copy_file=tmp_path / f"{memory}.db" if memory else None,
             )
-        )  # fmt: skip
+        )
         return opened[-1]
 
     yield make

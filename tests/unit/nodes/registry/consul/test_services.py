@@ -41,9 +41,13 @@ def test_a_node_is_a_service_named_after_its_kind_with_everything_in_meta() -> N
     )
     assert found["Weights"] == {"Passing": 50, "Warning": 5}
     assert {key: text for key, text in found["Meta"].items() if key != DIGEST_META_KEY} == {
-        RECORD_META_KEY: "n1", "nodegate-kind": "iri", "nodegate-pool": "main", "nodegate-scheme": "https",
-        "nodegate-path": "/api", "nodegate-pow": "true",
-    }  # fmt: skip
+        RECORD_META_KEY: "n1",
+        "nodegate-kind": "iri",
+        "nodegate-pool": "main",
+        "nodegate-scheme": "https",
+        "nodegate-path": "/api",
+        "nodegate-pow": "true",
+    }
 
 
 def test_the_name_is_the_operators_to_choose() -> None:
@@ -78,8 +82,17 @@ def test_a_node_that_speaks_http_2_only_is_pinged() -> None:
 def test_the_script_check_is_nodegate_check_with_the_nodes_options() -> None:
     (check,) = defined(Node(**{**_fields(NODE), "tls_verify": False}), check="script")["Checks"]
     assert check["Args"] == [
-        "nodegate", "check", "https://10.0.0.1:14265/api", "--kind", "iri", "--timeout", "3", "--insecure", "-o", "pow=true",
-    ]  # fmt: skip
+        "nodegate",
+        "check",
+        "https://10.0.0.1:14265/api",
+        "--kind",
+        "iri",
+        "--timeout",
+        "3",
+        "--insecure",
+        "-o",
+        "pow=true",
+    ]
 
 
 def _fields(node: Node) -> dict[str, Any]:
@@ -112,9 +125,14 @@ def test_options_that_consul_cannot_hold_stay_out_of_meta() -> None:
 def test_the_service_is_recognised_as_the_nodes_own() -> None:
     found = defined()
     instance = Instance(
-        service=found["Name"], id=found["ID"], node="n", address=found["Address"], port=found["Port"], meta=found["Meta"],
+        service=found["Name"],
+        id=found["ID"],
+        node="n",
+        address=found["Address"],
+        port=found["Port"],
+        meta=found["Meta"],
         checks=(Check(id="service:nodegate-n1", name="c", status="passing", service_id="nodegate-n1"),),
-    )  # fmt: skip
+    )
     records = Records(stored={"n1": StoredNode(node=NODE, agent="n")})
     assert assemble(records, [instance], FabioSettings()).nodes == (NODE,)
 
@@ -132,7 +150,12 @@ def test_verdicts_in_consuls_words(status: Status, word: str) -> None:
     verdict = NodeHealth(node_id="n1", status=status, since=Instant(0.0), reasons=("too far behind",))
     assert health_status(verdict) == (word, f"{status}: too far behind")
     check = health_check("nodegate-n1", verdict, RegistrySettings(verdict_ttl=30))
-    assert (check["ID"], check["Status"], check["TTL"], check["ServiceID"]) == (f"{HEALTH_CHECK_PREFIX}nodegate-n1", word, "30s", "nodegate-n1")  # fmt: skip
+    assert (check["ID"], check["Status"], check["TTL"], check["ServiceID"]) == (
+        f"{HEALTH_CHECK_PREFIX}nodegate-n1",
+        word,
+        "30s",
+        "nodegate-n1",
+    )
 
 
 def test_a_node_that_nobody_has_judged_is_critical() -> None:

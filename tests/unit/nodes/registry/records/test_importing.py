@@ -227,9 +227,9 @@ def test_of_a_node_that_others_declare_a_list_can_change_only_the_intent() -> No
     assert steps({"id": "a", "url": KNOWN.url, "intent": "drain"}, known=[declared]) == [
         (ImportStatus.UPDATED, "a", ("intent",))
     ]
-    assert faults({"id": "b", "url": "http://h:1"}, {"id": "a", "url": KNOWN.url, "weight": 8}, known=[declared]) == [
-        "nodes[1].weight: nodegate.toml declares this node: change it there"
-    ]  # fmt: skip
+    assert faults(
+        {"id": "b", "url": "http://h:1"}, {"id": "a", "url": KNOWN.url, "weight": 8}, known=[declared]
+    ) == ["nodes[1].weight: nodegate.toml declares this node: change it there"]
 
 
 def test_every_node_that_cannot_be_taken_is_named_by_its_place() -> None:

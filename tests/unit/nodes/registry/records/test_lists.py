@@ -185,7 +185,10 @@ def test_a_list_without_kinds_is_one_fault_that_says_how_to_name_it() -> None:
     assert "--kind iri" in str(caught.value)
 
 
-@given(text=st.text(max_size=60) | st.text("-:\n{}[]\"', \thurl;|nodes#&*a1.server", max_size=60), form=st.sampled_from([None, *FORMS]))  # fmt: skip
+@given(
+    text=st.text(max_size=60) | st.text("-:\n{}[]\"', \thurl;|nodes#&*a1.server", max_size=60),
+    form=st.sampled_from([None, *FORMS]),
+)
 @settings(max_examples=400)
 def test_any_text_is_a_list_or_a_bad_document(text: str, form: Any) -> None:
     found: Sequence[Fault] = ()

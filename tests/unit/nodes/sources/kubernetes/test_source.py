@@ -82,8 +82,10 @@ async def test_all_is_listed_anew_when_a_watch_ends_in_any_way(
         (tmp_path / "token").write_text("renewed")
         assert names(await anext(lists)) == ["geth-0 serve", "geth-1 serve"]
     assert [("watch" in one, one["token"]) for one in api.asked] == [
-        (False, "Bearer first"), (True, "Bearer renewed"), (False, "Bearer renewed")
-    ]  # fmt: skip
+        (False, "Bearer first"),
+        (True, "Bearer renewed"),
+        (False, "Bearer renewed"),
+    ]
     assert api.asked[0]["labelSelector"] == "nodegate.kind"
 
 
@@ -109,9 +111,10 @@ async def test_an_api_that_is_away_or_hangs_is_said_in_few_words(
 ) -> None:
     monkeypatch.setattr(client, "REQUEST_TIMEOUT", 0.1)
     config = {
-        "current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k"}}],
+        "current-context": "c",
+        "contexts": [{"name": "c", "context": {"cluster": "k"}}],
         "clusters": [{"name": "k", "cluster": {"server": f"http://127.0.0.1:{free_port()}"}}],
-    }  # fmt: skip
+    }
     (tmp_path / "away").write_text(json.dumps(config))
     with pytest.raises(Unavailable, match=r"^http://127\.0\.0\.1:[0-9]+: connection refused$"):
         await anext(source(kubeconfig=str(tmp_path / "away")).lists())

@@ -352,9 +352,17 @@ def test_thousands_of_clients_are_counted_and_a_count_that_stopped_says_so(
     def ask(clients: int, name: str) -> None:
         for number in range(clients):
             book.record_request(
-                Request(began=0.0, client=number.to_bytes(4), commands=(name,), size=1, mark=0, head=False,
-                        excerpt=b"", reference=False)
-            )  # fmt: skip
+                Request(
+                    began=0.0,
+                    client=number.to_bytes(4),
+                    commands=(name,),
+                    size=1,
+                    mark=0,
+                    head=False,
+                    excerpt=b"",
+                    reference=False,
+                )
+            )
 
     ask(5_609, "getTransactionsToApprove")
     assert (len(book.tally("getTransactionsToApprove").clients), book.more_clients) == (5_609, False)
@@ -373,17 +381,25 @@ def test_thousands_of_clients_are_counted_and_a_count_that_stopped_says_so(
             st.booleans(),
             st.one_of(
                 st.binary(max_size=80),
-                st.sampled_from([INFO.request, INFO.reply, STALL.request, b"HTTP/1.1 101 X\r\nUpgrade: h\r\n\r\n",
-                                 b"HEAD / HTTP/1.1\r\n\r\n", b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n",
-                                 b"POST / HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n",
-                                 b"HTTP/1.1 200 OK\r\nContent-Length: 9999999999\r\n\r\n"]),
+                st.sampled_from(
+                    [
+                        INFO.request,
+                        INFO.reply,
+                        STALL.request,
+                        b"HTTP/1.1 101 X\r\nUpgrade: h\r\n\r\n",
+                        b"HEAD / HTTP/1.1\r\n\r\n",
+                        b"CONNECT a:1 HTTP/1.1\r\nHost: a\r\n\r\n",
+                        b"POST / HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n",
+                        b"HTTP/1.1 200 OK\r\nContent-Length: 9999999999\r\n\r\n",
+                    ]
+                ),
             ),
             st.integers(min_value=-2000, max_value=5000),
             st.sampled_from([ACK, ACK | PSH, SYN, SYN | ACK, FIN | ACK, RST, 0, 255]),
         ),
         max_size=30,
     )
-)  # fmt: skip
+)
 def test_hostile_connections_never_raise(pieces: list[tuple[bool, bytes, int, int]]) -> None:
     made = traffic()
     line = made.connection("198.51.100.7")

@@ -36,9 +36,12 @@ def answers(*parts: bytes | int, head: bool = False, synchronised: bool = True) 
     """The same for the server's direction: the status and where it began, then the size."""
     seen: Seen = []
     parser = ResponseParser(
-        synchronised=synchronised, loss=lambda: seen.append("loss"), began=lambda status, place, _: seen.append((status, place)),
-        ended=seen.append, next_is_head=lambda: head,
-    )  # fmt: skip
+        synchronised=synchronised,
+        loss=lambda: seen.append("loss"),
+        began=lambda status, place, _: seen.append((status, place)),
+        ended=seen.append,
+        next_is_head=lambda: head,
+    )
     place = 0
     for part in parts:
         if isinstance(part, int):

@@ -62,8 +62,9 @@ def test_the_segment_is_found(link: int, frame: bytes) -> None:
     assert (source_port, target_port, seq, ack, flags) == (40000, 14265, 7, 9, 0x18)
     assert (size, data) == (5, b"hello")
     assert (format_address(source), format_address(target)) in {
-        ("192.0.2.9", "192.0.2.1"), ("2001:db8::9", "2001:db8::1"),
-    }  # fmt: skip
+        ("192.0.2.9", "192.0.2.1"),
+        ("2001:db8::9", "2001:db8::1"),
+    }
 
 
 @pytest.mark.parametrize("packet", [FOUR, SIX])

@@ -50,8 +50,15 @@ def test_a_request_that_waits_is_pending_until_it_counts_as_unanswered_and_may_s
     conversation = Conversation(b"\xc0\x00\x02\x01", analysis.book)
     analysis.open[b"", 1, b"", 2] = conversation
     request = Request(
-        began=100.0, client=b"\xc0\x00\x02\x01", commands=("getNodeInfo",), size=7, mark=0, head=False, excerpt=b"", reference=False
-    )  # fmt: skip
+        began=100.0,
+        client=b"\xc0\x00\x02\x01",
+        commands=("getNodeInfo",),
+        size=7,
+        mark=0,
+        head=False,
+        excerpt=b"",
+        reference=False,
+    )
     analysis.book.record_request(request)
     conversation.open.append(request)
     analysis.first = 100.0

@@ -32,8 +32,15 @@ def test_the_slowest_are_kept_and_no_more() -> None:
     book = CaptureStats(keep=3)
     for number in range(50):
         request = Request(
-            began=1.0, client=bytes(4), commands=("getNodeInfo",), size=1, mark=0, head=False, excerpt=b"", reference=False
-        )  # fmt: skip
+            began=1.0,
+            client=bytes(4),
+            commands=("getNodeInfo",),
+            size=1,
+            mark=0,
+            head=False,
+            excerpt=b"",
+            reference=False,
+        )
         book.record_request(request)
         book.record_response(request, 200, (number * 37) % 50)
     assert sorted(item.seconds for item in book.slowest) == [47, 48, 49]

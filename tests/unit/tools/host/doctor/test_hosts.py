@@ -88,8 +88,12 @@ async def test_a_script_that_hangs_is_ended() -> None:
 def test_a_name_that_looks_like_an_option_never_reaches_ssh() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "nodegate", "doctor", "--", "-oProxyCommand=touch /tmp/never"],
-        capture_output=True, text=True, check=False, timeout=60, cwd=Path("/"),
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+        cwd=Path("/"),
+    )
     assert done.returncode == 3
     assert "is not a host" in done.stderr
 

@@ -21,10 +21,22 @@ from support.recordedhost import GUARDED, NOW, judged, recorded, states
 
 def test_a_bare_host_fails_what_hardening_would_mend() -> None:
     assert states(recorded("bare"), State.FAIL) == {
-        "ssh-root-login", "ssh-passwords", "ssh-port", "ssh-tries", "ssh-x11", "firewall-default-drop", "firewall-persistent",
-        "firewall-node-closed", "node-user", "node-privileges", "node-sandbox", "node-restart", "node-fd-limit", "upgrades",
+        "ssh-root-login",
+        "ssh-passwords",
+        "ssh-port",
+        "ssh-tries",
+        "ssh-x11",
+        "firewall-default-drop",
+        "firewall-persistent",
+        "firewall-node-closed",
+        "node-user",
+        "node-privileges",
+        "node-sandbox",
+        "node-restart",
+        "node-fd-limit",
+        "upgrades",
         "journal-limit",
-    }  # fmt: skip
+    }
 
 
 def test_without_root_what_cannot_be_known_is_unknown_and_says_why() -> None:
@@ -152,8 +164,13 @@ def test_what_belongs_on_a_host_has_to_run_and_to_start_with_it(
 )  # fmt: skip
 def test_a_gateway_answers_inside_and_outside(inside: Any, outside: Any, state: State) -> None:
     met = {"name": "other", "ports": {}, "answers": {} if outside is None else {"14267": outside}}
-    values = recorded("bare", units={"node": None, "gateway": [GATE]}, outside=met, expected={"node": True},
-                      answers={"node": inside, "gateway": inside})  # fmt: skip
+    values = recorded(
+        "bare",
+        units={"node": None, "gateway": [GATE]},
+        outside=met,
+        expected={"node": True},
+        answers={"node": inside, "gateway": inside},
+    )
     found = judged(values)
     assert found["gateway-answers"][0] is state
     assert found["node-answers"][0] is (State.PASS if outside else state)
@@ -164,8 +181,12 @@ def test_a_gateway_answers_inside_and_outside(inside: Any, outside: Any, state: 
 )
 def test_a_port_that_only_unread_settings_know_is_no_fault(port: int, state: State) -> None:
     expected = {"node": False, "unread": "needs root: nodegate.toml may not be read"}
-    values = recorded("bare", units={"node": None, "gateway": [GATE]}, expected=expected,
-                      answers={"node": None, "gateway": None})  # fmt: skip
+    values = recorded(
+        "bare",
+        units={"node": None, "gateway": [GATE]},
+        expected=expected,
+        answers={"node": None, "gateway": None},
+    )
     found = judged(values, Expect(wanted=replace(WANTED, client_port=port)))["gateway-answers"]
     assert found[0] is state
     assert ("needs root" in found[1]) == (state is State.UNKNOWN)
@@ -174,8 +195,13 @@ def test_a_port_that_only_unread_settings_know_is_no_fault(port: int, state: Sta
 @pytest.mark.parametrize("gateway", [[GATE], []])
 def test_a_mapped_port_is_a_gateways_where_there_is_one(gateway: list[Any]) -> None:
     met = {"name": "other", "ports": {"14267": "open"}, "answers": {"14267": 200}}
-    values = recorded("bare", units={"node": None, "gateway": gateway}, outside=met, listeners=[],
-                      answers={"node": None, "gateway": None})  # fmt: skip
+    values = recorded(
+        "bare",
+        units={"node": None, "gateway": gateway},
+        outside=met,
+        listeners=[],
+        answers={"node": None, "gateway": None},
+    )
     found = judged(values)
     for rule in ("gateway-answers", "firewall-clients-open"):
         assert found.get(rule, (None, ""))[0] is (State.PASS if gateway else None)
@@ -192,9 +218,24 @@ def test_a_shared_address_has_exactly_one_holder(holders: list[str], state: Stat
 
 @pytest.mark.parametrize(("source", "state"), [("192.0.2.2", State.PASS), ("192.0.2.3", State.FAIL)])
 def test_protocol_112_must_be_let_in_from_the_peers(source: str, state: State) -> None:
-    passes = {"rule": {"family": "inet", "table": "t", "chain": "i", "expr": [
-        {"match": {"op": "==", "left": {"payload": {"protocol": "ip", "field": "saddr"}}, "right": source}},
-        {"match": {"op": "==", "left": {"meta": {"key": "l4proto"}}, "right": "vrrp"}}, {"accept": None}]}}  # fmt: skip
+    passes = {
+        "rule": {
+            "family": "inet",
+            "table": "t",
+            "chain": "i",
+            "expr": [
+                {
+                    "match": {
+                        "op": "==",
+                        "left": {"payload": {"protocol": "ip", "field": "saddr"}},
+                        "right": source,
+                    }
+                },
+                {"match": {"op": "==", "left": {"meta": {"key": "l4proto"}}, "right": "vrrp"}},
+                {"accept": None},
+            ],
+        }
+    }
     keepalived = {"active": True, "restart": "always", "addresses": [], "peers": ["192.0.2.2"]}
     values = recorded("bare", keepalived=keepalived, nftables={"nftables": [*GUARDED, passes]})
     assert judged(values)["vrrp-firewall"][0] is state

@@ -100,9 +100,11 @@ def test_a_reject_for_ipv6_alone_leaves_ipv4_to_the_limited_accept_behind_it() -
         rule({"reject": {"type": "icmpv6", "expr": "port-unreachable"}}, chain="more"),
         rule(
             {"match": {"op": "in", "left": {"ct": {"key": "state"}}, "right": "new"}},
-            {"limit": {"rate": 1000, "burst": 5, "per": "second"}}, ACCEPT, chain="more",
+            {"limit": {"rate": 1000, "burst": 5, "per": "second"}},
+            ACCEPT,
+            chain="more",
         ),
-    )  # fmt: skip
+    )
     assert way(*rules, port=2001) is FirewallAction.ACCEPT
     assert way(*rules, port=2001, source=PUBLIC_SOURCES[1]) is FirewallAction.DROP
 

@@ -11,11 +11,21 @@ from support.recordedhost import GUARDED, judged, recorded, states
 
 
 def test_a_guarded_host_passes_the_firewall_rules() -> None:
-    values = recorded("bare", nftables={"nftables": GUARDED}, ssh_listeners=[{"address": "0.0.0.0", "port": 19522}],
-                      firewall_at_boot={"nftables": True})  # fmt: skip
+    values = recorded(
+        "bare",
+        nftables={"nftables": GUARDED},
+        ssh_listeners=[{"address": "0.0.0.0", "port": 19522}],
+        firewall_at_boot={"nftables": True},
+    )
     fine = states(values, State.PASS)
-    assert {"firewall-default-drop", "firewall-persistent", "firewall-admin-closed", "firewall-node-closed",
-            "firewall-ssh-open", "ssh-port"} <= fine  # fmt: skip
+    assert {
+        "firewall-default-drop",
+        "firewall-persistent",
+        "firewall-admin-closed",
+        "firewall-node-closed",
+        "firewall-ssh-open",
+        "ssh-port",
+    } <= fine
 
 
 def test_two_firewalls_that_start_at_boot_fail() -> None:
@@ -50,8 +60,10 @@ def test_an_open_port_is_one_that_strangers_reach(met: str | None, nft: list[Any
 
 def test_the_daemon_itself_convicts_when_it_offers_passwords() -> None:
     good = recorded("bare")["ssh_config"]["value"] | {
-        "passwordauthentication": ["no"], "kbdinteractiveauthentication": ["no"], "permitemptypasswords": ["no"]
-    }  # fmt: skip
+        "passwordauthentication": ["no"],
+        "kbdinteractiveauthentication": ["no"],
+        "permitemptypasswords": ["no"],
+    }
     assert judged(recorded("bare", ssh_config=good))["ssh-passwords"][0] is State.PASS
     told = judged(recorded("bare", ssh_config=good, ssh_offers=["password", "publickey"]))["ssh-passwords"]
     assert told == (State.FAIL, "the daemon offers password")

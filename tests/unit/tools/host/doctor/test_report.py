@@ -59,8 +59,12 @@ def test_json_has_each_host_with_its_counts_and_words() -> None:
 
 
 def test_sarif_keeps_to_the_standard() -> None:
-    results = [result("ssh-root-login", State.FAIL), result("ssh-port", State.PASS), result("memory", State.UNKNOWN),
-               result("ssh-x11", State.FAIL, "no matter (until 2030-01-01)")]  # fmt: skip
+    results = [
+        result("ssh-root-login", State.FAIL),
+        result("ssh-port", State.PASS),
+        result("memory", State.UNKNOWN),
+        result("ssh-x11", State.FAIL, "no matter (until 2030-01-01)"),
+    ]
     document = sarif_document((audit(*results), GONE), version="1.0")
     assert document["version"] == "2.1.0"
     (run,) = document["runs"]
@@ -75,8 +79,10 @@ def test_sarif_keeps_to_the_standard() -> None:
         assert item["locations"][0]["logicalLocations"][0]["name"] == "a"
     assert [item["level"] for item in run["results"]] == ["error", "none", "none", "note"]
     assert run["results"][3]["suppressions"][0] == {
-        "kind": "external", "status": "accepted", "justification": "no matter (until 2030-01-01)"
-    }  # fmt: skip
+        "kind": "external",
+        "status": "accepted",
+        "justification": "no matter (until 2030-01-01)",
+    }
     assert len({item["partialFingerprints"]["hostAndRule/v1"] for item in run["results"]}) == 4
     (invocation,) = run["invocations"]
     assert invocation["executionSuccessful"] is False

@@ -129,9 +129,10 @@ async def test_a_stranger_meets_open_ports_and_commands(monkeypatch: pytest.Monk
         thread.join()
     port = server.server_port
     assert found["outside"]["value"] == {
-        "name": "this machine", "ports": {str(port): "open", str(closed): "refused", str(ssh): "refused"},
+        "name": "this machine",
+        "ports": {str(port): "open", str(closed): "refused", str(ssh): "refused"},
         "answers": {str(port): 200},
-    }  # fmt: skip
+    }
     assert found["exposed"]["value"] == {"asked": [port], "commands": ["admin_nodeInfo"]}
     assert unasked["outside"]["value"]["answers"] == {}
     alone = await run._outside(Host(), None, Expect(), values)

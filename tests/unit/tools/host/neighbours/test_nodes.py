@@ -48,8 +48,14 @@ async def test_iri_neighbours_are_read_added_and_removed() -> None:
         before = await there.neighbours()
         assert [each.uri for each in before] == [f"tcp://192.0.2.{n}:15600" for n in (1, 2, 3)]
         assert set(before[0].counters) == {
-            "all", "new", "invalid", "stale", "sent", "requested", "dropped",
-        }  # fmt: skip
+            "all",
+            "new",
+            "invalid",
+            "stale",
+            "sent",
+            "requested",
+            "dropped",
+        }
         assert await there.add([NEW, before[0].uri]) == 1
         assert [each.uri for each in await there.neighbours()][-1] == NEW
 
@@ -70,10 +76,18 @@ async def test_iri_neighbours_are_read_added_and_removed() -> None:
 )  # fmt: skip
 def test_an_answer_of_hornet_0_has_its_own_counters(domain: str, uri: str) -> None:
     one = Iri("http://n")._neighbour(
-        {"address": "192.0.2.1:15600", "port": 15600, "domain": domain, "connectionType": "tcp", "connected": False,
-         "numberOfAllTransactions": 9, "numberOfNewTransactions": 4, "numberOfKnownTransactions": 5,
-         "numberOfReceivedTransactionReq": 2},
-    )  # fmt: skip
+        {
+            "address": "192.0.2.1:15600",
+            "port": 15600,
+            "domain": domain,
+            "connectionType": "tcp",
+            "connected": False,
+            "numberOfAllTransactions": 9,
+            "numberOfNewTransactions": 4,
+            "numberOfKnownTransactions": 5,
+            "numberOfReceivedTransactionReq": 2,
+        },
+    )
     assert (one.uri, one.connected) == (uri, False)
     assert one.counters == {"all": 9, "new": 4, "known": 5, "requested": 2}
 
@@ -168,9 +182,13 @@ JSON = st.recursive(
 
 @settings(max_examples=100)
 @given(
-    st.dictionaries(st.sampled_from(["address", "domain", "connectionType", "connected", "numberOfNewTransactions"]), JSON),
-    st.dictionaries(st.sampled_from(["id", "alias", "multiAddresses", "gossip", "connected", "relation"]), JSON),
-)  # fmt: skip
+    st.dictionaries(
+        st.sampled_from(["address", "domain", "connectionType", "connected", "numberOfNewTransactions"]), JSON
+    ),
+    st.dictionaries(
+        st.sampled_from(["id", "alias", "multiAddresses", "gossip", "connected", "relation"]), JSON
+    ),
+)
 def test_whatever_a_neighbour_is_it_is_read_or_malformed(iri: dict[str, Any], hornet: dict[str, Any]) -> None:
     for read, found in ((IRI._neighbour, iri), (HORNET._neighbour, hornet)):
         try:

@@ -35,11 +35,15 @@ class Told:
             raise self.error
         return tuple(
             Neighbour(
-                uri=f"tcp://{name}:15600", name=name, address="", connected=True, relation="",
+                uri=f"tcp://{name}:15600",
+                name=name,
+                address="",
+                connected=True,
+                relation="",
                 counters={"new": new},
             )
             for name, new in self.new.items()
-        )  # fmt: skip
+        )
 
     async def add(self, uris: Sequence[str], alias: str = "") -> int:
         raise AssertionError("a watch adds nobody")

@@ -47,8 +47,10 @@ def test_a_port_has_the_sources_of_all_its_openings() -> None:
     more = [{"port": 14265, "sources": ["192.0.2.8/32"]}, {"port": 15600, "sources": ["192.0.2.8"]}]
     some = fleet(node={"jar": "iri.jar", "api_from": ["192.0.2.9"]}, firewall={"open": more})
     assert [(each["port"], each["sources"]) for each in openings_by_port(some, some.hosts[0], None)] == [
-        (19522, []), (15600, []), (14265, ["192.0.2.8", "192.0.2.9"]),
-    ]  # fmt: skip
+        (19522, []),
+        (15600, []),
+        (14265, ["192.0.2.8", "192.0.2.9"]),
+    ]
 
 
 def test_gateways_hear_each_other_and_nobody_else_is_heard() -> None:

@@ -47,8 +47,11 @@ def test_every_missing_file_is_named_at_its_key(tmp_path: Path) -> None:
     with pytest.raises(BadDocument) as caught:
         read_inputs(write(tmp_path), tmp_path)
     assert {(fault.key, fault.line) for fault in caught.value.faults} == {
-        ("ssh.keys[0]", 3), ("ssh.key", 4), ("node.jar", 11), ("firewall.tor_exits", 14),
-    }  # fmt: skip
+        ("ssh.keys[0]", 3),
+        ("ssh.key", 4),
+        ("node.jar", 11),
+        ("firewall.tor_exits", 14),
+    }
 
 
 def test_lines_that_are_no_address_and_private_keys_are_refused(tmp_path: Path) -> None:

@@ -28,8 +28,13 @@ def put(*items: dict[str, Any], code: int = 0, **how: Any) -> tuple[list[dict[st
     """What is told, and the words of a failure."""
     wanted = {"items": items, "texts": {}, "notes": {}, "diff": True, **how}
     done = subprocess.run(
-        [sys.executable, "-c", LOOK, "facts", FACTS, "put", PUT], input=json.dumps(wanted), capture_output=True, text=True, check=False, timeout=60
-    )  # fmt: skip
+        [sys.executable, "-c", LOOK, "facts", FACTS, "put", PUT],
+        input=json.dumps(wanted),
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
     assert done.returncode == code, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 

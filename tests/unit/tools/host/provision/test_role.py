@@ -77,11 +77,13 @@ TASKS = """
 @pytest.fixture
 def source(tmp_path: Path) -> FleetFile:
     for name, text in (
-        ("fleet.toml", FLEET), ("ops.pub", KEY), ("gateway.pem", "pem"),
+        ("fleet.toml", FLEET),
+        ("ops.pub", KEY),
+        ("gateway.pem", "pem"),
         ("gossip.key", "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=\n"),
         ("tor.txt", "# exits\n203.0.113.9\n2001:db8::9\n203.0.113.10 # a comment\n"),
         ("nodegate.toml", '[gateway]\nlisten = ["*:443"]\nhealth = "127.0.0.1:9781"\n'),
-    ):  # fmt: skip
+    ):
         (tmp_path / name).write_text(text)
     unfilled_jar(tmp_path / "iri.jar")
     return read_fleet(tmp_path / "fleet.toml")
@@ -91,8 +93,14 @@ def play(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     environ = {**os.environ, "ANSIBLE_HOME": str(folder / "home"), "LC_ALL": "C.UTF-8"}
     return subprocess.run(
         [str(Path(sys.executable).with_name("ansible-playbook")), *arguments],
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, timeout=170, env=environ, cwd=folder,
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=170,
+        env=environ,
+        cwd=folder,
+    )
 
 
 def written(source: FleetFile, folder: Path) -> dict[str, Any]:
@@ -143,8 +151,11 @@ def _systemd_finds_units_shut_in(texts: dict[str, str], folder: Path) -> None:
         place.write_text(texts[f"/etc/systemd/system/{name}"])
         done = subprocess.run(
             ["systemd-analyze", "security", "--offline=true", "--threshold=40", str(place)],
-            capture_output=True, text=True, check=False, timeout=60,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=60,
+        )
         assert done.returncode == 0, (done.stdout + done.stderr)[-800:]
 
 

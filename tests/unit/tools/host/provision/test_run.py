@@ -161,5 +161,8 @@ def test_what_looks_like_a_template_is_marked_and_nothing_else_is() -> None:
     text = run._yaml({"a": "{{ x }}", "b": ["no", "{% raw", "{# x"], "c": ("50%", True, None, 7), "d": "{x}"})
     assert text.count("!unsafe") == 3
     assert yaml.safe_load(text.replace("!unsafe", "")) == {
-        "a": "{{ x }}", "b": ["no", "{% raw", "{# x"], "c": ["50%", True, None, 7], "d": "{x}"
-    }  # fmt: skip
+        "a": "{{ x }}",
+        "b": ["no", "{% raw", "{# x"],
+        "c": ["50%", True, None, 7],
+        "d": "{x}",
+    }

@@ -28,8 +28,12 @@ def said_of_a_unit(folder: Path, journal: str) -> str:
         (folder / name).chmod(0o755)
     done = subprocess.run(
         ["sh", SETTLED, "1700000000", "iri.service"],
-        env={"PATH": f"{folder}:{os.environ['PATH']}"}, capture_output=True, text=True, check=False, timeout=60,
-    )  # fmt: skip
+        env={"PATH": f"{folder}:{os.environ['PATH']}"},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
+    )
     assert (done.returncode, done.stdout) == (1, "")
     return done.stderr
 

@@ -83,10 +83,20 @@ def test_a_file_that_is_the_operators_only_has_to_be_there(state: SimpleNamespac
 
 def wanted(**values: Any) -> dict[str, Any]:
     return {
-        "admin": "root", "admin_keys": [], "own_key": "", "ssh_from": [], "ssh_port": 19522,
-        "guarded": [], "openings": [], "needs": {"programs": {}, "interfaces": []},
-        "part_units": [], "neighbours": {}, "sudo_file": "/etc/sudoers.d/nodehost-root", "sshd_file": "/etc/ssh/sshd_config.d/00-nodehost.conf", **values,
-    }  # fmt: skip
+        "admin": "root",
+        "admin_keys": [],
+        "own_key": "",
+        "ssh_from": [],
+        "ssh_port": 19522,
+        "guarded": [],
+        "openings": [],
+        "needs": {"programs": {}, "interfaces": []},
+        "part_units": [],
+        "neighbours": {},
+        "sudo_file": "/etc/sudoers.d/nodehost-root",
+        "sshd_file": "/etc/ssh/sshd_config.d/00-nodehost.conf",
+        **values,
+    }
 
 
 def test_an_administrator_without_a_key_would_be_locked_out(state: SimpleNamespace, tmp_path: Path) -> None:
@@ -308,14 +318,26 @@ def test_the_look_is_one_program_that_says_what_differs(tmp_path: Path) -> None:
     put(tmp_path, "/same", "a\n")
     me = item("a\n", path=f"{tmp_path}/same")
     document = wanted(
-        files=[me, {**me, "path": f"{tmp_path}/gone/file"}], uploads=[], directories=[], users=[{"name": "root", "home": "/root"}],
-        packages=[], units=[], guarded=[], pip="", pip_mark="/nowhere", sudo_file="/etc/sudoers.d/x",
-    )  # fmt: skip
+        files=[me, {**me, "path": f"{tmp_path}/gone/file"}],
+        uploads=[],
+        directories=[],
+        users=[{"name": "root", "home": "/root"}],
+        packages=[],
+        units=[],
+        guarded=[],
+        pip="",
+        pip_mark="/nowhere",
+        sudo_file="/etc/sudoers.d/x",
+    )
     texts = [word for name in MODULES for word in (name, (FILES / f"{name}.py").read_text())]
     done = subprocess.run(
         [sys.executable, "-I", "-c", (FILES / "look.py").read_text(), *texts],
-        input=json.dumps(document), capture_output=True, text=True, check=True, timeout=60,
-    )  # fmt: skip
+        input=json.dumps(document),
+        capture_output=True,
+        text=True,
+        check=True,
+        timeout=60,
+    )
     found = json.loads(done.stdout)
     assert found["files"] == found["homeless"] == [f"{tmp_path}/gone/file"]
     assert {"files", "homeless"} <= set(found["steps"])

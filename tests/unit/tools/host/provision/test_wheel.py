@@ -61,8 +61,12 @@ def test_hosts_get_the_nodegate_that_runs_here_as_a_wheel_that_pip_takes(tmp_pat
     pip_install(wheel, target)
     imported = subprocess.run(
         [sys.executable, "-c", "import nodegate; print(nodegate.__file__, nodegate.__version__)"],
-        capture_output=True, text=True, check=True, env={**os.environ, "PYTHONPATH": str(target)}, cwd=target,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=True,
+        env={**os.environ, "PYTHONPATH": str(target)},
+        cwd=target,
+    )
     assert imported.stdout.split() == [str(target / "nodegate/__init__.py"), nodegate.__version__]
     assert (target / "nodegate/tools/host/provision/role/site.yml").exists()
 

@@ -31,8 +31,12 @@ def test_unlisted_methods_are_one_row_with_all_their_counts_and_closed_where_the
         2,
     ]
     assert [others[name] for name in ("name", "open", "asked", "cached", "failures")] == [
-        "all others", "closed", 20, 6, 4,
-    ]  # fmt: skip
+        "all others",
+        "closed",
+        20,
+        6,
+        4,
+    ]
     assert _facts(policy, "1", "here")["Unlisted methods"] == "refused"
     policy = Policy(kind="iri", form="command", default="allow", methods={})
     assert _facts(policy, "1", "here")["Unlisted methods"] == "allowed"

@@ -44,9 +44,13 @@ def run(*command: str, ok: tuple[int, ...] = (0,)) -> str:
     """Return a command's output. Raises Unknown if it is missing, fails or times out."""
     try:
         process = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=COMMAND_TIMEOUT,
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=False,
+            timeout=COMMAND_TIMEOUT,
             env={"PATH": _PATH, "LC_ALL": "C", "SYSTEMD_PAGER": "", "HOME": os.environ.get("HOME", "/")},
-        )  # fmt: skip
+        )
     except FileNotFoundError as error:
         raise Unknown(f"{command[0]} is not installed") from error
     except OSError as error:

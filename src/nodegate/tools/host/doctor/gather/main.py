@@ -9,16 +9,50 @@ from typing import Any
 from nodegate.tools.host.doctor.gather import gateway, login, network, process, running, system
 from nodegate.tools.host.doctor.gather.base import Gatherer, gather
 
-GATHERERS: Mapping[str, Gatherer] = {each.__name__: each for each in (
-    system.identity, system.time_service, system.time_synchronized, system.upgrades, system.reboot, system.disks,
-    system.memory, system.journal, system.journal_kept, system.kernel, system.selinux, system.selinux_ssh_ports,
-    login.ssh_config, login.ssh_listeners, login.ssh_daemon, login.ssh_keys,
-    network.listeners, network.addresses, network.nftables, network.ufw, network.firewalld, network.firewall_at_boot,
-    network.iptables, network.firewall_files_open,
-    process.node, process.node_descriptors, process.node_sockets, process.node_unit, process.node_exposure, process.node_data,
-    gateway.certificates, gateway.keepalived, gateway.versions, gateway.sockets, gateway.secrets,
-    gateway.dominant_client, running.expected, running.units, running.answers,
-)}  # fmt: skip
+GATHERERS: Mapping[str, Gatherer] = {
+    each.__name__: each
+    for each in (
+        system.identity,
+        system.time_service,
+        system.time_synchronized,
+        system.upgrades,
+        system.reboot,
+        system.disks,
+        system.memory,
+        system.journal,
+        system.journal_kept,
+        system.kernel,
+        system.selinux,
+        system.selinux_ssh_ports,
+        login.ssh_config,
+        login.ssh_listeners,
+        login.ssh_daemon,
+        login.ssh_keys,
+        network.listeners,
+        network.addresses,
+        network.nftables,
+        network.ufw,
+        network.firewalld,
+        network.firewall_at_boot,
+        network.iptables,
+        network.firewall_files_open,
+        process.node,
+        process.node_descriptors,
+        process.node_sockets,
+        process.node_unit,
+        process.node_exposure,
+        process.node_data,
+        gateway.certificates,
+        gateway.keepalived,
+        gateway.versions,
+        gateway.sockets,
+        gateway.secrets,
+        gateway.dominant_client,
+        running.expected,
+        running.units,
+        running.answers,
+    )
+}
 """Each fact is named after its gatherer function."""
 
 

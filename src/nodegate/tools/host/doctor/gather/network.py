@@ -33,8 +33,15 @@ def tcp_table(pid: int | str = "self") -> list[dict[str, Any]]:
         for line in lines:
             fields = line.split()
             address, _, port = fields[1].partition(":")
-            rows.append({"address": _address(address), "port": int(port, 16), "state": fields[3],
-                         "unread": int(fields[4].partition(":")[2], 16), "inode": fields[9]})  # fmt: skip
+            rows.append(
+                {
+                    "address": _address(address),
+                    "port": int(port, 16),
+                    "state": fields[3],
+                    "unread": int(fields[4].partition(":")[2], 16),
+                    "inode": fields[9],
+                }
+            )
     return rows
 
 
@@ -71,9 +78,14 @@ def socket_owners() -> dict[str, dict[str, Any]]:
 def listeners(_params: object = None) -> list[dict[str, Any]]:
     """`{"address", "port", "pid", "program"}` of each listening TCP socket; the last two are None except for root."""
     return [
-        {"address": row["address"], "port": row["port"], **_owners().get(row["inode"], {"pid": None, "program": None})}
-        for row in tcp_table() if row["state"] == LISTEN
-    ]  # fmt: skip
+        {
+            "address": row["address"],
+            "port": row["port"],
+            **_owners().get(row["inode"], {"pid": None, "program": None}),
+        }
+        for row in tcp_table()
+        if row["state"] == LISTEN
+    ]
 
 
 def addresses(_params: Mapping[str, Any]) -> list[dict[str, str]]:

@@ -64,9 +64,13 @@ def node(params: Mapping[str, Any]) -> dict[str, Any]:
     except KeyError:  # a user of a container, or of DynamicUser
         user = str(uid)
     return {
-        **node, "name": status["Name"], "uid": uid, "user": user,
-        "capabilities": int(status["CapEff"], 16), "no_new_privileges": status["NoNewPrivs"] == "1",
-    }  # fmt: skip
+        **node,
+        "name": status["Name"],
+        "uid": uid,
+        "user": user,
+        "capabilities": int(status["CapEff"], 16),
+        "no_new_privileges": status["NoNewPrivs"] == "1",
+    }
 
 
 def node_descriptors(params: Mapping[str, Any]) -> dict[str, int | None]:

@@ -73,10 +73,18 @@ def units(params: Mapping[str, Any]) -> dict[str, Any]:
             names = [find(params)["unit"] or ""]
     wanted = tuple(name if "." in name else f"{name}.service" for name in names if name)
     facts = {
-        unit: {"unit": unit, "there": block.get("LoadState") != "not-found", "active": block.get("ActiveState"),
-               "state": block.get("SubState"), "result": block.get("Result"), "at_boot": block.get("UnitFileState")}
-        for unit, block in show_all((*GATEWAY, *wanted), "LoadState", "ActiveState", "SubState", "UnitFileState", "Result")
-    }  # fmt: skip
+        unit: {
+            "unit": unit,
+            "there": block.get("LoadState") != "not-found",
+            "active": block.get("ActiveState"),
+            "state": block.get("SubState"),
+            "result": block.get("Result"),
+            "at_boot": block.get("UnitFileState"),
+        }
+        for unit, block in show_all(
+            (*GATEWAY, *wanted), "LoadState", "ActiveState", "SubState", "UnitFileState", "Result"
+        )
+    }
     node = next((facts[unit] for unit in wanted if facts[unit]["there"] or named_unit), None)
     return {"node": node, "gateway": [facts[unit] for unit in GATEWAY if facts[unit]["there"]]}
 

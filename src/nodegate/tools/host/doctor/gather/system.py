@@ -43,9 +43,11 @@ def identity(_params: Mapping[str, Any]) -> dict[str, Any]:
     except Unknown:
         container = "none"
     return {
-        "system": release.get("PRETTY_NAME", platform.system()).strip('"'), "root": os.geteuid() == 0,
-        "now": time.time(), "container": None if container in {"", "none"} else container,
-    }  # fmt: skip
+        "system": release.get("PRETTY_NAME", platform.system()).strip('"'),
+        "root": os.geteuid() == 0,
+        "now": time.time(),
+        "container": None if container in {"", "none"} else container,
+    }
 
 
 def time_service(_params: Mapping[str, Any]) -> list[str]:
@@ -73,13 +75,14 @@ def upgrades(_params: Mapping[str, Any]) -> dict[str, Any]:
         periodic = {name: value.strip('";') for name, _, value in (line.partition(" ") for line in lines)}
         suites = run("apt-get", "indextargets", "--format", "$(SUITE)", "Created-By: Packages").split()
         return {
-            "how": "unattended-upgrades", "installed": Path("/usr/bin/unattended-upgrade").exists(),
+            "how": "unattended-upgrades",
+            "installed": Path("/usr/bin/unattended-upgrade").exists(),
             "on": periodic.get("APT::Periodic::Unattended-Upgrade", "0") not in {"", "0"},
             "timer": len(enabled(_APT_TIMERS)) == len(active(_APT_TIMERS)) == len(_APT_TIMERS),
             "lists": periodic.get("APT::Periodic::Update-Package-Lists", "0") not in {"", "0"},
             "origins": any("security" in line.lower() for line in lines if line.startswith(_ORIGINS)),
             "source": any("security" in suite for suite in suites),
-        }  # fmt: skip
+        }
     if Path("/usr/bin/dnf").exists():
         return _dnf_automatic()
     raise Unknown("neither apt nor dnf is here")
@@ -90,10 +93,12 @@ def _dnf_automatic() -> dict[str, Any]:
     config = _optional_text("/etc/dnf/automatic.conf")
     applies = pairs(config).get("apply_updates", "no").lower() in {"yes", "true", "on", "1"}
     return {
-        "how": "dnf-automatic", "installed": bool(timers or config), "on": bool(timers),
+        "how": "dnf-automatic",
+        "installed": bool(timers or config),
+        "on": bool(timers),
         "timer": not timers or bool(active(tuple(timers))),
         "applies": not timers or applies or "dnf-automatic-install.timer" in timers,
-    }  # fmt: skip
+    }
 
 
 def reboot(_params: Mapping[str, Any]) -> list[str]:
@@ -157,9 +162,10 @@ def disks(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
         if state.f_blocks and device not in found:
             usable = state.f_blocks - state.f_bfree + state.f_bavail
             found[device] = {
-                "mount": mount, "free": state.f_bavail / usable if usable else 0.0,
+                "mount": mount,
+                "free": state.f_bavail / usable if usable else 0.0,
                 "free_inodes": state.f_favail / state.f_files if state.f_files else None,
-            }  # fmt: skip
+            }
     if not found:
         raise Unknown("no file system on a disk is mounted")
     return list(found.values())

@@ -86,10 +86,16 @@ def test_files_with_secrets_are_known_by_their_words_or_their_place(
     state = tmp_path / "state"
     (state / "config").mkdir(parents=True)
     for name, text in (
-        ("a.toml", 'api_key = "x"'), ("b.toml", "# password = x"), ("c.txt", "a tokenizer"), ("d", "no word"),
-        ("state/token", "x"), ("state/registry.db", ""), ("state/config/x.pem", "-----BEGIN PRIVATE KEY-----"),
-        ("state/config/y.pem", "-----BEGIN CERTIFICATE-----"), ("state/other", "password = x"),
-    ):  # fmt: skip
+        ("a.toml", 'api_key = "x"'),
+        ("b.toml", "# password = x"),
+        ("c.txt", "a tokenizer"),
+        ("d", "no word"),
+        ("state/token", "x"),
+        ("state/registry.db", ""),
+        ("state/config/x.pem", "-----BEGIN PRIVATE KEY-----"),
+        ("state/config/y.pem", "-----BEGIN CERTIFICATE-----"),
+        ("state/other", "password = x"),
+    ):
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o640)
     found = gateway.secrets({"secrets": [f"{tmp_path}/*"], "states": [str(state)], "node_port": 1})

@@ -19,8 +19,10 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as what i
 def test_an_option_has_all_of_its_values(told: Told) -> None:
     told.prints("sshd", "port 22\nport 2222\nPermitRootLogin no\nauthorizedkeysfile .ssh/a .ssh/b")
     assert login.ssh_config({}) == {
-        "port": ["22", "2222"], "permitrootlogin": ["no"], "authorizedkeysfile": [".ssh/a .ssh/b"]
-    }  # fmt: skip
+        "port": ["22", "2222"],
+        "permitrootlogin": ["no"],
+        "authorizedkeysfile": [".ssh/a .ssh/b"],
+    }
     told.prints("sshd", "permitrootlogin no")
     with pytest.raises(Unknown, match="names no port"):
         login.ssh_config({})

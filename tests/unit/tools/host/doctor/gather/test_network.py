@@ -63,8 +63,11 @@ def test_addresses_of_this_host_alone_are_left_out_and_firewalls_are_told_apart(
     assert not network.firewall_at_boot({})["ufw"]
     told.files["/etc/ufw/ufw.conf"] = "ENABLED=yes\n"
     assert network.firewall_at_boot({}) == {
-        "nftables": False, "ufw": True, "firewalld": False, "iptables": False
-    }  # fmt: skip
+        "nftables": False,
+        "ufw": True,
+        "firewalld": False,
+        "iptables": False,
+    }
     with pytest.raises(Unknown, match="firewalld does not run"):
         network.firewalld({})
     told.unit("firewalld.service")

@@ -38,16 +38,20 @@ def test_without_a_node_the_words_say_how_to_name_one(told: Told) -> None:
 
 def test_a_process_is_told_with_its_user_its_rights_and_its_room(told: Told) -> None:
     told.unit(
-        "mine.service", MainPID=str(os.getpid()), Restart="always",
+        "mine.service",
+        MainPID=str(os.getpid()),
+        Restart="always",
         EnvironmentFiles="/etc/default/mine (ignore_errors=no)",
-    )  # fmt: skip
+    )
     ask = {"unit": "mine.service", "node_port": 1}
     found = process.node(ask)
     assert (found["uid"], found["user"]) == (os.geteuid(), pwd.getpwuid(os.geteuid()).pw_name)
     assert bool(found["capabilities"]) == (os.geteuid() == 0)
     assert process.node_unit(ask) == {
-        "unit": "mine.service", "restart": "always", "environment_files": ["/etc/default/mine"]
-    }  # fmt: skip
+        "unit": "mine.service",
+        "restart": "always",
+        "environment_files": ["/etc/default/mine"],
+    }
     assert process.node_data(ask)["path"] == str(Path.cwd())
     assert process.node_data(ask)["free_bytes"] > 0
     told.prints("systemd-analyze", "→ Overall exposure level for mine.service: 4.2 OK")
@@ -63,9 +67,14 @@ def test_a_user_without_a_name_is_its_number_and_no_new_privileges_is_a_one(told
         "Name:\tjava\nUid:\t0\t4242424\t0\t0\nCapEff:\t0000000000000000\nNoNewPrivs:\t1\n"
     )
     assert process.node({"unit": "mine", "node_port": 1}) == {
-        "pid": 41, "unit": "mine.service", "name": "java", "uid": 4242424, "user": "4242424", "capabilities": 0,
+        "pid": 41,
+        "unit": "mine.service",
+        "name": "java",
+        "uid": 4242424,
+        "user": "4242424",
+        "capabilities": 0,
         "no_new_privileges": True,
-    }  # fmt: skip
+    }
 
 
 def test_the_service_of_a_process_is_the_innermost_of_its_control_group(told: Told) -> None:

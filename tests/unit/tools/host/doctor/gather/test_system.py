@@ -25,10 +25,15 @@ def test_each_disk_counts_once_and_what_cannot_be_written_never(
     told.files["/proc/self/mounts"] = "\n".join(
         f"dev {mount} {kind} {options} 0 0"
         for mount, kind, options in (
-            ("/", "ext4", "rw"), ("/again", "ext4", "rw"), ("/with\\040blank", "xfs", "rw"), ("/cd", "ext4", "ro,noatime"),
-            ("/proc", "proc", "rw"), ("/gone", "ext4", "rw"), ("/empty", "btrfs", "rw"),
+            ("/", "ext4", "rw"),
+            ("/again", "ext4", "rw"),
+            ("/with\\040blank", "xfs", "rw"),
+            ("/cd", "ext4", "ro,noatime"),
+            ("/proc", "proc", "rw"),
+            ("/gone", "ext4", "rw"),
+            ("/empty", "btrfs", "rw"),
         )
-    )  # fmt: skip
+    )
     devices = {"/": 1, "/again": 1, "/with blank": 2, "/cd": 3, "/proc": 4, "/empty": 5}
 
     def statvfs(mount: str) -> SimpleNamespace:

@@ -106,10 +106,13 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
                 if " error" in f" {line.lower()}"
             ]
         self._emit(
-            event=status, host=result.host.get_name(), task=self._task_name(result),
-            changed=bool(facts.get("changed")), item=str(facts.get("_ansible_item_label") or ""),
+            event=status,
+            host=result.host.get_name(),
+            task=self._task_name(result),
+            changed=bool(facts.get("changed")),
+            item=str(facts.get("_ansible_item_label") or ""),
             message="\n".join(dict.fromkeys(text for text in messages if text)) if status != "ok" else "",
-        )  # fmt: skip
+        )
 
     def _emit(self, **event: Any) -> None:
         print(json.dumps(event, default=str), flush=True)

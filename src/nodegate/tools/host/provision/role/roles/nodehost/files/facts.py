@@ -42,8 +42,13 @@ def output(*command: str, ignore_status: bool = False) -> str:
     """The command's output; empty if it is missing, or if it fails and `ignore_status` is not set."""
     try:
         process = subprocess.run(
-            command, capture_output=True, text=True, check=False, timeout=30, env={**os.environ, "LC_ALL": "C.UTF-8"}
-        )  # fmt: skip
+            command,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=30,
+            env={**os.environ, "LC_ALL": "C.UTF-8"},
+        )
     except (OSError, subprocess.TimeoutExpired):
         return ""
     return process.stdout if ignore_status or process.returncode == 0 else ""

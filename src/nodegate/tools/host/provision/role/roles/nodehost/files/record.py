@@ -57,13 +57,16 @@ def outdated(wanted: Item, ours: Record) -> Item:
     files += [f"{UNITS}/{name}" for name in units if name in _marked_units()]
     return {
         "keys": [
-            key for name in ours["administrators"] if name not in dismissed for key in _strange_keys(name, wanted)
+            key
+            for name in ours["administrators"]
+            if name not in dismissed
+            for key in _strange_keys(name, wanted)
         ],
         "administrators": dismissed,
         "users": sorted(there),
         "units": loaded(units),
         "files": sorted({path for path in files if os.path.lexists(at(path))}),
-    }  # fmt: skip
+    }
 
 
 def settled(wanted: Item, ours: Record) -> Record:
@@ -83,8 +86,9 @@ def _strange_keys(login: str, wanted: Item) -> list[Item]:
     given = {without_comment(key) for key in wanted["admin_keys"]}
     return [
         {"file": file, "key": key.split()[1], "name": f"{comment or key[-12:]} ({login})"}
-        for file, key, comment in key_lines(login) if given and key not in given
-    ]  # fmt: skip
+        for file, key, comment in key_lines(login)
+        if given and key not in given
+    ]
 
 
 def _files(wanted: Item) -> set[str]:

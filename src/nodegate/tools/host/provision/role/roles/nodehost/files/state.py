@@ -97,8 +97,9 @@ def guard_needed(wanted: Item, firewall: str, guarded: list[Item]) -> bool:
         return True
     listening = any(
         line.split()[1].endswith(f":{wanted['ssh_port']:04X}") and line.split()[3] == "0A"
-        for family in ("tcp", "tcp6") for line in text_of(f"/proc/net/{family}").splitlines()[1:]
-    )  # fmt: skip
+        for family in ("tcp", "tcp6")
+        for line in text_of(f"/proc/net/{family}").splitlines()[1:]
+    )
     return not (listening and starts_at_boot(firewall) and is_loaded(wanted, firewall))
 
 
@@ -129,8 +130,11 @@ def differences(wanted: Item) -> Item:
         "keys": [key for key in wanted["admin_keys"] if without_comment(key) not in present],
         "directories": [item["path"] for item in wanted["directories"] if differs(item)],
         "files": stale,
-        "homeless": [path for path in stale + [item["path"] for item in guarded]
-                     if not os.path.isdir(at(os.path.dirname(path)))],
+        "homeless": [
+            path
+            for path in stale + [item["path"] for item in guarded]
+            if not os.path.isdir(at(os.path.dirname(path)))
+        ],
         "pip": bool(pip) and text_of(wanted["pip_mark"]).strip() != pip,
         "peers": dropped_peers(wanted),
         "remove": any(gone.values()),
@@ -138,13 +142,16 @@ def differences(wanted: Item) -> Item:
         "start": [name for name, (start, restart) in units.items() if start and not restart],
         "restart": [name for name, (_, restart) in units.items() if restart],
         "record": json.dumps(ours) if settled(wanted, ours) != before else "",
-    }  # fmt: skip
+    }
     steps = [name for name, value in found.items() if value and name != "admin_home"]
     details = {
-        "gone": gone, "notes": notes([*files, *wanted["uploads"]]), "settled": json.dumps(settled(wanted, ours)),
-        "firewall": firewall, "guarded": guarded,
+        "gone": gone,
+        "notes": notes([*files, *wanted["uploads"]]),
+        "settled": json.dumps(settled(wanted, ours)),
+        "firewall": firewall,
+        "guarded": guarded,
         "texts": {item["path"]: item["content"] for item in files if item["path"] == edited},
-    }  # fmt: skip
+    }
     return {**found, **details, "refusals": list(refusals(wanted, packages)), "steps": steps}
 
 
