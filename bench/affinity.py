@@ -20,7 +20,9 @@ ROUNDS = 7
 SECONDS = 2.0
 CONNECTIONS = 16
 """Few enough for one client to stay with its node."""
-CLIENTS, RATE, SPREAD_SECONDS = 200, 400.0, 10.0
+CLIENTS = 200
+RATE = 400.0
+SPREAD_SECONDS = 10.0
 MAX_IMBALANCE = 1.3
 MAX_CPU_RATIO = 1.05
 """Smaller differences are lost in the machine's noise."""
@@ -70,7 +72,8 @@ async def _cpu(daemon: Daemon, workdir: Path) -> float:
 
 
 def _outcome(cpu: dict[bool, list[float]], spread: dict[str, int]) -> Outcome:
-    with_it, without = median(cpu[True]) * 1e6, median(cpu[False]) * 1e6
+    with_it = median(cpu[True]) * 1e6
+    without = median(cpu[False]) * 1e6
     even = sum(spread.values()) / NODES
     return Outcome(
         figures=(

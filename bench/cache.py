@@ -81,7 +81,9 @@ async def _expected_results(url: str) -> dict[str, Any]:
 
 async def _client(url: str, number: int, seen: _Results) -> None:
     """One client with its own address; every other call requests the height."""
-    random, connection, height = Random(number), _connection(url, number), 0
+    random = Random(number)
+    connection = _connection(url, number)
+    height = 0
     calls = list(seen.expected)
     await asyncio.sleep(random.uniform(0, CALL_INTERVAL))
     for turn in range(round(SECONDS / CALL_INTERVAL)):
@@ -146,7 +148,8 @@ async def _node_calls(lab: LabProcess) -> int:
 
 
 def _outcome(seen: _Results, node_calls: int) -> Outcome:
-    counts, of = seen.counts, f"of {seen.counts['calls']:,} from {CLIENTS} clients"
+    counts = seen.counts
+    of = f"of {seen.counts['calls']:,} from {CLIENTS} clients"
     return Outcome(
         figures=(
             Figure(what="responses with a wrong id", value=counts["other id"], at_most=0, note=of),

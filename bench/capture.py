@@ -65,7 +65,8 @@ def _read(data: bytes) -> tuple[float, int, int]:
     from nodegate.tools.host.capture.report import report_of
 
     began = time.process_time()
-    analysis, reader = Analysis([14265]), CaptureReader()
+    analysis = Analysis([14265])
+    reader = CaptureReader()
     for offset in range(0, len(data), CHUNK_BYTES):
         analysis.add(reader.feed(data[offset : offset + CHUNK_BYTES]))
     reader.finish()
@@ -83,7 +84,8 @@ def _sockets() -> Iterator[Figure]:
         gauge = Gauge([port])
         try:
             gauge.read()
-            wall, cpu = [], []
+            wall = []
+            cpu = []
             for _ in range(4 * ROUNDS):
                 began, used = time.perf_counter(), time.process_time()
                 (reading,) = gauge.read()

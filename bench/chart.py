@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
-_NAMES_WIDTH, _PANEL_WIDTH, _ROW_HEIGHT, _TOP = 146, 120, 26, 56
+_NAMES_WIDTH = 146
+_PANEL_WIDTH = 120
+_ROW_HEIGHT = 26
+_TOP = 56
 _MARGIN = 30
 _MAX_BAR_PIXELS = 66
 """Width of the longest bar, leaving space for its label."""
@@ -37,7 +40,8 @@ class Panel:
 def write(file: Path, label: str, panels: Sequence[Panel], *, mine: str) -> None:
     """Write the chart, highlighting proxies whose name starts with `mine`. `label` is its alt text."""
     names = list(panels[0].bars)
-    width, height = _NAMES_WIDTH + _PANEL_WIDTH * len(panels) + _MARGIN, _TOP + _ROW_HEIGHT * len(names) + 8
+    width = _NAMES_WIDTH + _PANEL_WIDTH * len(panels) + _MARGIN
+    height = _TOP + _ROW_HEIGHT * len(names) + 8
     maxima = {
         panel.scale: max(
             bar or 0 for each in panels if each.scale == panel.scale for bar in each.bars.values()

@@ -140,7 +140,8 @@ async def _registration() -> Outcome:
             await each.wait_for_response("n1")
         durations = []
         for turn in range(ADDITIONS):
-            name, began = f"new{turn}", time.monotonic()
+            name = f"new{turn}"
+            began = time.monotonic()
             await asyncio.to_thread(register, consul, name, labs[1])
             await asyncio.gather(*(each.wait_for_response(name, began) for each in clients))
             durations.append(max(each.first[name] for each in clients) - began)

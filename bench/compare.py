@@ -17,7 +17,8 @@ from bench.proxies import PLAIN, Peer, Proxy
 from bench.rig import Daemon, Usage, until
 from nodegate.common.errors import NodegateError, Unavailable
 
-SECONDS, IDLE_SECONDS = 1.0, 3.0
+SECONDS = 1.0
+IDLE_SECONDS = 3.0
 HEADERS = {"Content-Type": "application/json", "X-IOTA-API-Version": "1"}
 UNCACHED = {"Cache-Control": "no-cache"}
 MAX_UNCACHED_CPU_RATIO = 1.5
@@ -71,7 +72,8 @@ async def _idle(pids: Iterable[int]) -> dict[int, float]:
 async def _sample(
     node: Node, calls: Calls, target: Target, workdir: Path, idle: Mapping[int, float]
 ) -> Sample:
-    running, headers = target.of(calls.kind), HEADERS | dict(target.headers)
+    running = target.of(calls.kind)
+    headers = HEADERS | dict(target.headers)
     await node.restart(delay=calls.delay)
     before = Usage.of_family(running.pid)
     done = await hammer(

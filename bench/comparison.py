@@ -96,7 +96,8 @@ class Comparison:
     def cost(self, calls: str, name: str, *, at_most: float | None = None) -> Figure:
         """The CPU per request as a figure, with an optional target."""
         times = self.times(calls, name, cpu)
-        what, unit = f"CPU of {calls}: {name}", f"times {self.base}"
+        what = f"CPU of {calls}: {name}"
+        unit = f"times {self.base}"
         return Figure(what=what, value=times.median if times else None, unit=unit, at_most=at_most)
 
     def costs(self, names: Iterable[str], columns: Sequence[str]) -> Grid:

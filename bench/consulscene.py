@@ -94,7 +94,8 @@ class Pollers:
     """Clients that poll the gateway and record each node's first and last response time."""
 
     def __init__(self, url: str, connections: int = 6) -> None:
-        self._url, self._connections = url, connections
+        self._url = url
+        self._connections = connections
         self.last: dict[str, float] = {}
         self.first: dict[str, float] = {}
         self._tasks: list[asyncio.Task[None]] = []

@@ -88,7 +88,8 @@ async def _measure(daemon: Daemon) -> Outcome:
 
     async def watched_throughput() -> float:
         await asyncio.sleep(SETTLE_SECONDS)
-        before, began = time.process_time(), time.monotonic()
+        before = time.process_time()
+        began = time.monotonic()
         found = await _throughput(daemon)
         viewer_cores.append((time.process_time() - before) / (time.monotonic() - began))
         return found

@@ -63,7 +63,8 @@ async def _measure(kind: Kind, simplest: str, bodies: Sequence[bytes], options: 
             running = await gateway(stack, node, kind, workdir / name.replace(" ", "-"), guarded=guarded)
             targets.append(Target(name=name, running={kind: running}, headers=UNCACHED))
         found = await compare(node, targets, columns, rounds=options.rounds, workdir=workdir)
-    names, column_names = [target.name for target in targets], [calls.name for calls in columns]
+    names = [target.name for target in targets]
+    column_names = [calls.name for calls in columns]
     return Outcome(
         figures=tuple(
             found.cost(calls, "nodegate", at_most=MAX_UNCACHED_CPU_RATIO) for calls in column_names

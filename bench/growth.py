@@ -104,7 +104,8 @@ async def _until_serving(daemon: Daemon, count: int) -> None:
 
 async def _idle_reconcile_cpu(daemon: Daemon) -> float:
     """nodegate's CPU seconds per reconciliation while nothing changes."""
-    passes, before = (await daemon.metrics())[RECONCILE_COUNT], Usage.of(daemon.pid)
+    passes = (await daemon.metrics())[RECONCILE_COUNT]
+    before = Usage.of(daemon.pid)
     await asyncio.sleep(QUIET_SECONDS)
     after = Usage.of(daemon.pid)
     return (after.cpu - before.cpu) / ((await daemon.metrics())[RECONCILE_COUNT] - passes)

@@ -121,7 +121,9 @@ class Clients:
 
     async def cost(self, calls: int, *pids: int) -> dict[str, float]:
         """CPU cores used by these processes at `calls` per second, and the rates actually achieved."""
-        before, messages, done = Usage.of(*pids), self.messages, 0
+        before = Usage.of(*pids)
+        messages = self.messages
+        done = 0
 
         async def call(index: int) -> None:
             nonlocal done

@@ -56,7 +56,8 @@ async def _measure(nodes: Sequence[LabNode], directory: Path) -> Outcome:
     listen = f"127.0.0.1:{free_port()}"
     driver = HaproxyDriver(Settings.model_validate({"gateway": {"listen": [listen]}}), directory)
     static_config = driver.static_config(["main"], {"main": Iri.traffic})
-    few, full = _routing(static_config, nodes[:INITIAL_NODES]), _routing(static_config, nodes)
+    few = _routing(static_config, nodes[:INITIAL_NODES])
+    full = _routing(static_config, nodes)
     try:
         await driver.ensure(static_config)
         await _converge(driver, static_config, few)
@@ -115,7 +116,8 @@ def _routing(static_config: StaticConfig, nodes: Sequence[LabNode]) -> Routing:
 
 def _outcome(others: dict[str, Report], added: Phase, removed: Phase) -> Outcome:
     reports = {**others, "added": added.clients, "removed": removed.clients}
-    quiet, busy = others["quiet"]["latency_ms"]["max"], added.clients["latency_ms"]["max"]
+    quiet = others["quiet"]["latency_ms"]["max"]
+    busy = added.clients["latency_ms"]["max"]
     requests = sum(report["ok"] + report["failed"] for report in reports.values())
     return Outcome(
         figures=(

@@ -147,7 +147,8 @@ async def _serve(kind: Kind, addresses: int) -> None:
     async with Lab() as lab:
         for each in ("iri", kind):
             await lab.add(each)
-        cache, state = _ResponseCache(lab), _State()
+        cache = _ResponseCache(lab)
+        state = _State()
         server = await loop.create_server(lambda: _Connection(cache, state), LOOPBACK, 0, backlog=1024)
         port = server.sockets[0].getsockname()[1]
         if addresses:

@@ -71,7 +71,8 @@ def fleet(count: int) -> Inventory:
 
 def probed(inventory: Inventory, cycle: int, *, failing: int = 0) -> dict[str, Observation]:
     """All nodes as seen in that cycle of probes, spread over the interval; the first `failing` refuse."""
-    began, count = START + cycle * INTERVAL, len(inventory.nodes)
+    began = START + cycle * INTERVAL
+    count = len(inventory.nodes)
     return {
         node.id: Observation(
             node_id=node.id,

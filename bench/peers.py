@@ -21,18 +21,18 @@ from nodegate.tools.lab.load import GET_NODE_INFO
 
 CHART = Path(__file__).parent / "results" / "peers.svg"
 LABEL = "CPU of a request and requests a second through nodegate and other proxies; plain HAProxy is 1"
-MINE, MINE_UNCACHED = "nodegate", "nodegate, cache off"
+MINE = "nodegate"
+MINE_UNCACHED = "nodegate, cache off"
 
-INFO, NUMBER, CALL, BATCH, MIX = (
-    "getNodeInfo",
-    "eth_blockNumber",
-    "eth_call",
-    "batch of five",
-    "wallet's calls",
-)
+INFO = "getNodeInfo"
+NUMBER = "eth_blockNumber"
+CALL = "eth_call"
+BATCH = "batch of five"
+MIX = "wallet's calls"
 ALONE = f"{CALL}, one at a time"
 MIX_2, MIX_20 = (f"{MIX}, node needs {delay} ms" for delay in (2, 20))
-COSTS, RATES = (INFO, NUMBER, CALL, BATCH, MIX), (MIX, MIX_2, MIX_20)
+COSTS = (INFO, NUMBER, CALL, BATCH, MIX)
+RATES = (MIX, MIX_2, MIX_20)
 TOKENS = tuple(body for body in calls.wallets() if b"eth_call" in body)
 COLUMNS = (
     Calls(name=INFO, kind="iri", bodies=(GET_NODE_INFO,)),

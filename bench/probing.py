@@ -107,7 +107,8 @@ def _probes(metrics: Metrics) -> float:
 
 
 def _outcome(before: Snapshot, after: Snapshot, *, started: float, memory: int) -> Outcome:
-    old, new = before.metrics, after.metrics
+    old = before.metrics
+    new = after.metrics
     seconds = after.nodegate.at - before.nodegate.at
     probes = _probes(new) - _probes(old)
     passes = new[f"{RECONCILE_DURATION}_count"] - old[f"{RECONCILE_DURATION}_count"]

@@ -89,7 +89,8 @@ def _timed(facts: dict[str, Any], size: Any, sweep: Callable[[dict[str, str]], N
     from cloud.tenant import fill
 
     fill(facts, "demo", size, workers=8)
-    before, refused = _count(facts["rc"]["demo"]), _refused(facts)
+    before = _count(facts["rc"]["demo"])
+    refused = _refused(facts)
     began = time.monotonic()
     sweep(facts["rc"]["demo"])
     seconds = time.monotonic() - began

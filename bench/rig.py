@@ -220,7 +220,8 @@ class Daemon:
         header = next((row[1:] for row in rows if row[:1] == ["#"]), [])
         if not header:
             return False  # HAProxy does not know the pool yet
-        running, administrative = header.index("srv_op_state"), header.index("srv_admin_state")
+        running = header.index("srv_op_state")
+        administrative = header.index("srv_admin_state")
         return (
             sum(len(row) > 6 and (row[running], row[administrative]) == ("2", "0") for row in rows) >= count
         )

@@ -133,7 +133,8 @@ class Crowd:
         try:
             data, ancillary, _, _ = client.socket.recvmsg(RECV_BYTES, 64)
         except OSError:
-            data, ancillary = b"", []
+            data = b""
+            ancillary = []
         if not data:
             if not client.reference:
                 self.tally.closed[client.buffer[4:].decode(errors="replace") or "no reason"] += 1
@@ -161,7 +162,8 @@ class Crowd:
 
     def report(self) -> dict[str, Any]:
         """The tally since the last report, plus totals: heads due and received, logs per block, and duplicates."""
-        done, self.tally = self.tally, Tally()
+        done = self.tally
+        self.tally = Tally()
         newest = max(done.announced, default=0)
         self._heads = {frame: number for frame, number in self._heads.items() if number >= newest}
         clients = [client for client in self._all if client.heads]
@@ -196,13 +198,16 @@ class Crowd:
     def _frames(self, client: Client) -> Iterator[tuple[bytes, bytes]]:
         """Yield complete frames with their text, handling control frames."""
         while len(client.buffer) >= 2:
-            kind, size, start = client.buffer[0] & 15, client.buffer[1], 2
+            kind = client.buffer[0] & 15
+            size = client.buffer[1]
+            start = 2
             if size >= 126:
                 start = 4 if size == 126 else 10
                 size = int.from_bytes(client.buffer[2:start], "big")
             if len(client.buffer) < start + size:
                 return
-            frame, client.buffer = client.buffer[: start + size], client.buffer[start + size :]
+            frame = client.buffer[: start + size]
+            client.buffer = client.buffer[start + size :]
             if kind == 9:
                 client.socket.send(masked(0x8A, frame[start:]))
             if kind == 8:

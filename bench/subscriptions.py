@@ -26,7 +26,8 @@ from nodegate.relay.subscriptions.topics import parse_filter
 from nodegate.tools.lab.evm import logs_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 
-HEADS, LOGS = 10_000, 1_000
+HEADS = 10_000
+LOGS = 1_000
 NODES = 3
 INTERNAL_CONNECTIONS = 400
 """HAProxy connections that are not clients: calls made over WebSockets loop back through it."""

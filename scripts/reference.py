@@ -124,7 +124,8 @@ _TYPE_NAMES = {
 
 
 def _type_name(annotation: Any) -> str:
-    origin, arguments = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
     if annotation is JsonValue:
         return "value"
     if origin is Annotated:
@@ -224,9 +225,11 @@ def _parameter(parameter: Any) -> tuple[str, str, str]:
         value = "" if parameter.is_flag else f" {parameter.metavar}"
         *others, last = sorted((*parameter.opts, *parameter.secondary_opts), key=lambda each: each[1] == "-")
         name = code([*others, last + (" VALUE" if "|" in value else value)])
-    text, default = escaped(parameter.help or ""), _parameter_default(parameter)
+    text = escaped(parameter.help or "")
+    default = _parameter_default(parameter)
     if not default and (described := re.search(r" \(default: ([^()]+)\)", text)):
-        text, default = text.replace(described[0], ""), described[1]
+        text = text.replace(described[0], "")
+        default = described[1]
     if text and (choices := parameter.type_descriptor.choices):
         text += f" Values: {code(getattr(choice, 'value', choice) for choice in choices)}."
     if text and parameter.envvar:

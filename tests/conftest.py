@@ -34,7 +34,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    suite, tests = config.getoption("suite"), Path(__file__).parent
+    suite = config.getoption("suite")
+    tests = Path(__file__).parent
     if suite is None or not collection_path.match("test_*.py"):
         return None
     return suite_of(collection_path.relative_to(tests).as_posix()) != suite or None

@@ -10,7 +10,8 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import Any
 
-GENESIS_TIME, BLOCK_SECONDS = 1_700_000_000, 2
+GENESIS_TIME = 1_700_000_000
+BLOCK_SECONDS = 2
 TRANSACTIONS = 220
 """Per block."""
 

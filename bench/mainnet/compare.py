@@ -21,12 +21,14 @@ from bench.proxies import NGINX_POOL, PLAIN_POOL, Proxy
 from bench.rig import Daemon, Usage, until
 from nodegate.common.errors import NotFound
 
-NODEGATE, PLAIN = "nodegate", PLAIN_POOL.name
+NODEGATE = "nodegate"
+PLAIN = PLAIN_POOL.name
 
 SECONDS = 12.0
 """For each timed workload and proxy."""
 
-SLOW_LATENCY, STALL_SHARE = 0.15, 0.03
+SLOW_LATENCY = 0.15
+STALL_SHARE = 0.03
 
 SETTLE_SECONDS = 10.0
 """Between a node becoming slow and the measurement."""
@@ -71,7 +73,8 @@ class Row:
         )
 
     def of_nodegate(self, results: Mapping[str, Result]) -> Figure:
-        own, plain = self.figure(results[NODEGATE]), self.figure(results[PLAIN])
+        own = self.figure(results[NODEGATE])
+        plain = self.figure(results[PLAIN])
         at_most = self.at_most * plain if self.is_relative else self.at_most
         return Figure(
             what=self.what, value=own, unit=self.unit, at_most=at_most, ratio=own / plain, peer=PLAIN
@@ -110,7 +113,8 @@ class Session:
         await self.nodes.take_calls()
         before = Usage.of_family(proxy.pid)
         await workload(traffic)
-        cpu, requests = Usage.of_family(proxy.pid).cpu - before.cpu, len(traffic.latencies)
+        cpu = Usage.of_family(proxy.pid).cpu - before.cpu
+        requests = len(traffic.latencies)
         return Result(
             requests=requests,
             node_calls=await self.nodes.take_calls(),
@@ -171,7 +175,8 @@ async def _caches_finalized_data(gateway: Daemon) -> bool:
 
 
 def _outcome(session: Session) -> Outcome:
-    results, names = session.results, (PLAIN, NGINX_POOL.name, NODEGATE)
+    results = session.results
+    names = (PLAIN, NGINX_POOL.name, NODEGATE)
     figures = [row.of_nodegate(results[row.workload]) for row in ROWS]
     rows = [
         (

@@ -95,7 +95,9 @@ def _is_probe(request: web.BaseRequest) -> bool:
 
 async def _serve(port: int) -> None:
     """The child's side: a line sets the behaviour, an empty one takes the count."""
-    loop, reader, state = asyncio.get_running_loop(), asyncio.StreamReader(), _State()
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
+    state = _State()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin.buffer)
     await loop.create_server(web.Server(state.handle, access_log=None), ADDRESSES, port, backlog=1024)
     print(flush=True)

@@ -15,12 +15,16 @@ from bench.mainnet import chain
 
 TOKEN = "0x" + "ab" * 20
 
-WALLETS, READERS = 100, 60
+WALLETS = 100
+READERS = 60
 READ_INTERVAL = 0.3
 """Seconds between the calls of a reader, which makes 200 a second."""
 
-BATCHES, BATCH_CALLS = 200, 300
-BACKFILL_BLOCKS, BACKFILL_LOG_RANGES, BACKFILL_CONNECTIONS = 150, 20, 8
+BATCHES = 200
+BATCH_CALLS = 300
+BACKFILL_BLOCKS = 150
+BACKFILL_LOG_RANGES = 20
+BACKFILL_CONNECTIONS = 8
 
 
 class _Exchange(NamedTuple):
@@ -49,7 +53,8 @@ class Traffic:
 
     async def send(self, client: aiohttp.ClientSession, document: object) -> None:
         body = json.dumps(document).encode()
-        first, start = chain.head(), time.perf_counter()
+        first = chain.head()
+        start = time.perf_counter()
         async with client.post(self.url, data=body) as response:
             content = await response.read()
         self.latencies.append(time.perf_counter() - start)

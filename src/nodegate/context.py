@@ -209,7 +209,8 @@ class GatewayContext:
         self.alerting.emit(audit_event(self.clock.now(), kind, subject, text, **data))
 
     def condition(self) -> Condition:
-        rules, relay = fault_rules(self.settings.alerts), self.subscriptions.view()
+        rules = fault_rules(self.settings.alerts)
+        relay = self.subscriptions.view()
         snapshot = self.snapshot()
         return self.conditions.now(
             snapshot,

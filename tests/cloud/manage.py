@@ -9,7 +9,8 @@ import os
 import sys
 from importlib.metadata import entry_points
 
-tool, commands = sys.argv[1], json.loads(sys.argv[2])
+tool = sys.argv[1]
+commands = json.loads(sys.argv[2])
 (program,) = entry_points(group="console_scripts", name=tool)
 main = program.load()
 for command in commands:

@@ -96,7 +96,8 @@ class RegistryContract:
         assert node_id not in by_id(await registry.read())
 
     async def test_ids_that_differ_in_case_are_two_nodes(self, registry: Registry) -> None:
-        lower, upper = await registry.put(a_node("x")), await registry.put(a_node("X", url="http://other:1"))
+        lower = await registry.put(a_node("x"))
+        upper = await registry.put(a_node("X", url="http://other:1"))
         nodes = by_id(await registry.read())
         assert (nodes["x"], nodes["X"]) == (lower, upper)
 
@@ -204,7 +205,8 @@ class RegistryContract:
         assert woken[0] > index
 
     async def test_changed_wakes_for_a_write_of_another_client(self, store: Store) -> None:
-        here, there = store.open(), store.open()
+        here = store.open()
+        there = store.open()
         index = (await here.read()).index
         waiting = asyncio.create_task(here.changed(index))
         put = await there.put(a_node())

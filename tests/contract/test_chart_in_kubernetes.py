@@ -35,7 +35,8 @@ class Release:
     """The release `gw` in a namespace of its own."""
 
     def __init__(self, server: ApiServer) -> None:
-        self.server, self.namespace = server, f"test-{secrets.token_hex(4)}"
+        self.server = server
+        self.namespace = f"test-{secrets.token_hex(4)}"
         self.path = f"/api/v1/namespaces/{self.namespace}"
         admin_token = (server.folder / "tokens.csv").read_text().partition(",")[0]
         self.kubeconfig = KubernetesCluster(server, "admin", admin_token).kubeconfig

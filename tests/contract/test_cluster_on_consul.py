@@ -82,7 +82,8 @@ async def until_has(local: MemoryPolicies, text: str | None) -> None:
 
 
 async def test_a_document_applied_on_one_gateway_reaches_the_others(client: ConsulClient) -> None:
-    (one, first), (two, second) = shared(client, "a"), shared(client, "b")
+    (one, first) = shared(client, "a")
+    (two, second) = shared(client, "b")
     async with running(one.follow, two.follow):
         await one.put("iri", document())
         await until_has(second, document().text)
@@ -101,7 +102,8 @@ async def test_a_gateway_that_starts_later_takes_over_what_is_in_force(client: C
 
 
 async def test_who_has_not_seen_the_others_document_cannot_replace_it(client: ConsulClient) -> None:
-    (one, _), (two, second) = shared(client, "a"), shared(client, "b")
+    (one, _) = shared(client, "a")
+    (two, second) = shared(client, "b")
     await one.put("iri", document())
     with pytest.raises(Conflict, match="on gateway a"):
         await two.put("iri", document("[methods.getPeers]\ndeny = true\n"))
@@ -128,7 +130,8 @@ async def test_without_consul_nothing_is_changed_here_either() -> None:
 
 
 async def test_a_gateway_that_cannot_take_over_goes_on_and_tries_again(client: ConsulClient) -> None:
-    (one, _), (two, second) = shared(client, "a"), shared(client, "b")
+    (one, _) = shared(client, "a")
+    (two, second) = shared(client, "b")
     second.refusal = "HAProxy is not in the mood"
     async with running(two.follow):
         await one.put("iri", document())
@@ -140,7 +143,8 @@ async def test_a_gateway_that_cannot_take_over_goes_on_and_tries_again(client: C
 
 
 async def test_a_kind_that_comes_later_gets_its_policy(client: ConsulClient) -> None:
-    (one, _), (two, second) = shared(client, "a"), shared(client, "b", "evm")
+    (one, _) = shared(client, "a")
+    (two, second) = shared(client, "b", "evm")
     async with running(two.follow):
         await one.put("iri", document())
         second.documents["iri"] = None
@@ -186,7 +190,8 @@ class Wall:
 
 async def test_a_ban_and_its_end_reach_the_others(client: ConsulClient) -> None:
     clock = SetClock()
-    one, two = Wall(client, "a", clock), Wall(client, "b", clock)
+    one = Wall(client, "a", clock)
+    two = Wall(client, "b", clock)
     async with running(one.bans.follow, two.bans.follow):
         await one.bans.ban("192.0.2.7", 600)
         await one.bans.ban("2001:db8::1", 600)
@@ -211,7 +216,8 @@ async def test_bans_come_back_when_haproxy_lost_them_and_not_when_they_are_over(
 async def test_a_ban_holds_here_at_once_and_is_written_when_consul_is_back(consul: ConsulAgent) -> None:
     clock = SetClock()
     async with ConsulClient((consul.url,), timeout=Seconds(1.0)) as client:
-        one, two = Wall(client, "a", clock), Wall(client, "b", clock)
+        one = Wall(client, "a", clock)
+        two = Wall(client, "b", clock)
         consul.pause()
         try:
             await one.bans.ban("192.0.2.9", 600)

@@ -53,8 +53,10 @@ class KubernetesStore:
     """A cluster of its own. Broken by killing the API server."""
 
     def __init__(self, server: ApiServer, folder: Path) -> None:
-        self.cluster, self.folder = server.cluster(), folder
-        self.break_, self.heal = server.kill, server.start
+        self.cluster = server.cluster()
+        self.folder = folder
+        self.break_ = server.kill
+        self.heal = server.start
         self.opened: list[KubernetesRegistry] = []
 
     def registry(self, cache: str = "") -> KubernetesRegistry:
@@ -118,8 +120,10 @@ PREFIXES = (
 
 @pytest.mark.parametrize("prefix", PREFIXES)
 async def test_keys_have_compare_and_set_and_blocking_reads(store: KubernetesStore, prefix: str) -> None:
-    here, there = store.keys(), store.keys()
-    key, value = f"{prefix}2001:db8::/64 ключ", bytes(range(256))
+    here = store.keys()
+    there = store.keys()
+    key = f"{prefix}2001:db8::/64 ключ"
+    value = bytes(range(256))
     listing = await there.below(prefix)
     waiting = asyncio.create_task(there.below(prefix, index=listing.index, wait=Seconds(PATIENCE)))
     version = await here.put(key, value, version=0)
@@ -164,7 +168,8 @@ async def test_secrets_are_only_in_secrets(store: KubernetesStore, server: ApiSe
             gzip.decompress(b64decode(one[field][DATA_KEY])) for one in server.call("GET", path)["items"]
         )
 
-    in_secrets, in_config_maps = stored("secrets", "data"), stored("configmaps", "binaryData")
+    in_secrets = stored("secrets", "data")
+    in_config_maps = stored("configmaps", "binaryData")
     assert b"a-policy" in in_config_maps
     for value in (secret, b"literal-key", b"key-record"):
         assert value in in_secrets
@@ -220,7 +225,9 @@ async def test_5000_nodes_with_keys_and_10000_api_keys_fit(store: KubernetesStor
 
 
 async def test_usage_of_api_keys_is_shared_for_31_days(store: KubernetesStore, tmp_path: Path) -> None:
-    keys, clock, usage = store.keys(), SteadyClock(), UsageStore(tmp_path / "usage.db")
+    keys = store.keys()
+    clock = SteadyClock()
+    usage = UsageStore(tmp_path / "usage.db")
     days = [day_of(clock.now()) - timedelta(age) for age in (30, 31)]
     await keys.put_missing({f"{shared_usage.PREFIX}{day}/gateway": b"" for day in days})
     for day in days:
@@ -311,7 +318,8 @@ async def test_the_cache_outlives_a_restart_and_yields_to_the_api(store: Kuberne
 async def test_an_unreadable_shard_is_neither_empty_nor_overwritten(
     store: KubernetesStore, server: ApiServer, data: bytes, message: str
 ) -> None:
-    registry, path = store.registry(), store.cluster.path("secrets", "nodes")
+    registry = store.registry()
+    path = store.cluster.path("secrets", "nodes")
     await registry.put(a_node())
     server.call("PATCH", path, {"data": {DATA_KEY: b64encode(data).decode()}})
     for call in (registry.read(), registry.put(a_node("n2"))):
@@ -360,7 +368,8 @@ async def test_gateways_join_leave_and_expire(
 
 
 async def test_two_gateways_with_one_name_are_reported(store: KubernetesStore) -> None:
-    one, two = membership(store, "a"), membership(store, "a", started=100)
+    one = membership(store, "a")
+    two = membership(store, "a", started=100)
     await one.start()
     await two.start()
     assert two.faults == ()  # it could be a restart
@@ -386,7 +395,8 @@ async def migrating(store: KubernetesStore, name: str, port: int, seed: int, *, 
     async def secret() -> bytes:
         return b"secret"
 
-    clock, leases = SteadyClock(), membership(store, name, port=port)
+    clock = SteadyClock()
+    leases = membership(store, name, port=port)
     replica = ReplicatedKeys(store.folder / f"{name}.db", clock)
     if node:
         await replica.put(node, b"record")
@@ -410,7 +420,8 @@ async def test_a_gateway_without_state_waits_for_unreachable_old_gateways_only(
     store: KubernetesStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(migration, "START_TIMEOUT", 0.0)
-    own, unreachable = free_port(), free_port()
+    own = free_port()
+    unreachable = free_port()
     upgraded = await migrating(store, "a", own, unreachable)
     with pytest.raises(Unavailable, match=f"cannot get the cluster's state from 127.0.0.1:{unreachable}"):
         await upgraded.start()
@@ -424,7 +435,8 @@ async def test_after_the_migration_an_old_volume_is_ignored(
     store: KubernetesStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(migration, "SETTLE_TIME", 0.0)
-    port, keys = free_port(), store.keys()
+    port = free_port()
+    keys = store.keys()
     first = await migrating(store, "a", port, port, node="nodegate/nodes/kept")
     await first.start()
 

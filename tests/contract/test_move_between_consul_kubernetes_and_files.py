@@ -42,10 +42,8 @@ async def single(tmp_path: Path) -> StateDir:
     directory = StateDir(tmp_path / "single")
     directory.policies.mkdir(parents=True)
     (directory.policies / "iri.toml").write_text('kind = "iri"\n# grüezi\n')
-    registry, keys = (
-        SqliteRegistry(directory.registry, CLOCK),
-        ReplicatedKeys(directory.path / "api-keys.db", CLOCK),
-    )
+    registry = SqliteRegistry(directory.registry, CLOCK)
+    keys = ReplicatedKeys(directory.path / "api-keys.db", CLOCK)
     await registry.put_all([a_node(), replace(a_node("n2"), intent=Intent.DRAIN, source=Source.FILE)])
     await keys.put("nodegate/api-keys/one", b"{}")
     await registry.close()
@@ -60,11 +58,9 @@ async def single(tmp_path: Path) -> StateDir:
 async def test_all_state_survives_a_trip_through_every_registry(single: StateDir, tmp_path: Path) -> None:
     other = StateDir(tmp_path / "other")
     with ConsulAgent() as consul, ApiServer() as server:
-        embedded, kubernetes, replicated = (
-            on("sqlite"),
-            on(server.cluster().settings),
-            on("gateways://gw:14269"),
-        )
+        embedded = on("sqlite")
+        kubernetes = on(server.cluster().settings)
+        replicated = on("gateways://gw:14269")
         first = await move(embedded, on(consul.url), single, CLOCK, overwrite=False, dry_run=False)
         for source, target in [
             (on(consul.url), kubernetes),

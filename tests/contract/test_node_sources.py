@@ -61,7 +61,8 @@ class InDns:
 
 class InKubernetes:
     def __init__(self, api: Any, folder: Path) -> None:
-        self.api, self.changed = api, asyncio.Event()
+        self.api = api
+        self.changed = asyncio.Event()
         self.settings = SourceSettings(
             url="kubernetes://default", kind="evm", kubeconfig=f"{folder}/kubeconfig"
         )

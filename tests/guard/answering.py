@@ -35,7 +35,10 @@ class _Seen(ctypes.Structure):
 
 @cache
 def _library() -> ctypes.CDLL:
-    library, policy, now, out = ctypes.CDLL(str(FILE)), ctypes.c_void_p, ctypes.c_int64, ctypes.c_char_p
+    library = ctypes.CDLL(str(FILE))
+    policy = ctypes.c_void_p
+    now = ctypes.c_int64
+    out = ctypes.c_char_p
     functions: dict[str, tuple[Any, Sequence[Any]]] = {
         "guard_load": (policy, (_Text, _Text)),
         "guard_panics": (ctypes.c_uint64, ()),
@@ -57,7 +60,8 @@ def _library() -> ctypes.CDLL:
     }
     for name, (result, arguments) in functions.items():
         function = getattr(library, name)
-        function.restype, function.argtypes = result, arguments
+        function.restype = result
+        function.argtypes = arguments
     return library
 
 
@@ -133,11 +137,9 @@ class Answers:
         """The body of a hit as its client gets it, read in chunks of at most `capacity` bytes."""
         if not hit.text.startswith(b"@"):
             return hit.text
-        delivery, out, body = (
-            int(hit.text[1:].partition(b"|")[0]),
-            ctypes.create_string_buffer(capacity),
-            bytearray(),
-        )
+        delivery = int(hit.text[1:].partition(b"|")[0])
+        out = ctypes.create_string_buffer(capacity)
+        body = bytearray()
         while length := _library().cache_read(delivery, self.now, out, capacity):
             body += out.raw[:length]
         return bytes(body)

@@ -102,7 +102,8 @@ _KEPT = {
 
 def line_of(decision: Decision) -> str:
     """The native guard's decision as the reference writes it."""
-    call, allowed = decision.call, decision.allowed
+    call = decision.call
+    allowed = decision.allowed
     if refusal := decision.refusal:
         return f"no|{refusal.rule}|{refusal.status}|{refusal.method or '-'}|{refusal.code}|{refusal.reason}"
     if allowed is None:

@@ -146,7 +146,8 @@ def test_a_truncated_or_damaged_body_causes_no_panic(body: bytes, data: st.DataO
 
 def test_no_truncation_of_a_compressed_body_causes_a_panic() -> None:
     panics = ctypes.CDLL(str(library.FILE)).guard_panics
-    before, body = panics(), gzip.compress(_BODY)
+    before = panics()
+    body = gzip.compress(_BODY)
     assert {classify("batch", 200, body[:cut]).is_fault for cut in range(len(body))} == {False}
     assert panics() == before
 

@@ -23,7 +23,8 @@ per_10s = 5
 """
 CALL = b'{"jsonrpc":"2.0","id":1,"method":"eth_blockNumber"}'
 OTHER = CALL.replace(b"eth_blockNumber", b"eth_chainId")
-FORWARDED, KEY = "X-Forwarded-For", "X-Api-Key"
+FORWARDED = "X-Forwarded-For"
+KEY = "X-Api-Key"
 
 
 @pytest.fixture(scope="module")

@@ -77,7 +77,8 @@ def test_the_calls_of_a_batch_agree_with_their_decisions(
     native: Recording, parts: list[bytes], known: Heights, peer: str
 ) -> None:
     for call in native.validate_calls(HONEST, b"[%b]" % b",".join(parts), heights=known, peer=peer):
-        decision, allowed = call.decision, call.decision.allowed
+        decision = call.decision
+        allowed = call.decision.allowed
         assert decision.serialize() == call.serialized
         assert call.id == decision.id
         assert call.route is decision.route

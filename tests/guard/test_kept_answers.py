@@ -84,7 +84,8 @@ def test_only_a_whole_and_good_answer_to_the_call_is_given_again(said: bytes, gi
 
 
 def test_a_command_is_answered_by_the_whole_text_unless_the_node_does_not_know() -> None:
-    kept, info = answers("iri"), b'{"command": "getNodeInfo"}'
+    kept = answers("iri")
+    info = b'{"command": "getNodeInfo"}'
     height = b'"latestSolidSubtangleMilestoneIndex": 5'
     for said in (
         b'{"error":"busy"}',
@@ -108,10 +109,8 @@ def test_a_rest_answer_is_for_all_who_ask_the_same_host_for_the_same_form() -> N
     def ask(headers: bytes, path: str = "/api/core/v2/treasury") -> Told:
         return kept.ask(b"", headers=headers, method="treasury", path=path)
 
-    headers, typed = (
-        b"host: a\r\naccept: */*\r\nuser-agent: x\r\n\r\n",
-        b"content-type: application/json; charset=UTF-8\r\n",
-    )
+    headers = b"host: a\r\naccept: */*\r\nuser-agent: x\r\n\r\n"
+    typed = b"content-type: application/json; charset=UTF-8\r\n"
     for said in (
         b"content-type: text/plain\r\n",
         b"date: x\r\n",
@@ -127,7 +126,8 @@ def test_a_rest_answer_is_for_all_who_ask_the_same_host_for_the_same_form() -> N
     assert ask(headers, "/api/core/v2/treasury?a=|b").word == "first"
 
 
-GZIP, ACCEPTS_GZIP = b"content-encoding: gzip\r\n", b"accept-encoding: gzip\r\n"
+GZIP = b"content-encoding: gzip\r\n"
+ACCEPTS_GZIP = b"accept-encoding: gzip\r\n"
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,9 @@ def test_nodes_are_asked_for_gzip_only_if_the_client_accepts_it(accepted: str, e
 
 
 def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_or_not(seed: int) -> None:
-    kept, random, before = answers(toml=OPEN), Random(seed), faults()
+    kept = answers(toml=OPEN)
+    random = Random(seed)
+    before = faults()
     values = [
         random.randbytes(size // 2).hex() for size in (0, 500, 2044, 2048, 8192, 18_000, 70_000, 400_000)
     ]
@@ -196,7 +198,8 @@ def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_
 
 
 def test_a_response_that_is_being_sent_outlives_its_entry_and_slow_clients_hold_bounded_memory() -> None:
-    kept, value = answers(toml=OPEN + "[cache]\nmax_answers = 1\n"), "1" * 8_000_000
+    kept = answers(toml=OPEN + "[cache]\nmax_answers = 1\n")
+    value = "1" * 8_000_000
     hits = []
     for number in range(14):
         kept.keep(kept.ask(rpc("read", number)), result(value), filled=True)
@@ -209,12 +212,14 @@ def test_a_response_that_is_being_sent_outlives_its_entry_and_slow_clients_hold_
 
 
 def test_a_response_beyond_the_buffer_moves_its_kind_of_call_to_the_fill_route_until_one_fits() -> None:
-    kept, large = answers(toml=OPEN), result("1" * 100_000)
+    kept = answers(toml=OPEN)
+    large = result("1" * 100_000)
     first, second, third = (kept.ask(rpc("read", 1)) for _ in range(3))
     assert not first.fills
     kept.keep(first, large[:15_000])
     kept.end(first)
-    second, third = kept.again(second), kept.again(third)
+    second = kept.again(second)
+    third = kept.again(third)
     assert (second.word, second.fills, third.word) == ("first", True, "later")
     kept.keep(second, large, filled=True)
     assert json.loads(kept.read(kept.again(third))) == json.loads(large)
@@ -226,7 +231,8 @@ def test_a_response_beyond_the_buffer_moves_its_kind_of_call_to_the_fill_route_u
     assert not kept.ask(rpc("read", 4)).fills
 
 
-HASH, OTHER_HASH = "0x" + "ef" * 32, "0x" + "cd" * 32
+HASH = "0x" + "ef" * 32
+OTHER_HASH = "0x" + "cd" * 32
 
 
 @pytest.mark.parametrize(
@@ -250,7 +256,8 @@ def test_a_result_about_another_chain_block_or_transaction_is_not_shared_and_mov
 ) -> None:
     kept = answers()
     kept.trust(chain=10)
-    first, waiter = kept.ask(call), kept.ask(call)
+    first = kept.ask(call)
+    waiter = kept.ask(call)
     kept.keep(first, result(wrong))
     again = kept.ask(call)
     assert (again.word, again.head, kept.again(waiter).word) == ("first", 5, "later")
@@ -259,7 +266,9 @@ def test_a_result_about_another_chain_block_or_transaction_is_not_shared_and_mov
 
 
 def test_a_distrusted_nodes_entries_and_head_go_and_those_of_other_nodes_and_pools_stay() -> None:
-    kept, other_pool, number = answers(toml=OPEN), answers(toml=OPEN), rpc("eth_blockNumber")
+    kept = answers(toml=OPEN)
+    other_pool = answers(toml=OPEN)
+    number = rpc("eth_blockNumber")
     for pool, node in ((kept, "1"), (kept, "2"), (other_pool, "2")):
         pool.keep(pool.ask(rpc("read", node)), result(pool.pool), node=node)
     kept.keep(kept.ask(number), result("0x8"), node="2")
@@ -276,7 +285,8 @@ def test_a_distrusted_nodes_entries_and_head_go_and_those_of_other_nodes_and_poo
 
 
 def test_an_implausible_height_is_not_cached_and_moves_no_head() -> None:
-    kept, number = answers(), rpc("eth_blockNumber")
+    kept = answers()
+    number = rpc("eth_blockNumber")
     kept.probe(5)
     kept.keep(kept.ask(number), result("0xffffffff"))
     again = kept.ask(number)
@@ -298,7 +308,8 @@ def test_a_state_read_lasts_as_long_as_the_head_except_for_a_client_that_sent_a_
 
 
 def test_new_clients_share_the_head_as_soon_as_responses_show_that_all_nodes_have_it() -> None:
-    kept, number = answers(), rpc("eth_blockNumber")
+    kept = answers()
+    number = rpc("eth_blockNumber")
     kept.see(5, level=False, affine=True)
     kept.probe(5, 4)
     words = []
@@ -340,7 +351,9 @@ def written(random: Random) -> tuple[bytes, str, Any]:
 
 
 def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: int) -> None:
-    kept, random, hits = answers(toml=OPEN), Random(seed), 0
+    kept = answers(toml=OPEN)
+    random = Random(seed)
+    hits = 0
     for _ in range(3000):
         calls = [written(random) for _ in range(random.choice([1, 1, 2, 5]))]
         several = len(calls) > 1 or random.random() < 0.2
@@ -356,12 +369,14 @@ def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: 
 
 
 def test_equal_calls_wait_for_the_first_and_one_takes_the_turn_of_a_client_that_left() -> None:
-    kept, call = answers(), rpc("eth_chainId")
+    kept = answers()
+    call = rpc("eth_chainId")
     first, second, third = (kept.ask(call) for _ in range(3))
     assert [each.word for each in (first, second, third)] == ["first", "later", "later"]
     assert kept.again(second).word == "later"
     kept.end(first, left=True)
-    second, third = kept.again(second), kept.again(third)
+    second = kept.again(second)
+    third = kept.again(third)
     assert [second.word, third.word] == ["first", "later"]
     # Both see that it is gone, and one of them asks.
     third, fourth = kept.again(third, gone=True), kept.again(third, gone=True)
@@ -373,17 +388,22 @@ def test_equal_calls_wait_for_the_first_and_one_takes_the_turn_of_a_client_that_
 
 
 def test_who_waits_for_an_answer_that_is_not_kept_asks_a_node() -> None:
-    kept, call = answers(), rpc("eth_chainId")
-    first, later = kept.ask(call), kept.ask(call)
+    kept = answers()
+    call = rpc("eth_chainId")
+    first = kept.ask(call)
+    later = kept.ask(call)
     kept.keep(first, b"busy")
     assert kept.again(later).word == "alone"
-    first, later = kept.ask(call), kept.ask(call)
+    first = kept.ask(call)
+    later = kept.ask(call)
     kept.end(first)
     assert kept.again(later).word == "alone"
 
 
 def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -> None:
-    kept, number, chain = answers(), rpc("eth_blockNumber"), rpc("eth_chainId")
+    kept = answers()
+    number = rpc("eth_blockNumber")
+    chain = rpc("eth_chainId")
 
     def words() -> list[str]:
         """What is said of two equal calls each, when nodes are at block 6."""
@@ -408,7 +428,8 @@ def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -> None
 
 
 def test_nobody_gets_an_older_head_than_anybody_was_told() -> None:
-    kept, number = answers(), rpc("eth_blockNumber")
+    kept = answers()
+    number = rpc("eth_blockNumber")
     kept.keep(kept.ask(number), result("0x5"))
     assert kept.ask(number).word == "hit"
     own = kept.ask(number, headers=OWN)
@@ -428,7 +449,8 @@ def test_nobody_gets_an_older_head_than_anybody_was_told() -> None:
 
 
 def test_who_sent_a_transaction_asks_a_node_and_all_get_what_it_says() -> None:
-    kept, number = answers(), rpc("eth_blockNumber")
+    kept = answers()
+    number = rpc("eth_blockNumber")
     kept.keep(kept.ask(number), result("0x5"))
     chain = rpc("eth_chainId")
     kept.keep(kept.ask(chain), result("0x1"))
@@ -448,7 +470,9 @@ def test_who_sent_a_transaction_asks_a_node_and_all_get_what_it_says() -> None:
 
 
 def test_a_batch_is_divided_for_its_answers_where_calls_are_paid_for() -> None:
-    kept, chain, number = answers(), rpc("eth_chainId"), rpc("eth_blockNumber", id=2)
+    kept = answers()
+    chain = rpc("eth_chainId")
+    number = rpc("eth_blockNumber", id=2)
     balance = rpc("eth_getBalance", "0x" + "1" * 40, "latest", id=3)
     pending = rpc("eth_getTransactionCount", "0x" + "1" * 40, "pending", id=4)
     assert kept.divide(batch(chain, balance), mixed=True) == ""
@@ -466,7 +490,8 @@ def test_a_batch_is_divided_for_its_answers_where_calls_are_paid_for() -> None:
 
 
 def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_nodes_know() -> None:
-    kept, number = answers(), rpc("eth_blockNumber")
+    kept = answers()
+    number = rpc("eth_blockNumber")
     kept.see(5, affine=True)
     kept.keep(kept.ask(number, near="0"), result("0x5"), node="2")
     assert [kept.ask(number, near=near).word for near in ("0", "2", "3")] == ["hit", "hit", "first"]
@@ -483,7 +508,9 @@ def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_nodes_know
 
 
 def test_an_answer_ends_after_its_time_or_a_block_and_an_old_one_is_given_while_a_node_is_asked() -> None:
-    kept, price, chain = answers(), rpc("eth_gasPrice"), rpc("eth_chainId")
+    kept = answers()
+    price = rpc("eth_gasPrice")
+    chain = rpc("eth_chainId")
     kept.see(5, block=250)
     for call in (price, chain):
         kept.keep(kept.ask(call), result("0x1"))
@@ -539,7 +566,8 @@ def cut(random: Random, text: bytes) -> bytes:
 
 
 def test_whatever_is_asked_or_said_no_fault_ends_the_work(seed: int) -> None:
-    random, kinds = Random(seed), [answers(toml=OPEN), answers("iri")]
+    random = Random(seed)
+    kinds = [answers(toml=OPEN), answers("iri")]
     before = faults()
     for _ in range(3000):
         kept = random.choice(kinds)

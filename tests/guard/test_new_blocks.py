@@ -12,7 +12,8 @@ from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, REQUIRED_BLOCK, Outcome
 from nodegate.haproxy.guard.library import Guard
 
-SENDER, HASH = "0x" + "1" * 40, "0x" + "2" * 64
+SENDER = "0x" + "1" * 40
+HASH = "0x" + "2" * 64
 
 
 @pytest.fixture(scope="module")

@@ -18,8 +18,10 @@ from nodegate.haproxy.guard.library import FILE
 from nodegate.haproxy.runtime.node_heights import MAX_LISTED_NODES, encode
 
 LIBRARY = ctypes.CDLL(str(FILE))
-NOW, NUMBER = ctypes.c_int64, ctypes.c_uint64
-LIBRARY.routing_update.argtypes, LIBRARY.routing_update.restype = (_Text, _Text, NOW), ctypes.c_bool
+NOW = ctypes.c_int64
+NUMBER = ctypes.c_uint64
+LIBRARY.routing_update.argtypes = (_Text, _Text, NOW)
+LIBRARY.routing_update.restype = ctypes.c_bool
 LIBRARY.routing_report.argtypes = (_Text, _Text, _Text, NUMBER, NOW)
 LIBRARY.routing_report.restype = ctypes.c_bool
 LIBRARY.routing_server_with.argtypes = (_Text, NUMBER, _Text, NUMBER, NOW, ctypes.c_char_p)
@@ -63,7 +65,8 @@ class Pool(Answers):
         return bool(LIBRARY.routing_report(_text(self.pool), _text(server_id), _text(node), height, self.now))
 
     def server(self, newest: int, *, own: str = "", client: str = "192.0.2.1") -> str:
-        out, last = ctypes.create_string_buffer(255), server_ids([own])[own]
+        out = ctypes.create_string_buffer(255)
+        last = server_ids([own])[own]
         length = LIBRARY.routing_server_with(_text(self.pool), newest, _text(client), last, self.now, out)
         return out.raw[:length].decode()
 
@@ -156,7 +159,8 @@ def test_the_report_on_a_large_pool_fits_into_a_command() -> None:
 
 @given(st.text("0123456789,|a", max_size=60), st.integers(0, 2**64 - 1))
 def test_no_report_and_no_height_makes_the_library_fail(text: str, height: int) -> None:
-    pool, before = _text("arbitrary"), faults()
+    pool = _text("arbitrary")
+    before = faults()
     LIBRARY.routing_update(pool, _text(text), 0)
     LIBRARY.routing_report(pool, _text("1"), _text("a"), height, 2**62)
     assert faults() == before

@@ -35,7 +35,8 @@ def guard_of(kind: str, toml: str = "") -> Guard:
     return Guard(kind, program_parts(load_policy(kind, document).policy))
 
 
-EVM, BEACON = guard_of("evm"), guard_of("beacon")
+EVM = guard_of("evm")
+BEACON = guard_of("beacon")
 WITH_KEY = guard_of("evm", f'[keys.own]\nhash = "{key_hash(GENERATED.encode())}"\n')
 
 
@@ -69,7 +70,8 @@ def rule_of(decision: Decision) -> str:
 def test_a_key_among_ten_thousand_has_its_own_limits_and_the_policys_for_the_rest(tmp_path: Path) -> None:
     others = (record(f"k{number}", f"ngk_{number:032}") for number in range(10_000))
     publish(tmp_path, record(per_1m=77), *others)
-    keyed, keyless = decide(f"/{SECRET}"), decide()
+    keyed = decide(f"/{SECRET}")
+    keyless = decide()
     assert (keyed.key, keyed.limits) == ("acme", keyless.limits._replace(budget_1m=77))
     assert decide(x_api_key=f"ngk_{9999:032}").key == "k9999"
 
@@ -115,7 +117,8 @@ def test_a_truncated_or_missing_file_leaves_the_keys_as_they_are(tmp_path: Path)
 
 def test_a_mixed_batch_names_the_calls_to_charge_and_a_repeat_names_none(tmp_path: Path) -> None:
     publish(tmp_path, record())
-    cost, other = decide().call.cost, decide(body=rpc("net_version")).call.cost
+    cost = decide().call.cost
+    other = decide(body=rpc("net_version")).call.cost
     batch = [NONCE, rpc("net_version"), NONCE]
     decision = decide(f"/{SECRET}", batch)
     assert decision.call.calls == f"{NONCE['method']} 2 {2 * cost} net_version 1 {other}"
@@ -159,7 +162,8 @@ def test_a_customers_key_does_not_open_what_the_policy_reserves_for_the_operator
 
 @st.composite
 def typos(draw: st.DrawFn, secret: str) -> str:
-    at, char = draw(st.integers(0, len(secret) - 1)), draw(st.sampled_from("aZ0_-"))
+    at = draw(st.integers(0, len(secret) - 1))
+    char = draw(st.sampled_from("aZ0_-"))
     edits = (
         secret[:at] + secret[at + 1 :],
         secret[:at] + char + secret[at:],

@@ -22,7 +22,8 @@ def ask(number: int) -> str:
 
 
 ask(0)
-began, took = time.monotonic(), 0.0
+began = time.monotonic()
+took = 0.0
 said: list[str] = []
 with ThreadPoolExecutor(32) as pool:
     while not said or time.monotonic() - began < seconds:

@@ -21,7 +21,9 @@ NOBODY = "127.40.0.1:1"
 """On the loopback, where nobody listens: nodes that stand here disturb no other test."""
 BASE_PORT = 14_900
 """Of the node that an owner registers: below the ports that tests are given."""
-OWNER, LATE, PASSWORD = "owner@example.org", "late@example.org", "correct horse battery"
+OWNER = "owner@example.org"
+LATE = "late@example.org"
+PASSWORD = "correct horse battery"
 FOR_EVER = 4_102_444_800.0
 """The year 2100, in seconds since the epoch."""
 

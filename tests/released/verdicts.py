@@ -14,7 +14,8 @@ from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.nodes.kinds.policies import load_policy
 from released import corpus
 
-LOCAL, PUBLIC = "10.0.0.1", "192.0.2.1"
+LOCAL = "10.0.0.1"
+PUBLIC = "192.0.2.1"
 HEAD = 10_000
 
 

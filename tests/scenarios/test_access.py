@@ -25,7 +25,8 @@ class Visitor:
     """Somebody with one credential, who tries it everywhere: at the admin API, the dashboard and the registration page."""
 
     def __init__(self, admin: str, portal: str, token: str = "") -> None:
-        self.admin, self.portal = admin, portal
+        self.admin = admin
+        self.portal = portal
         self._http = httpx.AsyncClient(
             headers={"Authorization": f"Bearer {token}"} if token else {}, timeout=60
         )
@@ -86,7 +87,9 @@ class Trials:
         self._gateway = gateway
         self._people = people
         self._mails = mails
-        self._url, self._name, self._mine = row["url"], row["node"], f"/mine/{row['id']}"
+        self._url = row["url"]
+        self._name = row["node"]
+        self._mine = f"/mine/{row['id']}"
         self._record = f"/api/v1/nodes/{self._name}"
 
     def by_row(self) -> dict[str, Callable[[Visitor], Awaitable[bool]]]:

@@ -128,7 +128,8 @@ def restore(
         if not replace:
             archive.check_vacant(directory)
         saved_config = root / archive.CONFIG / CONFIG_NAME
-        has_config, has_keys = saved_config.exists(), archive.SHARED_KEYS in manifest.files
+        has_config = saved_config.exists()
+        has_keys = archive.SHARED_KEYS in manifest.files
         settings_file = config or (saved_config if has_config else None)
         if shared:
             registry = _registry_of(settings_file)

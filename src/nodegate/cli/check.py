@@ -167,7 +167,8 @@ async def _check(
     nodes: Sequence[Node], wanted: CriteriaOptions, timeout: float, *, detect_kind: bool
 ) -> CheckReport:
     """Probe the candidates and evaluate the one that responds. Without detection there is only one."""
-    settings, clock = ProbeSettings(timeout=timeout), SteadyClock()
+    settings = ProbeSettings(timeout=timeout)
+    clock = SteadyClock()
     if detect_kind:
         node, observation = await detect(nodes, settings, clock)
     else:
@@ -176,10 +177,12 @@ async def _check(
     reading = observation.outcome
     reasons: tuple[str, ...]
     if isinstance(reading, Failure):
-        result, reasons = Result.CRITICAL, (reading.text,)
+        result = Result.CRITICAL
+        reasons = (reading.text,)
     elif detect_kind and not is_node(reading):
         message = "an HTTP service responds, but is not a known kind of node; --kind http checks only HTTP"
-        result, reasons = Result.WARNING, (message,)
+        result = Result.WARNING
+        reasons = (message,)
     else:
         criteria = wanted.apply_to(adapter_of(node.kind).criteria)
         findings = assess(reading, criteria, now=observation.at, latency=observation.latency)
@@ -302,7 +305,8 @@ def _line(text: str) -> str:
 
 
 def _document(report: CheckReport) -> dict[str, Any]:
-    observation, outcome = report.observation, report.observation.outcome
+    observation = report.observation
+    outcome = report.observation.outcome
     names = (
         "app",
         "version",
@@ -316,7 +320,8 @@ def _document(report: CheckReport) -> dict[str, Any]:
         "features",
     )
     reported = {name: getattr(outcome, name, None) for name in names}
-    height, tip = reported["height"], reported["claimed_tip"]
+    height = reported["height"]
+    tip = reported["claimed_tip"]
     return {
         "url": report.node.url,
         "kind": report.node.kind,

@@ -38,7 +38,8 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
     It takes effect immediately, even on a running gateway, and ends the role's existing sessions. In a terminal you
     are prompted for it; otherwise it is read from the first line of standard input.
     """
-    parsed_role, known = _role(role), _passwords(state)
+    parsed_role = _role(role)
+    known = _passwords(state)
     if sys.stdin.isatty():
 
         def good(typed: str) -> str:
@@ -62,7 +63,8 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
 @password.command("remove")
 def remove(*, role: RoleOption = "operator", state: State = None) -> None:
     """Remove a role's password. The admin token still works for signing in."""
-    parsed_role, known = _role(role), _passwords(state)
+    parsed_role = _role(role)
+    known = _passwords(state)
     if not known.remove(parsed_role):
         raise NotFound(f"the {parsed_role.value} has no password")
     _record(known, parsed_role, "removed")

@@ -87,7 +87,8 @@ def move(
     directory.owner()  # raises for another user's directory
     if config is None and (recorded := read_token(directory.config)):
         config = Path(recorded)
-    old, new = load_settings(config, os.environ, try_files=False), _target(target)
+    old = load_settings(config, os.environ, try_files=False)
+    new = _target(target)
     if _identity(old.registry) == _identity(new.registry):
         raise BadDocument.at(
             "TARGET", "is already this gateway's registry; name the old settings with --config"

@@ -255,7 +255,8 @@ def systemd(
     --config file.
     """
     gateway = load_settings(config, os.environ).gateway
-    executable, file = Path(program) if program else own_program(), config.absolute() if config else CONFIG
+    executable = Path(program) if program else own_program()
+    file = config.absolute() if config else CONFIG
     for option, path, needed in (("--program", executable, executable), ("--config", file, file.parent)):
         if closed := closed_to(user, needed):
             message = f"{path}: the user {user} may not enter {closed}. `nodegate install` puts all where services may read it"

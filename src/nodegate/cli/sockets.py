@@ -159,7 +159,8 @@ def _table(readings: tuple[Reading, ...]) -> Group:
     table.add_column("STATE", no_wrap=True)
     notes = []
     for reading in readings:
-        counted, process = reading.sockets, reading.process
+        counted = reading.sockets
+        process = reading.process
         files = "-" if process.files is None else f"{process.files}/{process.files_limit or '?'}"
         table.add_row(
             str(reading.port),

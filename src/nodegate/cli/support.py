@@ -152,7 +152,8 @@ def _items(
         yield from bundle.daemon(target.url, target.token)
     yield from bundle.journal(node)
     if with_audit:
-        expect, now = Expect(version=__version__), Instant(time.time())
+        expect = Expect(version=__version__)
+        now = Instant(time.time())
         audits = asyncio.run(audit([Host()], expect, now=now, progress=lambda host, state: None))
         document = json_document(audits, ())
         yield Item(name="doctor.json", source="nodegate doctor", text=json.dumps(document, indent=2))

@@ -166,7 +166,8 @@ def install(
 
 def _wait_for(gateway: DaemonOptions) -> bool:
     """Wait until the gateway is healthy and has no pending changes, or until the timeout. False if it never responded."""
-    deadline, status = time.monotonic() + READY_TIMEOUT, None
+    deadline = time.monotonic() + READY_TIMEOUT
+    status = None
     while time.monotonic() < deadline:
         with suppress(Unavailable), gateway.client() as daemon:
             status = daemon.status()
@@ -179,7 +180,8 @@ def _wait_for(gateway: DaemonOptions) -> bool:
 def _second_gateway_options(settings: Settings, directory: Path) -> str:
     """Suggest options for a second gateway: a free state directory and free ports. Empty if nothing conflicts."""
     args = ["--state", f"{directory}-2"] if StateDir(directory).owner() is not None else []
-    admin, listen = (settings.gateway.admin,), settings.gateway.listen
+    admin = (settings.gateway.admin,)
+    listen = settings.gateway.listen
     reserved = {split_host_port(address)[1] for address in (*admin, *listen)}
     for option, addresses in (("--admin", admin), ("--listen", listen)):
         free = tuple(free_address(address, reserved) for address in addresses)

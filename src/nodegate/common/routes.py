@@ -151,7 +151,8 @@ def weights(shared: Mapping[str, float]) -> dict[str, int]:
     positive = [share for share in shared.values() if share > 0]
     if not positive:
         return dict.fromkeys(shared, 0)
-    least, factor = min(positive), min(BASE_WEIGHT, MAX_SERVER_WEIGHT * min(positive) / max(positive))
+    least = min(positive)
+    factor = min(BASE_WEIGHT, MAX_SERVER_WEIGHT * min(positive) / max(positive))
     return {name: max(1, round(share / least * factor)) if share > 0 else 0 for name, share in shared.items()}
 
 

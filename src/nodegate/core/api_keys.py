@@ -137,7 +137,8 @@ class KeyRecord(BaseModel):
         Copying state must not replace it with `older`. Rate limits and quotas do not count."""
         if not self.supersedes(older):
             return False
-        new, old = self.enforced, older.enforced
+        new = self.enforced
+        old = older.enforced
         expires_sooner = 0 < new.expires < (old.expires or math.inf)
         return (
             self.revoked_at is not None

@@ -140,7 +140,8 @@ def _may_stream(policy: Policy, method: str) -> bool:
 
 
 def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    client, budget = policy.client, policy.budget
+    client = policy.client
+    budget = policy.budget
     proxies = dict.fromkeys(client.trusted_proxies, PROXY)
     return {
         GUARD: dict(program),

@@ -107,7 +107,8 @@ class DryRunResult:
 
 def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:
     """Validate `request`: network first, then key, head and body. Raises only GuardUnavailable, for any input."""
-    heights, peer = request.heights, request.peer or ""
+    heights = request.heights
+    peer = request.peer or ""
     native = _guard_of(policy)
     decision = native.validate(
         request.method, request.target, request.headers, request.body, heights=heights, peer=peer

@@ -76,7 +76,9 @@ def milliseconds(seconds: float) -> int:
 
 
 def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict[str, Any]]:
-    head, body, client = policy.head, policy.body, policy.client
+    head = policy.head
+    body = policy.body
+    client = policy.client
     yield {
         "t": "base",
         "form": policy.form,

@@ -46,7 +46,8 @@ class Replay:
 
     def __init__(self, before: Policy, after: Policy, key_required_pools: Collection[str] = ()) -> None:
         self._key_required_pools = frozenset(key_required_pools)
-        self._before, self._after = before, after
+        self._before = before
+        self._after = after
         self._counters = (LimitSimulator(before), LimitSimulator(after))
         self._tallies: defaultdict[str, defaultdict[str, Tally]] = defaultdict(lambda: defaultdict(Tally))
         self._total = Tally()
@@ -55,7 +56,8 @@ class Replay:
         self._last: Instant | None = None
         self._others = 0
         self._agrees = 0
-        self._identify, self._has_same_rules = lru_cache(maxsize=10_000)(_identify), cache(_same_rules)
+        self._identify = lru_cache(maxsize=10_000)(_identify)
+        self._has_same_rules = cache(_same_rules)
 
     def feed(self, line: AccessLine) -> None:
         """Evaluate one line under both policies. Lines of other kinds are only counted."""
@@ -96,7 +98,8 @@ class Replay:
         identified = self._identify(policy, line.client)
         if identified.rule.startswith("network-"):
             return LineResult(identified.rule, 0)
-        client, is_trusted = identified.client.counted_as or line.client, identified.client.trusted
+        client = identified.client.counted_as or line.client
+        is_trusted = identified.client.trusted
         if not is_trusted and limits.banned(client, line.at):
             return LineResult("banned", 0)
         rule, name, cost = self._validate(line, policy, caveats)
@@ -186,7 +189,8 @@ def _why_not_replayable(line: AccessLine) -> str | None:
 
 def _same_rules(before: Policy, after: Policy, name: str) -> bool:
     """True if both policies have the same rules for heads, bodies and the arguments of `name`."""
-    old, new = before.method(name), after.method(name)
+    old = before.method(name)
+    new = after.method(name)
     return (
         (old.args, old.any_of, old.unknown_args, old.range)
         == (new.args, new.any_of, new.unknown_args, new.range)
@@ -197,7 +201,8 @@ def _same_rules(before: Policy, after: Policy, name: str) -> bool:
 
 def convert_cost(cost: int, former: Price, price: Price) -> int | None:
     """Convert `cost` from the price `former` to `price`. None if the cost alone does not determine the result."""
-    old, new = variable_terms(former), variable_terms(price)
+    old = variable_terms(former)
+    new = variable_terms(price)
     if not new:
         return price.base
     if old.keys() == new.keys() and len(old) == 1 and former.per_blocks is None:

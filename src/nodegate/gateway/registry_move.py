@@ -87,7 +87,8 @@ class Changes:
 
 def changes_for(source: Contents, target: Contents) -> Changes:
     """Pure. Raises Malformed for an invalid policy record."""
-    nodes, conflicts = [], []
+    nodes = []
+    conflicts = []
     for name, node in source.nodes.items():
         there = target.nodes.get(name)
         if (wanted := replace(node, version=there.version if there else 0)) != there:
@@ -97,7 +98,8 @@ def changes_for(source: Contents, target: Contents) -> Changes:
     conflicts += [f"node {node.id}" for node in removed]
     values: dict[str, bytes | None] = {}
     for key in sorted({*source.values, *target.values}):
-        new, old = source.values.get(key), target.values.get(key)
+        new = source.values.get(key)
+        old = target.values.get(key)
         if _is_later_restriction(key, old, new):
             continue
         if key.startswith(_COMPARED) and _meaning(key, new) != _meaning(key, old):
@@ -114,7 +116,8 @@ def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) 
         with suppress(Malformed):
             known = read_record(BanRecord, key, source)
             return read_record(BanRecord, key, target).until > max(known.until, known.replaced) + ROUNDING
-    later, earlier = store.parse_record(key, target), store.parse_record(key, source)
+    later = store.parse_record(key, target)
+    earlier = store.parse_record(key, source)
     return later is not None and earlier is not None and later.restricts(earlier)
 
 
@@ -188,7 +191,8 @@ class _Store:
         await self.registry.put_all(changes.nodes)
 
     async def _read_files(self) -> dict[str, bytes]:
-        values, now = {}, self.clock.now()
+        values = {}
+        now = self.clock.now()
         for file in self.directory.policies.glob("*.toml"):
             record = PolicyRecord(toml=read_private(file), file=file.name, at=now)
             values[POLICIES + file.stem] = record_json(record)
@@ -208,7 +212,8 @@ class _Store:
                 text = read_record(PolicyRecord, key, value).toml if value else None
                 _write_policy(self.directory.policies, key.removeprefix(POLICIES), text)
             elif key.startswith(BANS) and value:
-                ban, client = read_record(BanRecord, key, value), unquote(key.removeprefix(BANS))
+                ban = read_record(BanRecord, key, value)
+                client = unquote(key.removeprefix(BANS))
                 bans.put(Ban(client=client, until=Instant(ban.until), automatic=False, node=ban.node))
         await bans.save(self.clock.now(), at_once=True)
         if bans.fault is not None:
@@ -241,9 +246,11 @@ async def _opened(settings: Settings, directory: StateDir, clock: Clock) -> Asyn
             settings, Path(scratch) if _is_external(settings) else directory.path, clock, os.environ
         )
         if isinstance(made, ConsulRegistry):
-            registry, keys = made, ConsulKeys(made.client)
+            registry = made
+            keys = ConsulKeys(made.client)
         elif isinstance(made, ReplicatedRegistry | KubernetesRegistry):
-            registry, keys = made, made.keys
+            registry = made
+            keys = made.keys
         else:
             await made.close()
             registry = SqliteRegistry(directory.registry, clock)

@@ -65,7 +65,8 @@ class Ring:
         self._step = step
         self._means = array(code, [math.nan]) * math.ceil(span / step)
         self._slot = -1
-        self._sum, self._count = 0.0, 0
+        self._sum = 0.0
+        self._count = 0
 
     def add(self, at: Instant, value: float) -> None:
         """Add a value. Times must not decrease; a value older than the last one is dropped."""
@@ -76,7 +77,9 @@ class Ring:
             size = len(self._means)
             for skipped in range(max(self._slot + 1, slot - size + 1), slot + 1):
                 self._means[skipped % size] = math.nan
-            self._slot, self._sum, self._count = slot, 0.0, 0
+            self._slot = slot
+            self._sum = 0.0
+            self._count = 0
         self._sum += value
         self._count += 1
         self._means[slot % len(self._means)] = self._sum / self._count

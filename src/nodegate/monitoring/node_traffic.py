@@ -57,7 +57,8 @@ class NodeTraffic:
 
 def _totals(snapshot: Snapshot) -> _Totals:
     assert snapshot.running is not None
-    totals, servers = _Totals(Counter(), Counter(), Counter()), snapshot.running.routing.servers
+    totals = _Totals(Counter(), Counter(), Counter())
+    servers = snapshot.running.routing.servers
     for key, traffic in snapshot.running.traffic.items():
         if traffic.requests and key in servers:
             totals.requests[servers[key].node_id] += traffic.requests

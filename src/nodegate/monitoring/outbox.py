@@ -55,7 +55,8 @@ class Outbox(ABC, Generic[M]):
 
     def __init__(self, name: str, clock: Clock) -> None:
         """`name` is for the log."""
-        self._name, self._clock = name, clock
+        self._name = name
+        self._clock = clock
         self._wake = asyncio.Event()
         self._failures = 0
         self._backing_off = False
@@ -104,7 +105,8 @@ class Outbox(ABC, Generic[M]):
 
     async def deliver(self) -> float:
         """Send due messages until the receiver appears to be down; return the seconds until the next round."""
-        self._backing_off, consecutive = False, 0
+        self._backing_off = False
+        consecutive = 0
         while messages := await self.due():
             for message in messages:
                 delay = await self._attempt(message)
@@ -116,7 +118,8 @@ class Outbox(ABC, Generic[M]):
 
     async def _attempt(self, message: M) -> float | None:
         """Try one message. Returns the seconds until the next attempt if the receiver accepts nothing now."""
-        retry_after, partly = 0.0, False
+        retry_after = 0.0
+        partly = False
         try:
             await self.send(message)
         except Refused as error:
@@ -129,7 +132,8 @@ class Outbox(ABC, Generic[M]):
         except NodegateError as error:
             why = str(error)
             if isinstance(error, TryLater):
-                retry_after, partly = error.retry_after, error.partly_delivered
+                retry_after = error.retry_after
+                partly = error.partly_delivered
         except Exception:  # a bug with one message must not stop the others
             self.log.exception("%s failed because of an internal error", self._name)
             why = "an internal error; the log has the details"
@@ -148,7 +152,8 @@ class Outbox(ABC, Generic[M]):
         self._failures = 0
         if self.failing_since is not None:
             self.log.info("%s works again", self._name)
-        self.failing_since, self.error = None, ""
+        self.failing_since = None
+        self.error = ""
 
     def fails(self, why: str, since: Instant | None = None) -> None:
         """Mark the receiver as failing. `since` comes from an earlier run, which already logged it."""

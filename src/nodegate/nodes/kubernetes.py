@@ -112,13 +112,15 @@ def _context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSL
 
 def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> ssl.SSLContext:
     """Raises OSError for files that cannot be read."""
-    ca_file, ca_data = cluster.get("certificate-authority"), cluster.get("certificate-authority-data")
+    ca_file = cluster.get("certificate-authority")
+    ca_data = cluster.get("certificate-authority-data")
     tls = _context(
         cafile=str(folder / ca_file) if ca_file else None,
         cadata=base64.b64decode(ca_data).decode() if ca_data else None,
     )
     if cluster.get("insecure-skip-tls-verify"):
-        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
     if "client-certificate-data" in user:
         with tempfile.NamedTemporaryFile() as file:  # ssl loads keys only from files; this one is private
             for part in ("client-certificate-data", "client-key-data"):
@@ -145,8 +147,10 @@ class Api:
     A request that gets status 429 is retried after `Retry-After`, and raises Throttled if that takes too long."""
 
     def __init__(self, client: aiohttp.ClientSession, access: Access, timeout: float | None = None) -> None:
-        self._client, self._timeout = client, timeout or REQUEST_TIMEOUT
-        self._access, self.server = access, access.server
+        self._client = client
+        self._timeout = timeout or REQUEST_TIMEOUT
+        self._access = access
+        self.server = access.server
         self._backoff = Backoff(RETRY_DELAYS)
         self._serial = asyncio.Lock()
         self._serial_until = 0.0
@@ -190,7 +194,8 @@ class Api:
         self, path: str, params: Mapping[str, str], seconds: int, *, headers: Mapping[str, str] | None = None
     ) -> AsyncGenerator[list[bytes], None]:
         """Watch for up to `seconds`, yielding the lines in batches as they arrive. Raises like `request`."""
-        params, partial_line = {**params, "watch": "1", "timeoutSeconds": str(seconds)}, b""
+        params = {**params, "watch": "1", "timeoutSeconds": str(seconds)}
+        partial_line = b""
         async with self._open("GET", path, None, params, headers, seconds) as response:
             while chunk := await response.content.readany():
                 *lines, partial_line = (partial_line + chunk).split(b"\n")

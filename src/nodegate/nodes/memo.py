@@ -17,7 +17,8 @@ class Memo(Generic[Key, Value]):
 
     def renew(self, inputs: Mapping[Key, tuple[Any, ...]], compute: Callable[..., Value]) -> dict[Key, Value]:
         """Return `compute(*arguments)` for each key of `inputs`, reusing unchanged results. Drops all other keys."""
-        previous, self._results = self._results, {}
+        previous = self._results
+        self._results = {}
         for key, arguments in inputs.items():
             is_same = key in previous and previous[key][0] == arguments
             self._results[key] = (arguments, previous[key][1] if is_same else compute(*arguments))

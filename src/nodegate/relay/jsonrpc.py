@@ -257,7 +257,8 @@ def notification(subscription: str, value: bytes) -> bytes:
 
 def text_frame(text: bytes, *, is_first: bool = True, is_last: bool = True) -> bytes:
     """A WebSocket frame of a server (RFC 6455, section 5.2): a message, or a fragment of one."""
-    start, size = 0x80 * is_last | is_first, len(text)
+    start = 0x80 * is_last | is_first
+    size = len(text)
     if size < 126:
         return bytes((start, size)) + text
     if size < 65_536:

@@ -38,7 +38,8 @@ class Revocations:
     @contextmanager
     def watching(self, request: web.BaseRequest, close: Close | None = None) -> Iterator[None]:
         """Call `close`, or else cut the connection, if the request's key becomes invalid during the block."""
-        headers, transport = request.headers, request.transport
+        headers = request.headers
+        transport = request.transport
         secret = headers.get("x-api-key", "")
         if not secret.startswith(KEY_PREFIX) or transport is None:
             yield

@@ -60,7 +60,8 @@ def has_spare_worker(loads: Sequence[float]) -> bool:
 
 async def measure_load() -> float:
     """The share of a core that this process uses during the next `CHECK_INTERVAL`."""
-    cpu, start = time.process_time(), time.monotonic()
+    cpu = time.process_time()
+    start = time.monotonic()
     await asyncio.sleep(CHECK_INTERVAL)
     return (time.process_time() - cpu) / (time.monotonic() - start)
 

@@ -75,11 +75,13 @@ def _within(peer: str, networks: Sequence[str]) -> bool:
 
 def standing(policy: Policy, address: Address) -> str:
     """`trusted`, `allowed` or `open`. The most specific network decides. Raises Refusal."""
-    found, longest = "", -1
+    found = ""
+    longest = -1
     for word, texts in policy.client.networks.items():
         for network in map(ipaddress.ip_network, texts):
             if address in network and network.prefixlen > longest:
-                found, longest = word, network.prefixlen
+                found = word
+                longest = network.prefixlen
     if found == "denied":
         raise Refusal("network-denied")
     if not found and policy.client.allowed:

@@ -145,7 +145,8 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
     if total > policy.body.max_cost:
         raise Refusal("cost", str(policy.body.max_cost), method=calls[0].asked if len(calls) == 1 else None)
     lead = max(calls, key=lambda call: (CLASS_ORDER.index(call.method.class_), call.cost))
-    name, method = lead.name, lead.method
+    name = lead.name
+    method = lead.method
     past = next((lane for lane in HISTORY_FEATURES if any(call.lane == lane for call in calls)), None)
     past = past or next((call.lane for call in reversed(calls) if call.lane), None)
     return Facts(

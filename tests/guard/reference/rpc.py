@@ -151,7 +151,8 @@ def find_method(policy: Policy, value: Value) -> tuple[str, Method, str | None]:
         # Some nodes read names in either case: a variant of a listed name must not slip past its rules.
         if policy.default == "deny" or any(_folded(name) == _folded(known) for known in policy.methods):
             raise Refusal("method-unknown", asked or "asked for", method=asked)
-        name, method = UNLISTED, policy.unlisted
+        name = UNLISTED
+        method = policy.unlisted
     admit(method, asked)
     return name, method, asked
 

@@ -127,7 +127,8 @@ def errors_listing(node: NodeDetail) -> Listing:
 
 
 def node_facts(node: NodeDetail) -> dict[str, object]:
-    probe, usage = node.observed, {}
+    probe = node.observed
+    usage = {}
     if node.usage is not None:
         today, this_month, cost_today, cost_this_month = node.usage.texts
         usage = {

@@ -89,7 +89,8 @@ def _names(option: Any) -> str:
 
 def _description(parameter: Any) -> str:
     """The help text, followed by the default and the environment variable."""
-    default, notes = parameter.default, []
+    default = parameter.default
+    notes = []
     is_option = parameter.param_type_name == "option"
     if is_option and parameter.required:
         notes.append("required")

@@ -163,7 +163,10 @@ class Listing:
         below: Sequence[str] = (),
         spare: Sequence[str] = (),
     ) -> None:
-        self._names, self._right, self._below, self._spare = names, right, below, spare
+        self._names = names
+        self._right = right
+        self._below = below
+        self._spare = spare
         self._rows = tuple(rows)
         self._texts = [tuple(map(_plain, row)) for row in self._rows]
         columns = zip(names, *self._texts, strict=True)

@@ -76,7 +76,8 @@ def _validate(model: type[M], data: dict[str, Any], origin: str) -> M:
 
 
 def _source(url: str) -> dict[str, object]:
-    origin, data = f"--source {without_secrets(url)}", {"sources": [{"url": url}]}
+    origin = f"--source {without_secrets(url)}"
+    data = {"sources": [{"url": url}]}
     make_sources(_validate(Settings, data, origin), Document(file=origin, data={}, lines={}))
     return {"url": url}
 

@@ -100,13 +100,18 @@ def _progress() -> Iterator[Callable[[str], None]]:
         with screen.status("") as status:
             yield lambda text: status.update(output.cell(text))
         return
-    last, pattern, at = "", "", 0.0
+    last = ""
+    pattern = ""
+    at = 0.0
 
     def once(text: str) -> None:
         nonlocal last, pattern, at
-        without_numbers, now = _NUMBERS.sub("", text), time.monotonic()
+        without_numbers = _NUMBERS.sub("", text)
+        now = time.monotonic()
         if text != last and (without_numbers != pattern or now - at >= PROGRESS_INTERVAL):
-            last, pattern, at = text, without_numbers, now
+            last = text
+            pattern = without_numbers
+            at = now
             output.note(text)
 
     yield once

@@ -120,7 +120,8 @@ async def _watch(stage: Stage, show: _Lines) -> None:
 
 
 async def _keep_running(stage: Stage, show: _Lines) -> None:
-    state, control = stage.gateway.state, stage.lab.remote.control
+    state = stage.gateway.state
+    control = stage.lab.remote.control
     show.line("The gateway and its clients keep running. Try these commands in another terminal:\n")
     show.line(f"  nodegate nodes list --watch --state {state}")
     show.line(f"  nodegate lab fault {stage.names[1]} hang --control {control}")

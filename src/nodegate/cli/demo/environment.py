@@ -177,7 +177,8 @@ class DemoGateway:
 
     async def _end(self, number: signal.Signals) -> None:
         """Stop nodegate gracefully, or kill it after a timeout."""
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is None or process.returncode is not None:
             return
         process.send_signal(number)

@@ -271,7 +271,8 @@ def _print_banner(running: Lab, control: str) -> None:
     _table(("node", "url", "kind"), [[node.id, node.url, node.kind] for node in shown])
     if len(running.nodes) > len(shown):
         print(f"… and {len(running.nodes) - len(shown)} more, up to {running.nodes[-1].url}")
-    first, last = running.nodes[0], running.nodes[min(1, len(running.nodes) - 1)]
+    first = running.nodes[0]
+    last = running.nodes[min(1, len(running.nodes) - 1)]
     where = "" if control == DEFAULT_CONTROL else f" --control {control}"
     print(f"\nControl port: {control}. Try:")
     print(f"  nodegate check {first.url} --kind {first.kind}")
@@ -325,7 +326,8 @@ def _table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, below: s
 @provider.command()
 def start(*, where: RunningLab) -> None:
     """Start the node given by NODEGATE_NODE and NODEGATE_KIND; print its URL as JSON."""
-    name, kind = gateway_variable("NODEGATE_NODE"), gateway_variable("NODEGATE_KIND")
+    name = gateway_variable("NODEGATE_NODE")
+    kind = gateway_variable("NODEGATE_KIND")
     try:
         url = where.call(lambda lab: lab.add(kind, name=name)).url
     except Conflict:  # a retry after a lost response

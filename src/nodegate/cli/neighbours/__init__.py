@@ -246,7 +246,8 @@ def _change(
     as_json: bool,
 ) -> None:
     """Change the running node and its file, and report it. The edit is prepared first, so a bad file stops both."""
-    path, keys = file.file, (file.key,) if file.key else KEYS
+    path = file.file
+    keys = (file.key,) if file.key else KEYS
     if path is None and (file.only_file or file.key):
         raise typer.BadParameter("name the file with --file")
     pending = (

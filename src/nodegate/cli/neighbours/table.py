@@ -55,8 +55,10 @@ def watch_view(
     names = _present(SHOWN, [row.neighbour.counters for row in rows])
     shown = []
     for row in rows:
-        style, is_gone = STYLES[row.state], row.neighbour.connected is False and row.state is not State.DEAD
-        state, activity = "gone" if is_gone else row.state.value, sparkline(row.news[-sparks:])
+        style = STYLES[row.state]
+        is_gone = row.neighbour.connected is False and row.state is not State.DEAD
+        state = "gone" if is_gone else row.state.value
+        activity = sparkline(row.news[-sparks:])
         silent = span(row.quiet) if row.quiet else None
         rates = _numbers(row.per_minute, names)
         shown.append((row.neighbour.name, Text(state, style), silent, *rates, Text(activity, style)))

@@ -37,7 +37,8 @@ class GatewayReporter:
     def __init__(self, target: Target, node: str) -> None:
         with AdminClient(target) as gateway:
             gateway.node(node)
-        self._target, self._node = target, node
+        self._target = target
+        self._node = node
         self._queue: deque[dict[str, Any]] = deque(maxlen=MAX_QUEUED_REPORTS)
         self._wakeup = asyncio.Event()
         self._last_error = ""

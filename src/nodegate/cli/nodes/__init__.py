@@ -165,14 +165,18 @@ def add_node(
     """Add a node. It gets requests as soon as it is healthy."""
     from nodegate.core.views.models import NodeDetail
 
-    given, headers = parse_options(option or []), parse_headers(header or [])
+    given = parse_options(option or [])
+    headers = parse_headers(header or [])
     if kind is None:
         from nodegate.cli.common.detection import find_node
 
         found, _ = asyncio.run(
             find_node(url, "URL", tls_verify=tls_verify, options=given, headers=headers, key=key)
         )
-        url, kind, headers, key = found.url, found.kind, dict(found.headers), found.key
+        url = found.url
+        kind = found.kind
+        headers = dict(found.headers)
+        key = found.key
         given = dict(found.options)
     optional = {
         "pool": pool,

@@ -75,13 +75,16 @@ def roll_nodes(
                 f"skipped, because they are already drained or removed: {', '.join(selection.skipped)}"
             )
         roll = _Roll(daemon, selection, command, timeout)
-        error, code = None, 0
+        error = None
+        code = 0
         try:
             roll.check() if dry_run else roll.run()
         except NodegateError as stop:
-            error, code = str(stop), stop.exit_code
+            error = str(stop)
+            code = stop.exit_code
         except KeyboardInterrupt:
-            error, code = "stopped", EXIT_INTERRUPTED
+            error = "stopped"
+            code = EXIT_INTERRUPTED
     result = {"done": roll.done, "left": roll.left, "drained": roll.drained, "skipped": roll.skipped}
     if not options.printed({**result, "error": error}):
         _print_summary(roll, error, dry_run=dry_run)

@@ -135,7 +135,8 @@ def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: Jso
     """
     loaded = load_file(file, kind)
     require_valid(loaded)
-    kind, document = loaded.policy.kind, load(file)
+    kind = loaded.policy.kind
+    document = load(file)
     removed = confirm_replacement(kind, document, options, yes=yes)
     text = document.text if "kind" in document.data else f'kind = "{kind}"\n{document.text}'
     _print_applied(

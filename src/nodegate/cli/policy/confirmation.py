@@ -20,7 +20,8 @@ def confirm_replacement(
     Returns the removals that nobody has confirmed, for a warning once they are made."""
     if yes:
         return []
-    active, after = resolve_policy(kind, None, options), load_policy(kind, document).policy
+    active = resolve_policy(kind, None, options)
+    after = load_policy(kind, document).policy
     found = differences(active.policy, after)
     removed = removals(active.document, document) if found else []
     if not output.is_interactive():

@@ -68,7 +68,8 @@ def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
 
 def policy_facts(policy: Policy, key_required_pools: Sequence[str] = ()) -> dict[str, object]:
     """`key_required_pools` are its pools that `gateway.key_required` applies to."""
-    client, budget = policy.client, policy.budget
+    client = policy.client
+    budget = policy.budget
     networks = [(word, getattr(client, word)) for word in ("allowed", "denied", "trusted")]
     bans = f"after {budget.ban_after} refusals in a minute, for {budget.ban_seconds} s"
     return {

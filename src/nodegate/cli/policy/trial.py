@@ -268,7 +268,8 @@ def _windows(rate: dict[str, int]) -> str:
 
 
 def _print_replay(document: dict[str, Any]) -> None:
-    evaluated, kind = document["requests"], document["kind"]
+    evaluated = document["requests"]
+    kind = document["kind"]
     period = f"{evaluated:,} of {kind}, from {document['first']} to {document['last']}"
     facts: dict[str, object] = {
         "requests": period if evaluated else f"none of {kind}",

@@ -149,8 +149,10 @@ class Top(App[None]):
     def _fill_table(self, pane: Pane) -> None:
         """Update a table, cell by cell where its rows stay the same, so that nothing flickers."""
         table = self._table(pane.id)
-        before, selected = self._fitted.get(pane.id), self._selected_key(pane)
-        sort, reverse = self._sort[pane.id], self._reversed[pane.id]
+        before = self._fitted.get(pane.id)
+        selected = self._selected_key(pane)
+        sort = self._sort[pane.id]
+        reverse = self._reversed[pane.id]
         self._on_screen[pane.id] = rows = visible_rows(
             pane, self._data, sort=sort, reverse=reverse, filter_text=self._filter_texts[pane.id]
         )
@@ -190,7 +192,8 @@ class Top(App[None]):
         self._show_detail()
 
     def _show_detail(self) -> None:
-        pane, table = self._pane(), self._table()
+        pane = self._pane()
+        table = self._table()
         key = self._selected_key(pane)
         is_cut_off = key in self._fitted[pane.id].truncated or table.virtual_size.width > table.size.width
         text = detail(pane, self._data, key) if is_cut_off else ""
@@ -297,7 +300,8 @@ class Top(App[None]):
         return self.query_one(f"#{name or self._pane().id}-table", DataTable)
 
     def _selected_key(self, pane: Pane) -> str | None:
-        on_screen, index = self._on_screen.get(pane.id), self._table(pane.id).cursor_row
+        on_screen = self._on_screen.get(pane.id)
+        index = self._table(pane.id).cursor_row
         return on_screen.keys[index] if on_screen is not None and 0 <= index < len(on_screen.keys) else None
 
     def _close_filter(self) -> None:

@@ -86,7 +86,8 @@ class Feed:
             self._read_events()
         counts = {row.id: row.requests for row in nodes if row.requests is not None}
         rates = _rates(self._node_counts, counts, seconds)
-        self._at, self._node_counts = at, counts
+        self._at = at
+        self._node_counts = counts
         self._method_counts = {(row.kind, row.method): row.requests for row in methods}
         return TopData(
             status=status,

@@ -74,7 +74,8 @@ class _Lines:
         return path
 
     def _pair(self, table: KeyPath) -> None:
-        line, path = self._left[-1].line, table
+        line = self._left[-1].line
+        path = table
         for part in self._key(end="="):
             path = (*path, part)
             self.lines.setdefault(path, line)
@@ -124,7 +125,8 @@ _SEPARATORS = re.compile(r"[\s:,]*")
 
 def explain_json_error(error: json.JSONDecodeError) -> str:
     """Explain a JSON syntax error, with hints for extensions that editors tolerate."""
-    rest, before = error.doc[error.pos :].lstrip(), error.doc[: error.pos].rstrip()
+    rest = error.doc[error.pos :].lstrip()
+    before = error.doc[: error.pos].rstrip()
     if rest.startswith(("//", "/*", "#")):
         return "JSON has no comments: remove this one"
     if rest.startswith(("]", "}")) and before.endswith(","):

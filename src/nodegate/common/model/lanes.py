@@ -31,7 +31,9 @@ BLOCKS_LANE = "blocks"
 RECEIPTS_LANE = "receipts"
 """The lane of calls for old receipts, logs and transactions, which some nodes prune earlier than blocks."""
 
-OLD_STATE, OLD_BLOCKS, OLD_RECEIPTS = "old state", "old blocks", "old receipts"
+OLD_STATE = "old state"
+OLD_BLOCKS = "old blocks"
+OLD_RECEIPTS = "old receipts"
 
 HISTORY_FEATURES = {ARCHIVE_LANE: OLD_STATE, BLOCKS_LANE: OLD_BLOCKS, RECEIPTS_LANE: OLD_RECEIPTS}
 """The feature required for each of these lanes, derived by probing and comparing the nodes."""

@@ -50,7 +50,8 @@ MASK_KEY = ":forms"
 def mask_entries(node_id: str, forms: Iterable[str]) -> dict[str, str]:
     """The map entry that masks `forms` in the node's responses; empty without forms. Pass them in order of importance:
     for a key with thousands of characters, the last ones do not fit."""
-    kept, size = [], 0
+    kept = []
+    size = 0
     for form in forms:
         length = len(quote(form)) + 1
         if size + length <= MAX_ENTRY_BYTES:

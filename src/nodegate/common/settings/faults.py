@@ -103,7 +103,8 @@ def _listeners(settings: Settings, _: Document) -> Found:
 
 def _overlap(first: str, second: str) -> bool:
     """Whether two listen addresses would receive the same connections."""
-    (host, port), (other_host, other_port) = split_host_port(first), split_host_port(second)
+    (host, port) = split_host_port(first)
+    (other_host, other_port) = split_host_port(second)
     return port == other_port and (host == other_host or bool({host, other_host} & {"*", "0.0.0.0", "::"}))  # noqa: S104
 
 
@@ -120,7 +121,8 @@ def _gateways(settings: Settings, _: Document) -> Found:
         "exchange": "the address at which this gateway listens for its peers, such as 0.0.0.0:14269",
         "secret_file": "a file with the secret that all of them have",
     }
-    registry, cluster = settings.registry, settings.cluster
+    registry = settings.registry
+    cluster = settings.cluster
     for key, message in needs.items():
         if (registry.gateways or registry.migrate_from) and getattr(cluster, key) is None:
             where = "url" if registry.gateways else "migrate_from"
@@ -136,7 +138,8 @@ def _gateways(settings: Settings, _: Document) -> Found:
 
 def _ages(settings: Settings, _: Document) -> Found:
     """A probe result must not expire before the next one can arrive."""
-    probe, max_age = settings.probe, settings.health.max_age
+    probe = settings.probe
+    max_age = settings.health.max_age
     needed = probe.interval * (1 + probe.jitter) + probe.timeout
     probe_gap = max(probe.interval, probe.backoff_max) * (1 + probe.jitter) + probe.timeout
     if max_age <= needed:

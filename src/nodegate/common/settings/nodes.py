@@ -56,7 +56,8 @@ def extract_key(fields: Any) -> Any:
     An invalid URL is left for later validation."""
     if not isinstance(fields, Mapping) or not isinstance(fields.get("url"), str) or fields.get("key"):
         return fields
-    url, headers = fields["url"], fields.get("headers") or {}
+    url = fields["url"]
+    headers = fields.get("headers") or {}
     if KEY in url or not isinstance(headers, Mapping):
         return fields
     try:
@@ -258,7 +259,8 @@ class NodeSettings(Section):
     @field_validator("key")
     @classmethod
     def _is_used(cls, key: str | None, info: ValidationInfo) -> str | None:
-        url, headers = info.data.get("url"), info.data.get("headers")
+        url = info.data.get("url")
+        headers = info.data.get("headers")
         if url is not None and headers is not None:  # otherwise they failed validation
             check_key_usage(url, headers, key)
         return key

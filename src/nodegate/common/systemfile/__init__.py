@@ -52,7 +52,8 @@ def replace(target: Path, text: str, *, backup: Path) -> None:
 
 def write(path: Path, text: str) -> None:
     """Atomically write an operator's file, keeping mode and owner. Expands `~`, follows symlinks. Raises Unavailable."""
-    target, content = Path(os.path.expanduser(path)).resolve(), text.encode()
+    target = Path(os.path.expanduser(path)).resolve()
+    content = text.encode()
     try:
         if target.is_file() and os.access(target.parent, os.W_OK):
             _overwrite(target, content)

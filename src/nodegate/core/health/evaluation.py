@@ -56,7 +56,8 @@ DOWN_MAX_AGE_FACTOR = 2
 
 def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
     """Recompute the health of all nodes and the pools' views. With the same observations, only expiry changes them."""
-    before, observations = facts.judgement.verdicts, facts.observations
+    before = facts.judgement.verdicts
+    observations = facts.observations
     health_by_node: dict[str, NodeHealth] = {}
     views: dict[str, PoolView] = {}
     for pool, nodes in by_pool(facts.inventory.nodes).items():
@@ -157,8 +158,10 @@ def _after_failure(
 def _after_reading(
     old: NodeHealth | None, observation: Observation, reading: Reading, context: _PoolContext, *, first: bool
 ) -> NodeHealth:
-    at, quorum = observation.at, context.quorum
-    pool_height, leader = quorum.view.height, quorum.leader
+    at = observation.at
+    quorum = context.quorum
+    pool_height = quorum.view.height
+    leader = quorum.leader
     if pool_height is not None and leader is not None:
         pool_height = max(pool_height, leader.height)
     findings: Sequence[Finding] = assess(reading, quorum.criteria, now=at, latency=observation.latency)

@@ -35,7 +35,9 @@ class Seen(NamedTuple):
 
 def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
     """Add the findings of `RULES`, with their reasons first. `before` is this function's previous result."""
-    changed, judgement, now = {}, facts.judgement, facts.now
+    changed = {}
+    judgement = facts.judgement
+    now = facts.now
     for node in facts.inventory.nodes:
         health = judgement.verdicts.get(node.id) or NodeHealth(
             node_id=node.id, status=Status.UNKNOWN, since=now

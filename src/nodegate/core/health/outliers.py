@@ -45,7 +45,8 @@ def with_counts(stats: CallStats, counts: Iterable[CallCount], now: Instant) -> 
 
 
 def _added(stats: MethodStats, calls: CallCount, now: Instant) -> MethodStats:
-    count, outcome = calls.count, calls.outcome
+    count = calls.count
+    outcome = calls.outcome
     if calls.confirmed:
         return replace(stats, faults=stats.faults + count)
     weight = math.exp(min(0.0, stats.at - now) / DECAY_SECONDS)

@@ -57,7 +57,8 @@ def _is_full_quorum(voters: int, has_vote: bool) -> bool:
 
 def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     """Lag. A node probed before the quorum reached its height is allowed the chain's progress since then."""
-    pool_height, pool_height_at = quorum.view.height, quorum.view.height_at
+    pool_height = quorum.view.height
+    pool_height_at = quorum.view.height_at
     if quorum.criteria.max_lag is None or pool_height is None or pool_height_at is None:
         return None
     lag = pool_height - sample.height
@@ -68,7 +69,8 @@ def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
 
 def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     """A lead that a majority contradicts. While the pool is stalled, the majority may be the frozen side."""
-    ceiling, at = quorum.ceiling, sample.at
+    ceiling = quorum.ceiling
+    at = sample.at
     if ceiling is None or quorum.oldest is None:
         return None
     lead = sample.height - ceiling
@@ -95,7 +97,8 @@ def _disagreement(sample: Sample, quorum: Quorum) -> Finding | None:
 
 def _stalled(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     """Freshness: stalled while the pool advances, or halted together with it."""
-    pool_height, duration = quorum.view.height, sample.at - sample.since
+    pool_height = quorum.view.height
+    duration = sample.at - sample.since
     if pool_height is None:
         return None
     left_behind = pool_height - sample.height >= STALL_HEIGHTS

@@ -151,10 +151,13 @@ class Quorum:
 
 def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum:
     """The quorum of unexpired readings. Nodes with suspended probes have no vote, as the others keep advancing."""
-    criteria, before = facts.criteria.get(pool, Criteria()), facts.judgement
-    observations, ages = facts.observations, facts.ages
+    criteria = facts.criteria.get(pool, Criteria())
+    before = facts.judgement
+    observations = facts.observations
+    ages = facts.ages
     spread = DEFAULT_SPREAD_HEIGHTS if criteria.max_lag is None else criteria.max_lag
-    chain, view = chain_of(pool, nodes, facts), before.pools.get(pool)
+    chain = chain_of(pool, nodes, facts)
+    view = before.pools.get(pool)
     if view is None or view.chain not in {None, chain.name}:  # the heights of another chain mean nothing
         view = PoolView(pool=pool)
     electors = [node.id for node in nodes if node.intent is not Intent.REMOVE and not node.transactions_only]
@@ -182,7 +185,8 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
         spread = min(spread, view.criteria.max_lag)
     counted = _count_votes(quorum, len(electors), missing, spread)
     view = with_lag_limit(counted.view, criteria, counted.votes.values())
-    stood_at, stall_after = _stalled_at(view, samples), counted.stall_limit(STALL_STEPS)
+    stood_at = _stalled_at(view, samples)
+    stall_after = counted.stall_limit(STALL_STEPS)
     return replace(
         counted, criteria=view.criteria, view=replace(view, stood_at=stood_at, stall_after=stall_after)
     )
@@ -242,7 +246,8 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
     the few nodes left cannot undo what a majority has reached. If two voters differ by more than `spread`, only the
     leader counts; without a leader, and if they are the whole pool, the lower one does.
     """
-    view, votes = quorum.view, quorum.votes
+    view = quorum.view
+    votes = quorum.votes
     count = len(votes)
     majority = (count + missing) // 2 + 1
     if majority > count or (missing and count < FULL_QUORUM):
@@ -254,7 +259,8 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
     height = heights[count - majority]
     apart = count == FULL_QUORUM - 1 and heights[-1] - heights[0] > spread
     if apart and quorum.leader is not None:
-        height, times = quorum.leader.height, [quorum.leader.at]
+        height = quorum.leader.height
+        times = [quorum.leader.at]
     elif view.height is not None and not (apart and electors == count):
         highest = heights[majority - 1] if 2 * count > electors else view.height
         height = max(height, min(view.height, highest))
@@ -283,7 +289,8 @@ def _advance(view: PoolView, height: int, at: Instant, *, catching_up: bool) -> 
         return replace(moved, peak=height, peak_at=at)
     if height <= view.peak:
         return moved
-    span, heights = at - view.peak_at, height - view.peak
+    span = at - view.peak_at
+    heights = height - view.peak
     moved = replace(moved, peak=height, peak_at=at)
     if span <= 0 or catching_up:
         return moved

@@ -149,7 +149,9 @@ def _healthy(facts: RuleInput) -> Finding | None:
 
 
 def _is_near_its_tip(facts: RuleInput) -> bool:
-    height, tip, limit = facts.reading.height, facts.reading.claimed_tip, facts.criteria.max_lag
+    height = facts.reading.height
+    tip = facts.reading.claimed_tip
+    limit = facts.criteria.max_lag
     return height is not None and tip is not None and limit is not None and 0 < tip - height <= limit
 
 
@@ -160,7 +162,9 @@ def _is_fresh(facts: RuleInput) -> bool:
 
 
 def _own_lag(facts: RuleInput) -> Finding | None:
-    limit, height, tip = facts.criteria.max_lag, facts.reading.height, facts.reading.claimed_tip
+    limit = facts.criteria.max_lag
+    height = facts.reading.height
+    tip = facts.reading.claimed_tip
     if limit is None:
         return None
     if height is None:
@@ -171,7 +175,8 @@ def _own_lag(facts: RuleInput) -> Finding | None:
 
 
 def _peers(facts: RuleInput) -> Finding | None:
-    minimum, peers = facts.criteria.min_peers, facts.reading.peers
+    minimum = facts.criteria.min_peers
+    peers = facts.reading.peers
     if minimum is None:
         return None
     if peers is None:
@@ -184,12 +189,14 @@ def _peers(facts: RuleInput) -> Finding | None:
 
 
 def _version(facts: RuleInput) -> Finding | None:
-    wanted, version = facts.criteria.min_version, facts.reading.version
+    wanted = facts.criteria.min_version
+    version = facts.reading.version
     if wanted is None:
         return None
     if version is None:
         return _unreported("version", "its version", "min_version")
-    minimum, actual = parse_version(wanted), parse_version(version)
+    minimum = parse_version(wanted)
+    actual = parse_version(version)
     if minimum is None:
         return down(
             "version", f"min_version {quoted(wanted)} is not a version such as 1.8.6: correct the setting"
@@ -202,7 +209,8 @@ def _version(facts: RuleInput) -> Finding | None:
 
 
 def _app(facts: RuleInput) -> Finding | None:
-    wanted, app = facts.criteria.app, facts.reading.app
+    wanted = facts.criteria.app
+    app = facts.reading.app
     if wanted is None:
         return None
     if app is None:
@@ -213,7 +221,8 @@ def _app(facts: RuleInput) -> Finding | None:
 
 
 def _chain(facts: RuleInput) -> Finding | None:
-    wanted, chain = facts.criteria.chain, facts.reading.chain
+    wanted = facts.criteria.chain
+    chain = facts.reading.chain
     if wanted is None or chain == wanted:
         return None
     if chain is None:
@@ -223,7 +232,8 @@ def _chain(facts: RuleInput) -> Finding | None:
 
 
 def _head_age(facts: RuleInput) -> Finding | None:
-    limit, head = facts.criteria.max_head_age, facts.reading.head_time
+    limit = facts.criteria.max_head_age
+    head = facts.reading.head_time
     if limit is None:
         return _idle_head(facts)
     if head is None:
@@ -238,7 +248,8 @@ def _head_age(facts: RuleInput) -> Finding | None:
 
 def _idle_head(facts: RuleInput) -> Finding | None:
     """Without a better signal, an old latest block only degrades a node: its chain may be idle."""
-    limit, head = facts.reading.rested, facts.reading.head_time
+    limit = facts.reading.rested
+    head = facts.reading.head_time
     if limit is None or head is None or facts.reading.height == 0 or facts.now - head <= limit:
         return None
     return degraded(
@@ -255,7 +266,8 @@ def _pow(facts: RuleInput) -> Finding | None:
 
 
 def _latency(facts: RuleInput) -> Finding | None:
-    limit, latency = facts.criteria.max_latency, facts.latency
+    limit = facts.criteria.max_latency
+    latency = facts.latency
     if limit is None:
         return None
     if latency is None:

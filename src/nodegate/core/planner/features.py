@@ -177,7 +177,8 @@ def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int | Non
         return None
     if feature == OLD_STATE:
         return observation.outcome.pruned or 0
-    blocks, receipts = observation.outcome.first_block or 0, observation.outcome.first_receipt or 0
+    blocks = observation.outcome.first_block or 0
+    receipts = observation.outcome.first_receipt or 0
     return max(0, (blocks if feature == OLD_BLOCKS else max(blocks, receipts, _first_log(node, facts))) - 1)
 
 
@@ -197,7 +198,8 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
         nodes = pools.get(pool, ())
         is_limited = any(node.provider is not None and node.provider.methods for node in nodes)
         for lane, config in own.items():
-            feature, backend = config.feature, backend_name(pool, lane)
+            feature = config.feature
+            backend = backend_name(pool, lane)
             members = nodes_for_lane(nodes, config) if is_limited else nodes
             if feature == LONGEST_HISTORY:
                 eligible[backend] = _longest_history(members, backend, facts)

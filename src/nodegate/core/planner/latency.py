@@ -77,7 +77,8 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
     slow = {name: state.reason for name, state in states.items() if state.reason}
     if not slow:
         return facts
-    nodes, verdicts = [node for node in facts.inventory.nodes if node.id in states], facts.judgement.verdicts
+    nodes = [node for node in facts.inventory.nodes if node.id in states]
+    verdicts = facts.judgement.verdicts
     covered = {(node.pool, node.tier) for node in nodes if node.id not in slow and _serves(node, facts)}
     healths = [verdicts[node.id] for node in nodes if node.id in slow and (node.pool, node.tier) in covered]
     return facts.with_health(
@@ -89,7 +90,8 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
 
 
 def _with_probe(state: Slowness, health: NodeHealth) -> Slowness:
-    at, latency = health.observed_at, health.latency
+    at = health.observed_at
+    latency = health.latency
     if at is None or latency is None or (state.probes and state.probes[-1][0] == at):
         return state
     return replace(state, probes=(*state.probes[1 - PROBES :], (at, latency)))
@@ -172,10 +174,8 @@ def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: f
 
 
 def _serves(node: Node, facts: ReconcileFacts) -> bool:
-    health, server = (
-        facts.judgement.verdicts[node.id],
-        facts.main.servers.get((backend_name(node.pool), node.id)),
-    )
+    health = facts.judgement.verdicts[node.id]
+    server = facts.main.servers.get((backend_name(node.pool), node.id))
     has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
     return has_weight and not health.reserve and health.rests_until is None
 
@@ -187,7 +187,8 @@ def _is_metered(node: Node) -> bool:
 
 def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
     """True if a probe found `peer` without a block that `node` already had."""
-    theirs, own = facts.judgement.verdicts[peer.id], facts.judgement.verdicts[node.id]
+    theirs = facts.judgement.verdicts[peer.id]
+    own = facts.judgement.verdicts[node.id]
     if theirs.height is None or own.height is None or theirs.height >= own.height:
         return False
     return own.height_at is None or theirs.observed_at is None or theirs.observed_at >= own.height_at

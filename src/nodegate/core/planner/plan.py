@@ -105,7 +105,8 @@ def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[st
     under the old name. Weight 0 is the operator's "no traffic" and stays 0 when degraded. The address is the one that
     probes verified, not what the name resolves to elsewhere.
     """
-    present, settings = facts.main.servers, facts.settings
+    present = facts.main.servers
+    settings = facts.settings
     pools: dict[str, _Pool] = {}
     wanted: dict[Key, Server] = {}
     nodes = by_server(facts.inventory)
@@ -196,7 +197,8 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
         maxconn = pool.policy_maxconn if maxconn is None else min(maxconn, pool.policy_maxconn)
     rewritten = node.id in pool.hosts.rewritten
     tls = target.tls and not rewritten
-    weight, host = _weight(node, health, pool), pool.hosts.of(node, current)
+    weight = _weight(node, health, pool)
+    host = pool.hosts.of(node, current)
     if node.transactions_only:  # it has a weight only in the lanes of its methods
         weight = 0
     backup = _is_backup(health.standing, current)

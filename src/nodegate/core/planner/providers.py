@@ -148,9 +148,12 @@ def _websocket_entry(node: Node, server: Server, facts: ReconcileFacts, traffic:
 
 def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traffic) -> str:
     """The node's map entry, with the fields of `rewriting.Upstream`."""
-    settings, upstream = facts.settings, upstream_of(node)
-    target, pool = endpoint(node.url), settings.pool(node.pool)
-    path, socket = upstream.path.replace("|", "%7C"), ""
+    settings = facts.settings
+    upstream = upstream_of(node)
+    target = endpoint(node.url)
+    pool = settings.pool(node.pool)
+    path = upstream.path.replace("|", "%7C")
+    socket = ""
     cut: str | int = min(_default_path(node.pool, settings, traffic).count("/"), MAX_PATH_SEGMENTS)
     if traffic.method_key is not None:
         cut = WHOLE_PATH

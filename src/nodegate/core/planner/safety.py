@@ -57,7 +57,9 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
     and a disabled one is restored if it is clearly better than the rest. The next reconciliation proposes withheld
     changes again and makes the same choice.
     """
-    running, inventory, settings = facts.main.servers, facts.inventory, facts.settings.safety
+    running = facts.main.servers
+    inventory = facts.inventory
+    settings = facts.settings.safety
     states = {
         _key(change): change.server.state for change in changes if _sets_state(change) and change.server
     }
@@ -100,7 +102,8 @@ def _on_missing_nodes(
     inventory: Inventory, now: Instant, settings: SafetySettings
 ) -> Callable[[Change], _Objection | None]:
     """Build the check against removing servers whose nodes are missing from the inventory."""
-    age, faults = now - inventory.read_at, inventory.faults
+    age = now - inventory.read_at
+    faults = inventory.faults
     is_stale = age > settings.max_inventory_age
     known = {node.id for node in inventory.nodes} if is_stale or faults else set()
 

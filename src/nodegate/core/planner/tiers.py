@@ -49,7 +49,8 @@ class Overflow:
 
 def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> dict[str, Overflow]:
     """Update the overflow state of pools with `tier_max_wait`, and of all pools while any provider refuses requests."""
-    settings, refusing = facts.settings, facts.granted.refusing
+    settings = facts.settings
+    refusing = facts.granted.refusing
     tiers = {
         pool: {node.id: node.tier for node in nodes}
         for pool, nodes in by_pool(facts.inventory.nodes).items()
@@ -76,7 +77,8 @@ def _next_overflow(
     facts: ReconcileFacts,
 ) -> Overflow:
     """The pool's next state. `lanes` are its servers grouped by backend, `tiers` are by node id."""
-    now, refusing = facts.now, facts.granted.refusing
+    now = facts.now
+    refusing = facts.granted.refusing
     others = len(set(tiers.values())) - 1
     max_wait = 0.0 if refusing & tiers.keys() else settings.tier_max_wait
     waits = (
@@ -155,7 +157,9 @@ class _Tiers:
 
 def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> ReconcileFacts:
     """Set standings (with a reason if unusual) in pools that have or had several tiers. `crowded`: overflow by pool."""
-    inventory, running, settings = facts.inventory, facts.main, facts.settings
+    inventory = facts.inventory
+    running = facts.main
+    settings = facts.settings
     pools: dict[str, list[_Member]] = {node.pool: [] for node in inventory.nodes if node.tier > 1}
     pools |= {pool_of(backend): [] for (backend, _), server in running.servers.items() if server.backup}
     for node in inventory.nodes if pools else ():

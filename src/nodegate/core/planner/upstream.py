@@ -42,7 +42,8 @@ def spellings(url: str) -> Iterator[str]:
     contain brackets, so an IPv6 address is hashed to a loopback IPv4 address: nodes that check Host accept any IP.
     """
     parts = urlsplit(url)
-    host, port = parts.hostname or "", str(parts.port or _DEFAULT_PORTS.get(parts.scheme, ""))
+    host = parts.hostname or ""
+    port = str(parts.port or _DEFAULT_PORTS.get(parts.scheme, ""))
     if ":" in host:
         host = ".".join(["127", *map(str, sha256(IPv6Address(host).packed).digest()[:3])])
     if port == _DEFAULT_PORTS.get(parts.scheme):
@@ -129,7 +130,8 @@ class Upstream:
 
 def upstream_of(node: Node) -> Upstream:
     """Fill in the node's key. Raises Malformed, without revealing the key, if it is missing or cannot be sent."""
-    url, key = urlsplit(node.url), node.secret.value
+    url = urlsplit(node.url)
+    key = node.secret.value
     if node.key is None:
         return Upstream(path=url.path, query=url.query, headers=node.headers)
     if not key:

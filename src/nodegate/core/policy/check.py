@@ -101,7 +101,8 @@ def _argument(key: KeyPath, rule: ArgRule) -> Iterable[RawFinding]:
 
 
 def _bounds(key: KeyPath, rule: ItemRule, lower: str, upper: str) -> Iterable[RawFinding]:
-    low, high = getattr(rule, lower), getattr(rule, upper)
+    low = getattr(rule, lower)
+    high = getattr(rule, upper)
     if low is not None and high is not None and low > high:
         yield _error((*key, lower), f"{lower} {low} is greater than {upper} {high}")
 
@@ -172,7 +173,8 @@ def _unreachable(policy: Policy) -> Iterable[RawFinding]:
     for name, method in _open_methods(policy):
         key: KeyPath = ("methods", name)
         for window in ("per_10s", "per_1m"):
-            client, overall = getattr(method.rate, window), getattr(method.rate_overall, window)
+            client = getattr(method.rate, window)
+            overall = getattr(method.rate_overall, window)
             if client is not None and overall is not None and client > overall:
                 yield _warning(
                     (*key, "rate"), f"never reached: the limit for all clients, {overall}, is lower"

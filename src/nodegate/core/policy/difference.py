@@ -50,7 +50,8 @@ def differences(before: Policy, after: Policy) -> tuple[Difference, ...]:
         found += _at(f"classes.{name}", _fields(before.classes.get(name), after.classes.get(name)))
     for table in ("head", "body", "client", "cors", "cache", "monotonic"):
         found += _at(table, _fields(getattr(before, table), getattr(after, table)))
-    old, new = before.budget, after.budget
+    old = before.budget
+    new = after.budget
     found += _at("budget", _rates("units for one client", old, new))
     found += _at("budget", _fields(old, new, leave_out=("per_10s", "per_1m")))
     for name in sorted({*before.keys, *after.keys}):
@@ -99,8 +100,10 @@ def _at(table: str, found: Iterable[Entry]) -> Iterable[Difference]:
 
 
 def _method(before: Policy, after: Policy, name: str) -> Iterable[Entry]:
-    was_open, now_open = is_open(before, name), is_open(after, name)
-    old, new = before.method(name), after.method(name)
+    was_open = is_open(before, name)
+    now_open = is_open(after, name)
+    old = before.method(name)
+    new = after.method(name)
     if was_open and not now_open:
         yield Effect.CLOSES, "closed, was open"
     elif now_open and not was_open:
@@ -143,7 +146,8 @@ def _format_concurrency(policy: Policy, method: Method) -> str:
 
 def _arguments(old: Method, new: Method) -> Iterable[Entry]:
     for path in sorted({*old.args, *new.args}):
-        was, now = old.args.get(path), new.args.get(path)
+        was = old.args.get(path)
+        now = new.args.get(path)
         if was is None and now is not None:
             yield Effect.CHANGES, f"new rule: {_describe_argument(path, now)}"
         elif now is None:
@@ -169,7 +173,8 @@ def _errors(old: Sequence[ErrorRule], new: Sequence[ErrorRule]) -> Iterable[Entr
 
 
 def _key(old: ApiKey | None, new: ApiKey | None) -> Iterable[Entry]:
-    was, now = old is not None and not old.disabled, new is not None and not new.disabled
+    was = old is not None and not old.disabled
+    now = new is not None and not new.disabled
     if was and not now:
         yield Effect.CLOSES, "the key is no longer accepted"
     elif now and not was:

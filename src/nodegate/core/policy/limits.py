@@ -43,7 +43,8 @@ def limit_of(policy: Policy, rule: str, *, method: str | None, key: str | None) 
 
 
 def _describe(policy: Policy, rule: str, method: str | None) -> str | None:
-    text, key = RULES[rule].text, RULES[rule].key
+    text = RULES[rule].text
+    key = RULES[rule].key
     called = policy.methods.get(method or "")
     if rule == "range-size" and called is not None and called.range is not None:
         return describe_range(method or "", called.range.max)
@@ -62,7 +63,8 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
     who = f"the key {key}" if key is not None else "one client"
     match rule:
         case "banned":
-            after, seconds = policy.budget.ban_after, policy.budget.ban_seconds
+            after = policy.budget.ban_after
+            seconds = policy.budget.ban_seconds
             text = f"{after} refusals within a minute ban a client for {seconds} s; operators ban with `nodegate clients ban`"
             return Limit(text=text, key="budget.ban_after")
         case "concurrent":
@@ -92,10 +94,8 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
             text = f"rate limit of {name} for all clients together: {format_rate(method.rate_overall)}"
             return Limit(text=text, key=f"methods.{name}.rate_overall")
         case "queue":
-            count, wait = (
-                policy.lane_concurrency(method),
-                policy.classes.get(method.class_, ClassLimits()).queue_timeout,
-            )
+            count = policy.lane_concurrency(method)
+            wait = policy.classes.get(method.class_, ClassLimits()).queue_timeout
             slots = f"{count} at once per node" if count is not None else "as many as the node's maxconn"
             policy_key = f"methods.{name}" if method.concurrency is not None else f"classes.{method.class_}"
             text = f"the lane {policy.lane(name, method)} holds {slots}; others wait {wait:g} s at most"

@@ -58,7 +58,8 @@ def parse_pattern(text: str) -> tuple[Atom, ...]:
     offset = 0
     while offset < len(text):
         chars, offset = _read_class(text, offset) if text[offset] == "[" else _read_char(text, offset)
-        minimum, maximum = 1, 1
+        minimum = 1
+        maximum = 1
         if (match := _QUANTIFIER.match(text, offset)) is not None:
             minimum, maximum = _bounds(match)
             offset = match.end()

@@ -12,7 +12,8 @@ from nodegate.common.model import Instant
 from nodegate.core.policy.reasons import REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import Policy, Rate
 
-SHORT_WINDOW_SECONDS, LONG_WINDOW_SECONDS = 10.0, 60.0
+SHORT_WINDOW_SECONDS = 10.0
+LONG_WINDOW_SECONDS = 60.0
 MAX_COUNTERS = 100_000
 """Maximum number of counters. HAProxy's stick tables have their own limits."""
 
@@ -39,7 +40,9 @@ class Window:
         # Log lines are written when requests end, so times may step back a little.
         passed = now - self.start
         if passed >= 2 * self.period:
-            self.start, self.current, self.past = now, 0.0, 0.0
+            self.start = now
+            self.current = 0.0
+            self.past = 0.0
         elif passed >= self.period:
             self.start, self.past, self.current = self.start + self.period, self.current, 0.0
 

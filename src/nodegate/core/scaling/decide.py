@@ -104,7 +104,8 @@ def _situation(facts: ScalingFacts, ledger: Ledger) -> _Situation:
 
 
 def _broken(own: ManagedNode, member: Member | None, facts: ScalingFacts) -> bool:
-    rules, now = facts.rules, facts.now
+    rules = facts.rules
+    now = facts.now
     if own.phase is not Phase.RUNNING:
         return False
     if not own.joined:
@@ -245,7 +246,8 @@ class RateMeter:
         """Requests per second over the window; None until there is enough data."""
         if len(self._samples) < 2:
             return None
-        (first, before), (last, now) = self._samples[0], self._samples[-1]
+        (first, before) = self._samples[0]
+        (last, now) = self._samples[-1]
         if last - first < MIN_RATE_WINDOW:
             return None
         return (now - before) / (last - first)

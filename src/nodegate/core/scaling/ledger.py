@@ -38,7 +38,8 @@ def settle(ledger: Ledger, facts: ScalingFacts) -> Ledger:
     Unknown managed nodes (started by another gateway) are adopted. The stop command becomes due when a draining node's
     record is gone, or when any record has been missing for `replace_after`. A node whose intent is reset to serve stays.
     """
-    now, timeout = facts.now, Seconds(facts.rules.replace_after)
+    now = facts.now
+    timeout = Seconds(facts.rules.replace_after)
     members = {member.id: member for member in facts.members}
     own = {entry.id: _settled(entry, members.get(entry.id), now, timeout) for entry in ledger.own.values()}
     for member in facts.members:

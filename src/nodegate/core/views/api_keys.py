@@ -104,7 +104,8 @@ def of_quota(calls: int, quota: int | None) -> str:
 def usage_csv(usage: UsageDocument) -> str:
     """The usage as CSV. Names cannot start a formula; those that a spreadsheet would convert, as it does `007`, `TRUE` or
     `mar-1`, get a leading apostrophe."""
-    text, columns = io.StringIO(), (*usage.by, "calls", "units")
+    text = io.StringIO()
+    columns = (*usage.by, "calls", "units")
     writer = csv.writer(text)
     writer.writerow(columns)
     writer.writerows([_cell(getattr(row, name)) for name in columns] for row in usage.rows)

@@ -166,7 +166,8 @@ def method_rows(
         totals[kind, method] = totals[kind, method][0] + entries, totals[kind, method][1] + size
     rows = []
     for key in {*totals, *(key for key, (_, hits) in counts.items() if hits)}:
-        (requests, hits), (entries, size) = counts.get(key, (0, 0)), totals[key]
+        (requests, hits) = counts.get(key, (0, 0))
+        (entries, size) = totals[key]
         rows.append(
             CacheRow(kind=key[0], method=key[1], requests=requests, hits=hits, answers=entries, bytes=size)
         )

@@ -41,7 +41,8 @@ class CallsView(View):
     @property
     def texts(self) -> tuple[str, str, str, str]:
         """Formatted calls and costs; the costs are empty without a price."""
-        today, this_month = money(self.cost_today, self.currency), money(self.cost_this_month, self.currency)
+        today = money(self.cost_today, self.currency)
+        this_month = money(self.cost_this_month, self.currency)
         return f"{self.today:,}", f"{self.this_month:,}", today, this_month
 
 
@@ -335,7 +336,9 @@ class OpenCounts(View):
 
     @classmethod
     def sum_of(cls, counts: Iterable[OpenCounts]) -> Self:
-        websockets, subscriptions, filters = 0, Counter[str](), 0
+        websockets = 0
+        subscriptions = Counter[str]()
+        filters = 0
         for each in counts:
             websockets += each.websockets
             subscriptions.update(each.subscriptions)

@@ -132,7 +132,8 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
 
 def describe_change(change: Change) -> str:
     """Describe a change in one line."""
-    server, kind = change.server, change.kind
+    server = change.server
+    kind = change.kind
     if server is None:
         name = "" if change.map_name is None else f" {change.map_name} ({len(change.entries or {})} entries)"
         return f"{kind.value}{name}"
@@ -249,7 +250,8 @@ def gets_requests(servers: Collection[Server], status: Status) -> bool:
 
 
 def _observation_view(observation: Observation, chain_names: Mapping[str, str]) -> ObservationView:
-    outcome, reading = observation.outcome, _reading(observation)
+    outcome = observation.outcome
+    reading = _reading(observation)
     return ObservationView(
         at=iso(observation.at),
         duration_ms=milliseconds(observation.duration),

@@ -106,7 +106,8 @@ def _pool_row(
 
 
 def _registry_view(snapshot: Snapshot, now: Instant) -> RegistryView:
-    inventory, error = snapshot.inventory, snapshot.registry_error
+    inventory = snapshot.inventory
+    error = snapshot.registry_error
     if inventory is None:
         return RegistryView(ok=False, text=error or "not read yet", index=None, nodes=None, age_seconds=None)
     read_age = age(inventory.read_at, now)
@@ -135,7 +136,8 @@ def _source_views(snapshot: Snapshot, now: Instant) -> Iterator[SourceView]:
 
 
 def _haproxy_view(snapshot: Snapshot) -> HaproxyView:
-    running, error = snapshot.running, snapshot.haproxy_error
+    running = snapshot.running
+    error = snapshot.haproxy_error
     if running is None:
         return HaproxyView(ok=False, text=error or "not reached yet", pid=None, uptime_seconds=None)
     text = error or f"process {running.pid}, up {span(running.uptime)}"

@@ -105,7 +105,8 @@ class Explanation(View):
 def termination(code: str) -> Termination:
     """Describe a code such as `sH--`; unknown letters are reported as such."""
     letters = (code + "--")[:2]
-    first, second = letters[0], letters[1]
+    first = letters[0]
+    second = letters[1]
     by = ENDED_BY.get(first, f"the letter {first!r} is not known")
     stage = STAGE.get(second, f"the letter {second!r} is not known")
     apart = stage if first == "-" else by if second == "-" else f"{by}, {stage}"
@@ -200,7 +201,8 @@ def _times(line: AccessLine) -> tuple[Stretch, ...]:
 def _advice(line: AccessLine, remedy: str | None) -> list[str]:
     advice_lines = [remedy] if remedy is not None else []
     code = (line.termination or "") + "--"
-    first, second = code[0], code[1]
+    first = code[0]
+    second = code[1]
     # Only requests under a policy have a kind.
     advice = _ADVICE if line.kind is not None else {**_ADVICE, **_WITHOUT_POLICY}
     matches = [text for when, text in advice.items() if when in {first + second, f"{first}?"}]

@@ -38,7 +38,8 @@ UPDATE_INTERVAL = 2.0
 SHUTDOWN_TIMEOUT = 2.0
 """Seconds for sharing the last usage."""
 
-_SECRET_CHARS, _SECRET_LENGTH = string.ascii_letters + string.digits, 32
+_SECRET_CHARS = string.ascii_letters + string.digits
+_SECRET_LENGTH = 32
 _NO_CALLS = CallTotals()
 
 
@@ -46,7 +47,8 @@ class ApiKeyService:
     """`context.ApiKeys` for the HAProxy at `paths`. `shared` is the cluster's store, if there is one."""
 
     def __init__(self, context: GatewayContext, paths: Paths, shared: KeyValues | None) -> None:
-        self._context, self._clock = context, system_clock(context.clock)
+        self._context = context
+        self._clock = system_clock(context.clock)
         self._files = KeyFiles(paths)
         self._wake = asyncio.Event()
         self._store = KeyStore(
@@ -61,7 +63,8 @@ class ApiKeyService:
         self._shared_usage = (
             None if shared is None else SharedUsage(self._usage, shared, self._clock, days=days)
         )
-        self._collecting, self._publishing = asyncio.Lock(), asyncio.Lock()
+        self._collecting = asyncio.Lock()
+        self._publishing = asyncio.Lock()
         self._others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
         self._published: Mapping[str, KeyRecord] = {}
@@ -107,7 +110,8 @@ class ApiKeyService:
 
     async def rows(self) -> Sequence[KeyRow]:
         await self._store.load()
-        totals, now = await self._totals(), self._clock.now()
+        totals = await self._totals()
+        now = self._clock.now()
         rows = {
             name: _policy_row(name, key, totals.get(name, _NO_CALLS))
             for name, key in self._policy_keys().items()
@@ -252,7 +256,8 @@ class ApiKeyService:
     async def _collect(self) -> None:
         """Copy the counter files to the database, and sum what today's file does not include. Raises Unavailable."""
         async with self._collecting:
-            today, current = self._today, ""
+            today = self._today
+            current = ""
             for day, file in self._files.counter_files().items():
                 try:
                     source, parts = await asyncio.to_thread(self._files.read_counters, day, file)
@@ -281,7 +286,8 @@ class ApiKeyService:
         while True:
             self._wake.clear()
             await self._attempt("API keys cannot be updated", self._publish)
-            now, is_done = self._clock.now(), "API keys cannot be updated" not in self._faults
+            now = self._clock.now()
+            is_done = "API keys cannot be updated" not in self._faults
             try:
                 await self._close_tunnels(now)
             except NodegateError:  # the reconciler reports that HAProxy does not respond

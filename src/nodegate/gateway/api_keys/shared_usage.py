@@ -43,14 +43,17 @@ class SharedUsage:
         self, usage: UsageStore, shared: KeyValues, clock: Clock, *, days: int | None = None
     ) -> None:
         self._days = days
-        self._usage, self._shared, self._clock = usage, shared, clock
+        self._usage = usage
+        self._shared = shared
+        self._clock = clock
         self._known: dict[str, tuple[int, int]] = {}  # by key: the version last seen, and its sum
         self._lock = asyncio.Lock()
         self.fault: str | None = None
 
     async def follow(self) -> None:
         """Sync today and yesterday at each interval, and all other days in turn: at first quickly, later one per interval."""
-        age, is_first_round = 2, True
+        age = 2
+        is_first_round = True
         while True:
             today = day_of(self._clock.now())
             oldest = (today - self._first_day(today)).days + EXPIRED_DAYS

@@ -47,9 +47,12 @@ class KeyStore:
         emit: Callable[[Event], None],
         changed: Callable[[], None],
     ) -> None:
-        self._file, self._local = file, ReplicatedKeys(file, clock)
+        self._file = file
+        self._local = ReplicatedKeys(file, clock)
         self._shared = shared
-        self._clock, self._emit, self._changed = clock, emit, changed
+        self._clock = clock
+        self._emit = emit
+        self._changed = changed
         self._parsed: dict[str, tuple[bytes, KeyRecord]] = {}
         self._copied: dict[str, KeyRecord] = {}
         self._lock = asyncio.Lock()
@@ -90,7 +93,8 @@ class KeyStore:
         return new
 
     def _record(self, action: str, old: KeyRecord | None, new: KeyRecord) -> None:
-        now, name = self._clock.now(), new.name
+        now = self._clock.now()
+        name = new.name
         before, after = (
             each and key_row(each, CallTotals(), now).model_dump(mode="json", exclude=_DERIVED_FIELDS)
             for each in (old, new)
@@ -114,7 +118,8 @@ class KeyStore:
                 listing = await self._shared.below(PREFIX, index=index, wait=WATCH_TIMEOUT)
                 await self._merge(self._shared, listing.entries)
             except NodegateError as error:
-                self.faults["shared"], index = f"the cluster's API keys cannot be read: {error}", 0
+                self.faults["shared"] = f"the cluster's API keys cannot be read: {error}"
+                index = 0
                 await asyncio.sleep(RETRY_INTERVAL)
                 continue
             self.faults.pop("shared", None)
@@ -138,7 +143,8 @@ class KeyStore:
         await self._local.close()
 
     async def _merge(self, shared: KeyValues, entries: Mapping[str, Entry]) -> None:
-        theirs, today = self._read(entries), day_of(self._clock.now())
+        theirs = self._read(entries)
+        today = day_of(self._clock.now())
         async with self._lock:
             with suppress(NodegateError):  # `_copy` reports it, and the cluster has the keys
                 await self.load()
@@ -151,7 +157,8 @@ class KeyStore:
                     # The keys that a gateway finds when it joins are not changes.
                     if old is not new and old != new and (old or new.created_at >= self._started_at):
                         self._record(_action(old, new), old, new)
-            self.records, self.loaded = self.records | newest, True
+            self.records = self.records | newest
+            self.loaded = True
             self._changed()
             await self._copy(self.records)
         for name, record in list(self.records.items()):

@@ -34,7 +34,8 @@ class AuditedPolicies(Policies):
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         async with self._lock:
-            before, subject = self.operator(kind), f"policy/{kind}"
+            before = self.operator(kind)
+            subject = f"policy/{kind}"
             self.alerting.claim(Kind.POLICY_APPLIED, subject)
             applied = await self.inner.put(kind, document)
         if (before and before.text) != (document and document.text):

@@ -22,8 +22,11 @@ class AuditedRegistry:
     gateway or the node's source. Nodes that others add are left to event detection, which knows those of earlier runs."""
 
     def __init__(self, inner: Recoverable, alerting: Alerting, clock: Clock) -> None:
-        self._inner, self._alerting, self._clock = inner, alerting, clock
-        self.changed, self.restore = inner.changed, inner.restore
+        self._inner = inner
+        self._alerting = alerting
+        self._clock = clock
+        self.changed = inner.changed
+        self.restore = inner.restore
         self._known: dict[str, Node] = {}
         self._writing: Counter[str] = Counter()
         self._written_at: dict[str, int] = {}

@@ -31,7 +31,10 @@ from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.contract.paths import Paths
 
 FORMAT = 1
-MANIFEST, STATE, CONFIG, SHARED_KEYS = "manifest.json", "state", "config", "consul.json"
+MANIFEST = "manifest.json"
+STATE = "state"
+CONFIG = "config"
+SHARED_KEYS = "consul.json"
 
 RESTORED_CONFIG = "restored-config"
 """The folder of the state directory that receives the backup's configuration, which must not replace the host's."""

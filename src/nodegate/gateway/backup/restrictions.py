@@ -75,7 +75,8 @@ class LaterRestrictions:
             self.warnings.append(f"the API keys of the previous state cannot be read: {error}")
         old_records = _newest(_records(await self._read_keys(self.backup.path), saved))
         known = _newest(_records(local, registry))
-        newer, unverified = {}, []
+        newer = {}
+        unverified = []
         for identity, old in sorted(old_records.items()):
             new = known.get(identity)
             if new is not None and new.restricts(old):
@@ -103,7 +104,8 @@ class LaterRestrictions:
         changes = await self._credential_changes()
         reverted = []
         for name, description, subject in _CREDENTIALS:
-            restored, current = self.backup.path / name, self.previous.path / name
+            restored = self.backup.path / name
+            current = self.previous.path / name
             if _content(restored) == _content(current):
                 continue
             entries = [entry for entry in changes if entry.subject.startswith(subject)]
@@ -136,7 +138,8 @@ class LaterRestrictions:
         now = self.clock.now()
         with suppress(OSError):
             self._copy(_ban_file(self.previous.path).name)
-        current, restored = BanFile(_ban_file(self.scratch)), BanFile(_ban_file(self.backup.path))
+        current = BanFile(_ban_file(self.scratch))
+        restored = BanFile(_ban_file(self.backup.path))
         await current.load()
         await restored.load()
         ends = {ban.client: ban.until for ban in restored.bans(now)}

@@ -206,10 +206,12 @@ class SharedBans:
             reapply = self._applied_to != (incarnation := self.incarnation())
             own: dict[str, Ban] | None = None
             for key, entry in entries.items():
-                applied, client = self._applied.get(key), unquote(key.removeprefix(BANS))
+                applied = self._applied.get(key)
+                client = unquote(key.removeprefix(BANS))
                 if client in self._pending or (key in self._written and entry.version < (applied or 0)):
                     continue
-                is_new, now = applied != entry.version, self.clock.now()
+                is_new = applied != entry.version
+                now = self.clock.now()
                 try:
                     record = read_record(BanRecord, key, entry.value)
                     # A ban that is restored after a restart is not a change.
@@ -231,7 +233,8 @@ class SharedBans:
                 for key, version in self._applied.items()
                 if key in entries or key in self._written
             }
-            self._applied_to, self._listed = incarnation, True
+            self._applied_to = incarnation
+            self._listed = True
 
     async def _delete_expired(self, entries: Mapping[str, Entry]) -> None:
         """Delete long-expired bans; each key is deleted by one gateway only."""

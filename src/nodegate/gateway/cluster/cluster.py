@@ -104,7 +104,8 @@ class Cluster:
         self._link = None if self._settings.exchange is None else Link(self._settings.exchange, self.secret)
         stored, self.membership = self._join(self.store)
         self.keys: KeyValues = self.shared or stored
-        keys, shared_clock = self.keys, system_clock(context.clock)
+        keys = self.keys
+        shared_clock = system_clock(context.clock)
         self._replica = self.membership if isinstance(self.membership, Replication) else None
         self.policies = SharedPolicies(
             context.policies,
@@ -158,7 +159,9 @@ class Cluster:
                 statuses=self._assessments.not_up,
                 clock=context.clock,
             )
-        context.policies, context.firewall, context.gateways = self.policies, self.firewall, self.document
+        context.policies = self.policies
+        context.firewall = self.firewall
+        context.gateways = self.document
         self._confirmations = Confirmations(
             keys=keys, me=self.me, members=lambda: self._gateways.members, enforced=self._enforced_rule
         )
@@ -250,7 +253,8 @@ class Cluster:
 
     def rank(self, task: str) -> int:
         """This gateway's rank for a task with failover: the number of live gateways ahead of it."""
-        holder, living = self._holder, self.live_gateways()
+        holder = self._holder
+        living = self.live_gateways()
         if not holder:
             return rendezvous_rank(task, living, self.me)
         if holder == self.me:
@@ -266,7 +270,8 @@ class Cluster:
         """HAProxy's peers for shared counters. Dead ones are included, because removing one needs a reload."""
         if self._settings.peers is None:
             return Sharing()
-        certificate, ca = self._settings.peers_certificate, self._settings.peers_ca
+        certificate = self._settings.peers_certificate
+        ca = self._settings.peers_ca
         if self._certificate is not None:
             certificate = ca = self._certificate.file
         if certificate is None:
@@ -370,8 +375,10 @@ class Cluster:
             )
         if isinstance(store, ReplicatedKeys):
             replication = self._replication(store, settings.registry.gateways, self._gateways)
-            replication.has_state, replication.on_discard = lambda: self.first_sync.done, self._lost.discarded
-            store.on_write, store.on_lost = self._warn_of_write, self._lost.overwritten
+            replication.has_state = lambda: self.first_sync.done
+            replication.on_discard = self._lost.discarded
+            store.on_write = self._warn_of_write
+            store.on_lost = self._lost.overwritten
             return store, replication
         leases = LeaseMembership(
             keys=store, describe=self._describe, health=self._health, gateways=self._gateways
@@ -408,7 +415,8 @@ class Cluster:
     def _receive_report(self, name: str, report: ProbeReport) -> None:
         if self.shared_probes is None:
             return
-        nodes, now = self._assessments.nodes(), self.context.clock.now()
+        nodes = self._assessments.nodes()
+        now = self.context.clock.now()
         observations, to_probe = self.shared_probes.receive(report.observations, nodes, now)
         for observation in observations:
             self.add_observation(observation)
@@ -419,7 +427,8 @@ class Cluster:
         self.shared_probes.retain(nodes.keys())
 
     def _row(self, member: Member) -> GatewayRow:
-        name, own = member.id, self._policy_versions()
+        name = member.id
+        own = self._policy_versions()
         others = self.shared_probes.not_up.get(name) if self.shared_probes is not None else None
         return GatewayRow(
             name=name,
@@ -442,7 +451,8 @@ class Cluster:
         )
 
     def _describe(self) -> Member:
-        gateway, cluster = self.context.settings.gateway, self._settings
+        gateway = self.context.settings.gateway
+        cluster = self._settings
         fingerprint = self._certificate and self._certificate.fingerprint
         return Member(
             id=self.me,

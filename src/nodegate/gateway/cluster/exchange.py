@@ -64,7 +64,8 @@ class Exchange:
 
     async def _poll(self, session: aiohttp.ClientSession, gateway: tuple[str, str]) -> None:
         name, address = gateway
-        cursor, known = "", ""
+        cursor = ""
+        known = ""
         while True:
             try:
                 path = f"{PATH}?after={cursor}&known={known}"
@@ -79,18 +80,22 @@ class Exchange:
                     )
                 self.errors[name] = str(error)
                 self.shared_probes.not_up.pop(name, None)
-                cursor, known = "", ""
+                cursor = ""
+                known = ""
                 await asyncio.sleep(RETRY_INTERVAL)
                 continue
             self.errors.pop(name, None)
-            cursor, known = report.cursor, known_now
+            cursor = report.cursor
+            known = known_now
             self.on_report(name, report)
 
     async def _respond(self, query: Mapping[str, str]) -> tuple[bytes, str]:
         """Wait for new probe results or statuses; return them with the digest of the statuses."""
-        cursor, known = query.get("after", ""), query.get("known", "")
+        cursor = query.get("after", "")
+        known = query.get("known", "")
         loop = asyncio.get_running_loop()
-        deadline, after = loop.time() + LONG_POLL_TIMEOUT, self.shared_probes.parse_cursor(cursor)
+        deadline = loop.time() + LONG_POLL_TIMEOUT
+        after = self.shared_probes.parse_cursor(cursor)
         while True:
             await asyncio.sleep(BATCH_INTERVAL)
             statuses, digest = self.statuses()

@@ -135,7 +135,8 @@ class LeaseMembership:
             log.warning("this gateway's Lease could not be released: %s", str(error) or "timed out")
 
     async def _list(self) -> None:
-        api, names = await self.keys.api(), member_leases(self.keys.cluster)
+        api = await self.keys.api()
+        names = member_leases(self.keys.cluster)
         selector = {"labelSelector": f"{CLUSTER_LABEL}={self.keys.cluster}"}
         document = await api.request("GET", leases_path(self.keys.namespace), params=selector)
         now = asyncio.get_running_loop().time()
@@ -150,7 +151,8 @@ class LeaseMembership:
             raise Unavailable(f"{api.server} did not return a list of Leases") from error
 
     async def _renew(self) -> None:
-        me, names = self.describe(), member_leases(self.keys.cluster)
+        me = self.describe()
+        names = member_leases(self.keys.cluster)
         name = choose_slot(names, self._slots, me.id, asyncio.get_running_loop().time())
         if name is None:
             raise Unavailable(f"all {len(names)} are held, which is the limit of gateways in a cluster")

@@ -67,7 +67,8 @@ class Link:
     async def request(self, session: aiohttp.ClientSession, address: str, path: str) -> tuple[bytes, str]:
         """Request `path` from the gateway at `address`. Raises Unavailable, Malformed, or Refused (wrong secret)."""
         secret = await self._cached_secret()
-        nonce, timestamp = secrets.token_hex(12), f"{time.time():.3f}"
+        nonce = secrets.token_hex(12)
+        timestamp = f"{time.time():.3f}"
         headers = {
             TIME_HEADER: timestamp,
             NONCE_HEADER: nonce,
@@ -120,7 +121,8 @@ def sync_peer_tasks(
 def _handler(handler: PeerHandler, secret: bytes) -> Callable[[web.Request], Awaitable[web.Response]]:
     async def respond(request: web.Request) -> web.Response:
         headers = request.headers
-        timestamp, nonce = headers.get(TIME_HEADER, ""), headers.get(NONCE_HEADER, "")
+        timestamp = headers.get(TIME_HEADER, "")
+        nonce = headers.get(NONCE_HEADER, "")
         expected = request_signature(secret, path=request.path_qs, time=timestamp, nonce=nonce)
         if not nonce or not signatures_match(headers.get(SIGNATURE_HEADER, ""), expected):
             return web.Response(

@@ -34,7 +34,8 @@ def describe(change: LostChange) -> str | None:
     """A sentence about the lost change; None if no operator needs to know. Pure."""
     if (subject := subject_of(change.key)) is None:
         return None
-    lost, kept = _fields(change.lost), _fields(change.kept)
+    lost = _fields(change.lost)
+    kept = _fields(change.kept)
     if lost.get("node") and kept.get("node"):  # nodes have reported one client to two gateways
         return None
     if change.kept is None and lost.get("intent") == "remove":
@@ -57,7 +58,8 @@ class LostChanges:
     """Turns each lost change into an event, and into a fault that lasts a day or until `dismiss`."""
 
     def __init__(self, clock: Clock, emit: Callable[[Event], None]) -> None:
-        self._clock, self._emit = clock, emit
+        self._clock = clock
+        self._emit = emit
         self._recent = deque[tuple[Instant, str]](maxlen=MAX_FAULTS)
         self.dismiss = self._recent.clear
 

@@ -195,7 +195,8 @@ def service_definition(
     If the agent runs the checks, there are two: the control plane is ready, and HAProxy accepts connections. Both are
     needed: without the control plane, dead nodes would stay in HAProxy. Otherwise a TTL check expects the gateway to
     report its health within three intervals."""
-    key, interval = instance_id(cluster.service, member.id), cluster.check_interval
+    key = instance_id(cluster.service, member.id)
+    interval = cluster.check_interval
     after = {"DeregisterCriticalServiceAfter": f"{round(cluster.forget_after)}s"}
     if checked is not None:
         ready, serves = checked
@@ -249,7 +250,8 @@ class NodeStatuses:
         here, _ = self.not_up()
         found: dict[str, str] = {}
         for name in sorted((here.keys() | theirs.keys()) & self.nodes().keys()):
-            mine, other = here.get(name, Status.UP.value), theirs.get(name, Status.UP.value)
+            mine = here.get(name, Status.UP.value)
+            other = theirs.get(name, Status.UP.value)
             if mine != other and len(found) < MAX_DIFFERENCES:
                 found[name] = f"{mine} here, {other} there"
         return found
@@ -263,7 +265,8 @@ def default_name(host: str, directory: Path) -> str:
 
 def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
     """Targets for the Consul agent at that URL. None (a TTL check) if it is remote and the admin address is loopback."""
-    cluster, gateway = settings.cluster, settings.gateway
+    cluster = settings.cluster
+    gateway = settings.gateway
     admin_host, admin_port = split_host_port(gateway.admin)
     listen_host, listen_port = split_host_port(gateway.listen[0])
     local = is_loopback(urlsplit(agent).hostname or "")

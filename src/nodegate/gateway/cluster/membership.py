@@ -65,7 +65,8 @@ class KnownGateways:
             log.error("%s; the other gateways are not known yet", error)
 
     async def update(self, listed: Iterable[Member]) -> None:
-        before, now = self.members, self._clock.now()
+        before = self.members
+        now = self._clock.now()
         self.members = merge_members(before, listed, now, me=self._me, forget_after=self.forget_after)
         if self.members == before:
             return
@@ -122,20 +123,24 @@ class Membership:
 
     async def watch(self) -> None:
         """Watch the gateways until cancelled. While Consul is unreadable, the last known members are kept."""
-        index, delay = 0, MIN_RETRY_DELAY
+        index = 0
+        delay = MIN_RETRY_DELAY
         path = f"/v1/health/service/{quote_segment(self.settings.service)}"
         while True:
             try:
                 reply = await self.client.get(path, index=index, wait=WATCH_TIMEOUT, stale=True)
                 members = parse_members(reply.value)
             except NodegateError as error:
-                self._watch_error, index = f"the list of gateways cannot be read: {error}", 0
+                self._watch_error = f"the list of gateways cannot be read: {error}"
+                index = 0
                 await asyncio.sleep(delay)
                 delay = min(MAX_RETRY_DELAY, 2 * delay)
                 continue
-            self._watch_error, delay = None, MIN_RETRY_DELAY
+            self._watch_error = None
+            delay = MIN_RETRY_DELAY
             mine = [member for member in members if member.id == self.describe().id]
-            self._same_name, self._listed = len(mine), mine[0] if mine else None
+            self._same_name = len(mine)
+            self._listed = mine[0] if mine else None
             await self.gateways.update(members)
             # An index that goes backwards means that Consul's state was rebuilt.
             index = reply.index if reply.index >= index and reply.fresh else 0
@@ -151,7 +156,8 @@ class Membership:
                 self._write_error = f"this gateway cannot be registered: {error}"
                 delay = min(MAX_RETRY_DELAY, 2 * delay)
             else:
-                self._write_error, delay = None, CHECK_INTERVAL
+                self._write_error = None
+                delay = CHECK_INTERVAL
             await asyncio.sleep(delay)
 
     async def leave(self) -> None:
@@ -169,7 +175,8 @@ class Membership:
         return instance_id(self.settings.service, self.describe().id)
 
     async def _keep_registered(self) -> None:
-        me, listed = self.describe(), self._listed
+        me = self.describe()
+        listed = self._listed
         if listed is None or listed != member_of(
             meta_of(me), address=listed.address, port=me.port, why=listed.why
         ):

@@ -123,7 +123,8 @@ class Migration:
 
     async def _unaccounted(self) -> list[str]:
         """The addresses in DNS at which an old gateway may run, and the names that do not resolve."""
-        new, found = {member.exchange for member in self.leases.listed.values()}, []
+        new = {member.exchange for member in self.leases.listed.values()}
+        found = []
         for seed in self.replication.seeds:
             host, port = split_host_port(seed)
             try:

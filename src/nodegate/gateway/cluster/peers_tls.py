@@ -65,7 +65,9 @@ class PeersCertificate:
                 self.fault = f"HAProxy shares no bans and counters without the cluster's secret: {error}"
             return
         if file != self.file:
-            self.file, self.fingerprint, self.fault = file, fingerprint, None
+            self.file = file
+            self.fingerprint = fingerprint
+            self.fault = None
             self.changed()
 
     async def follow(self) -> None:

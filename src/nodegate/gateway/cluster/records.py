@@ -107,7 +107,8 @@ class GatewayRecords:
     async def _sync(self) -> None:
         entries = (await self.keys.below(self.prefix)).entries
         records = {unquote(key.removeprefix(self.prefix)): entry.value for key, entry in entries.items()}
-        own, stored = self.own(), records.pop(self.me, None)
+        own = self.own()
+        stored = records.pop(self.me, None)
         self.others = records
         # Compare with the stored value, not with our last write: Consul may have lost it.
         if own not in {None, stored}:

@@ -137,7 +137,8 @@ class Replication:
     @property
     def isolation(self) -> str:
         """Why this gateway may be in a minority, or "". Of two equal halves, the one with the first name continues."""
-        expected, heard = self._expected(), self._heard()
+        expected = self._expected()
+        heard = self._heard()
         if (2 * len(heard), min(expected) in heard) > (len(expected), False):
             return ""
         return f"this gateway reaches only {len(heard)} of {len(expected)} gateways, including itself"
@@ -237,7 +238,8 @@ class Replication:
     def _members(self) -> list[Member]:
         """This gateway, and the others that have responded within `forget_after`."""
         now = self.clock.now()
-        me, why = self.describe(), self.health()
+        me = self.describe()
+        why = self.health()
         found = [replace(me, address=me.address or self._own_host, alive=not why, why=why)]
         for name, peer in list(self._peers.items()):
             if now - peer.at < PEER_TIMEOUT:
@@ -292,7 +294,9 @@ class Replication:
 
     async def _pull(self, session: aiohttp.ClientSession, endpoint: str, cursor: str) -> _Response:
         """Merge the peer's changes after `cursor`, and return its last response. Raises NodegateError."""
-        is_whole, has_state, keys = not cursor, True, set[str]()
+        is_whole = not cursor
+        has_state = True
+        keys = set[str]()
         while (response := await self._request(session, endpoint, cursor)).run != self._run:
             if response.outdated and response.outdated < (self._outdated or inf) and self.has_state():
                 # Its deleted keys must not return. It discards them when it polls this gateway.
@@ -300,7 +304,8 @@ class Replication:
                 return replace(response, cursor="")
             await self.keys.merge(response.changes)
             keys.update(change.key for change in response.changes if change.value is not None)
-            cursor, has_state = response.cursor, has_state and response.has_state
+            cursor = response.cursor
+            has_state = has_state and response.has_state
             if response.is_last:
                 self._is_complete |= response.has_state
                 if self._outdated and has_state and response.outdated != self._outdated:

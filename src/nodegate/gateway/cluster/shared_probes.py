@@ -53,7 +53,8 @@ class SharedProbes:
     def may_skip(self, node: Node, now: Instant) -> bool:
         """Return True, and count it, if the due probe may be skipped: a live peer owns the node and probed it
         successfully within `max_age`, and the latest local probe succeeded too."""
-        own, shared_at = self._own.get(node.id), self._received.get(node.id)
+        own = self._own.get(node.id)
+        shared_at = self._received.get(node.id)
         if own is None or not own.ok or own.skipped >= OWN_PROBE_PERIOD - 1 or shared_at is None:
             return False
         if now - shared_at > self._max_age or not is_shareable(node) or self._owns(node):
@@ -82,7 +83,8 @@ class SharedProbes:
         accepted: list[Observation] = []
         to_probe: list[str] = []
         for digest, sent in observations:
-            node, own = nodes.get(sent.node_id), self._own.get(sent.node_id)
+            node = nodes.get(sent.node_id)
+            own = self._own.get(sent.node_id)
             fits = node is not None and is_shareable(node) and fingerprint(node) == digest
             if not fits or own is None or not own.ok or -sent.at > self._max_age:
                 continue
@@ -108,7 +110,8 @@ class SharedProbes:
 
     def report(self, cursor: str, now: Instant, not_up: Mapping[str, str] | None) -> ProbeReport:
         """All unexpired results since the cursor."""
-        after, observations = self.parse_cursor(cursor), []
+        after = self.parse_cursor(cursor)
+        observations = []
         for number, digest, observation in reversed(self._published.values()):
             if number <= after:
                 break
@@ -222,7 +225,8 @@ def _read_observation(entry: Mapping[str, Any]) -> SharedObservation:
         outcome = Failure(kind=FailureKind(entry["failure"]), text=str(entry["text"])[:500])
     else:
         outcome = _READING.validate_python(entry["reading"])
-    latency, address = entry.get("latency"), entry.get("address")
+    latency = entry.get("latency")
+    address = entry.get("address")
     age = float(entry["age"])
     if not 0 <= age < 1e9:
         raise ValueError(f"an age of {age}")

@@ -124,7 +124,8 @@ class ChainMemory:
         except Unavailable as error:
             self.faults = (str(error),)
         else:
-            self._saved, self.faults = records, ()
+            self._saved = records
+            self.faults = ()
 
     def _put(self, key: str, record: ChainRecord) -> None:
         if key not in self._records or self._records[key].chain != record.chain:

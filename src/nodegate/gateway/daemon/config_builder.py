@@ -24,7 +24,9 @@ class DesiredConfigBuilder:
     """Keeps each pool's part of the static config stable for as long as possible."""
 
     def __init__(self, settings: Settings, driver: HaproxyDriver, policies: Policies) -> None:
-        self._settings, self._driver, self._policies = settings, driver, policies
+        self._settings = settings
+        self._driver = driver
+        self._policies = policies
         self._paths: dict[str, str] = {}
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()

@@ -85,7 +85,8 @@ class ConfigSource:
 
 def haproxy_files(settings: Settings) -> list[Path]:
     """The files that HAProxy reads itself, and only when it starts or reloads."""
-    pools, cluster = settings.pools.values(), settings.cluster
+    pools = settings.pools.values()
+    cluster = settings.cluster
     return list(filter(None, (*(pool.tls_ca for pool in pools), cluster.peers_certificate, cluster.peers_ca)))
 
 

@@ -113,12 +113,12 @@ class ConsensusChecker:
         count_calls: Callable[[str, int], None],
         wake: Callable[[], None],
     ) -> None:
-        self._settings, self._clock, self._file = (
-            context.settings,
-            context.clock,
-            context.directory / "consensus.json",
-        )
-        self._subject, self._count_calls, self._wake = subject, count_calls, wake
+        self._settings = context.settings
+        self._clock = context.clock
+        self._file = context.directory / "consensus.json"
+        self._subject = subject
+        self._count_calls = count_calls
+        self._wake = wake
         self._pools: dict[str, _Pool] = {}
         self._saved: dict[str, _PoolRecord] = {}
         self._addresses: dict[str, str | None] = {}
@@ -156,16 +156,20 @@ class ConsensusChecker:
 
     def apply(self, facts: ReconcileFacts) -> ReconcileFacts:
         """Add each pool's consensus to `facts`, whose health must be that from probes alone."""
-        views, pools = dict(facts.judgement.pools), {}
+        views = dict(facts.judgement.pools)
+        pools = {}
         for name, nodes in by_pool(
             node for node in facts.inventory.nodes if node.kind in self._block_reading_kinds
         ).items():
             if name not in facts.criteria or self._settings.pool(name).checks == "none":
                 continue
-            view, pool = views[name], self._pools.get(name)
+            view = views[name]
+            pool = self._pools.get(name)
             if pool is None or (pool.view.chain is not None and pool.view.chain != view.chain):
                 pool = self._restore(view, nodes)
-            pool.view, pool.unit, pool.nodes = view, facts.criteria[name].unit, nodes
+            pool.view = view
+            pool.unit = facts.criteria[name].unit
+            pool.nodes = nodes
             pool.candidates = candidates_of(nodes, facts)
             serving = {node.id for node in nodes if node.intent is Intent.SERVE}
             if (
@@ -224,7 +228,8 @@ class ConsensusChecker:
             exchanger, planned.members, lambda each, node: _read_blocks(node, planned.heights)
         )
         reports = {name: report for name, report in found.items() if report.hashes}
-        spot, responses = None, dict[str, dict[Check, Evidence]]()
+        spot = None
+        responses = dict[str, dict[Check, Evidence]]()
         if self._settings.pool(planned.view.pool).checks == "all" and (
             due := pool.state.spot_check(planned, reports)
         ):
@@ -237,7 +242,8 @@ class ConsensusChecker:
         current = {(node.id, node.url) for node in pool.nodes}
         changed = [each.node.id for each in planned.members if (each.node.id, each.node.url) not in current]
         pool.state = before.after(planned, pool.nodes, reports, spot, responses).without(changed)
-        old, new = before.history, pool.state.history
+        old = before.history
+        new = pool.state.history
         if old.identity not in {None, new.identity}:
             pool.capabilities = pool.capabilities.after_reset()
         # After a start, the persistent cache is bypassed until the nodes have confirmed the stored history.
@@ -321,7 +327,8 @@ class ConsensusChecker:
 
     def _restore(self, view: PoolView, nodes: Sequence[Node]) -> _Pool:
         """The pool's state from an earlier run. Ejected nodes stay out until they pass their checks."""
-        record, now = self._saved.get(view.pool), self._clock.now()
+        record = self._saved.get(view.pool)
+        now = self._clock.now()
         if record is None or record.chain != view.chain:
             return _Pool(state=PoolState(), view=view)
         present = {(node.id, _url_digest(node)) for node in nodes}
@@ -356,7 +363,8 @@ class ConsensusChecker:
         except Unavailable as error:
             self.faults = (str(error),)
         else:
-            self._saved, self.faults = records, ()
+            self._saved = records
+            self.faults = ()
 
 
 def _read_blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
@@ -369,7 +377,8 @@ def _read_blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport
 
 
 def _record(pool: _Pool) -> _PoolRecord:
-    history, disputes = pool.state.history, pool.state.disputes
+    history = pool.state.history
+    disputes = pool.state.disputes
     nodes: Mapping[str, Node] = {node.id: node for node in pool.nodes} if disputes.open else {}
     ejections = tuple(
         _Ejection(node=name, url_digest=_url_digest(nodes[name]), mismatch=dispute.mismatch)

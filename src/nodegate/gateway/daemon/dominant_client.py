@@ -30,7 +30,8 @@ class DominantClient:
     """Keeps HAProxy's map up to date, and supplies `context.client_notes`."""
 
     def __init__(self, context: GatewayContext, driver: HaproxyDriver) -> None:
-        self._context, self._driver = context, driver
+        self._context = context
+        self._driver = driver
         self._clients: deque[str] = deque(maxlen=WINDOW)
         gateway = context.settings.gateway
         named = (*gateway.trusted_proxies, *gateway.proxy_protocol)  # perhaps just now, as the remedy
@@ -47,7 +48,8 @@ class DominantClient:
     def observe(self, clients: Iterable[str]) -> None:
         """Add the clients of some requests, and evaluate again: the policies may have changed, too."""
         self._clients.extend(clients)
-        before, found = self._address, dominant_client(self._clients, self._address)
+        before = self._address
+        found = dominant_client(self._clients, self._address)
         policies = [each.loaded.policy for each in self._context.policies.in_use()]
         is_declared = found is not None and all(is_within(found, each.client.trusted) for each in policies)
         self._address = None if is_declared else found

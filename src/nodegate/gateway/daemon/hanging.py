@@ -188,7 +188,8 @@ class QuickProbe:
 
     def __init__(self, settings: Settings, count_calls: Callable[[str, int], None] = lambda *_: None) -> None:
         self._count_calls = count_calls
-        self._upstreams, self._max_bytes = upstreams_of(settings), settings.probe.max_bytes
+        self._upstreams = upstreams_of(settings)
+        self._max_bytes = settings.probe.max_bytes
 
     async def responds(self, node: Node, address: str | None, within: Seconds) -> bool:
         """Return True if anything comes back in time from the serving `address` (None: any of the node's). A node that

@@ -78,8 +78,10 @@ class Outliers:
 
     def inherit(self, previous: Outliers) -> None:
         """Continue with the state from before a reload of the settings."""
-        self.stats, self.ejections = previous.stats, dict(previous.ejections)
-        self._urls, self._next_test = previous._urls, dict(previous._next_test)
+        self.stats = previous.stats
+        self.ejections = dict(previous.ejections)
+        self._urls = previous._urls
+        self._next_test = dict(previous._next_test)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as tests:

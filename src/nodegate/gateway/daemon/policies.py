@@ -80,7 +80,8 @@ class Policies(active.Policies):
 
     def inherit(self, previous: Policies) -> None:
         """Keep the active policies of a daemon with the same settings, whatever their files hold now."""
-        self._active, self._faults = {**self._active, **previous._active}, previous._faults
+        self._active = {**self._active, **previous._active}
+        self._faults = previous._faults
 
     def in_use(self) -> tuple[ActivePolicy, ...]:
         """Each policy with its pools, sorted by kind, the kind's default first."""

@@ -133,7 +133,8 @@ class Quotas:
         except Unavailable as error:
             self.faults = (str(error),)
         else:
-            self._stored, self.faults = (ledger, left), ()
+            self._stored = (ledger, left)
+            self.faults = ()
 
 
 def _has_spent_much(node: Node, before: Mapping[str, int], left: Mapping[str, int]) -> bool:

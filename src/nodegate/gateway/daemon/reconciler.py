@@ -135,18 +135,21 @@ class Reconciler:
 
     async def inherit(self, previous: Reconciler) -> None:
         """After a reload: keep the health of unchanged nodes, and probe the others before they replace any."""
-        old, before = previous.snapshot, {node.id: node for node in previous.snapshot.nodes}
+        old = previous.snapshot
+        before = {node.id: node for node in previous.snapshot.nodes}
         same = {node.id: node.pool for node in self.snapshot.nodes if before.get(node.id) == node}
         for name in same.keys() & old.observations.keys():
             self.prober.add_observation(old.observations[name])
-        health, pools = previous._evaluated, set(same.values())
+        health = previous._evaluated
+        pools = set(same.values())
         self._evaluated = replace(
             health,
             verdicts={name: each for name, each in health.verdicts.items() if name in same},
             pools={name: each for name, each in health.pools.items() if name in pools},
         )
         self.consensus.inherit(previous.consensus, same)
-        self._crowding, self._started_at = previous._crowding, old.started_at
+        self._crowding = previous._crowding
+        self._started_at = old.started_at
         self._slowness = {name: each for name, each in previous._slowness.items() if name in same}
         self.snapshot = self._published = replace(
             old, inventory=self.snapshot.inventory, registry_error=self.snapshot.registry_error
@@ -203,7 +206,8 @@ class Reconciler:
 
     async def reconcile_forever(self) -> None:
         """Reconcile until cancelled: immediately after a change, otherwise every `RECONCILE_INTERVAL` seconds."""
-        clock, budget = self._clock, CpuBudget(share=MAX_CPU_SHARE, max_delay=MAX_SLEEP)
+        clock = self._clock
+        budget = CpuBudget(share=MAX_CPU_SHARE, max_delay=MAX_SLEEP)
         if not self.snapshot.ready:
             self._probing_since = clock.now()  # starting HAProxy may have taken a long time
         while True:
@@ -253,7 +257,8 @@ class Reconciler:
 
     def _evaluate(self, inventory: Inventory, before: FleetHealth) -> ReconcileFacts:
         """Collect the facts and evaluate node health. `before` is the previous reconciliation's result."""
-        settings, kinds = self._settings, pools_of(self._settings, inventory)
+        settings = self._settings
+        kinds = pools_of(self._settings, inventory)
         facts = ReconcileFacts(
             now=self._clock.now(),
             settings=settings,
@@ -281,7 +286,8 @@ class Reconciler:
 
     async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:
         """Plan and apply the changes to HAProxy. Raises NodegateError if HAProxy is unreachable."""
-        driver, running = self.driver, await self._running()
+        driver = self.driver
+        running = await self._running()
         for (_, name), server in running.routing.servers.items():
             if server.marked_down:
                 self.prober.probe_soon(name)

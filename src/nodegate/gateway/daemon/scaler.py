@@ -227,7 +227,9 @@ class Scaler:
 
     async def _act(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
         """Execute one decision; a failure is recorded in the ledger and retried later."""
-        pool, action, failure = facts.pool, decision.action, ""
+        pool = facts.pool
+        action = decision.action
+        failure = ""
         name = decision.node or scaling.own_id(pool, "".join(secrets.choice(_LETTERS) for _ in range(6)))
         decision = replace(decision, node=name)
         self._busy[pool] = f"{_DOING[action]} {name}"
@@ -238,7 +240,8 @@ class Scaler:
             failure = str(error)
         finally:
             self._busy.pop(pool, None)
-        ledger, now = self._ledgers.ledger(pool), self.context.clock.now()
+        ledger = self._ledgers.ledger(pool)
+        now = self.context.clock.now()
         text = f"{name} was {_DONE[action]}"
         changes: dict[str, Any] = {"failures": 0, "failure": "", "surplus_since": None}
         if failure:
@@ -264,7 +267,8 @@ class Scaler:
         self.context.alerting.emit(happened)
 
     async def _start(self, facts: ScalingFacts, decision: ScalingDecision) -> None:
-        pool, now = facts.pool, self.context.clock.now()
+        pool = facts.pool
+        now = self.context.clock.now()
         new = ManagedNode(id=decision.node, kind=self._kind(pool), started_at=now, at=now)
         own = self._ledgers.ledger(pool).own.get(decision.node, new)
         await self._ledgers.save_own(pool, own)  # before the call, so that no requested node is forgotten
@@ -295,7 +299,8 @@ class Scaler:
         pool = facts.pool
         inventory = await self.context.registry.read()
         node = next((item for item in inventory.nodes if item.id == decision.node), None)
-        own, now = self._ledgers.ledger(pool).own[decision.node], self.context.clock.now()
+        own = self._ledgers.ledger(pool).own[decision.node]
+        now = self.context.clock.now()
         if node is None:
             await self._ledgers.save_own(pool, replace(own, phase=Phase.GONE, at=now))
             return
@@ -311,7 +316,8 @@ class Scaler:
         await self._ledgers.save(facts.pool, replace(ledger, own=left))
 
     async def _call(self, facts: ScalingFacts, decision: ScalingDecision, own: ManagedNode) -> bytes:
-        rules, action = facts.rules, decision.action
+        rules = facts.rules
+        action = decision.action
         document = request_document(facts, decision, action=action, node=own.id, kind=own.kind, url=own.url)
         return await call(
             rules.start if action is Action.START else rules.stop,
@@ -333,7 +339,8 @@ class Scaler:
     # Views
 
     def _row(self, pool: str, rules: ScalingSettings) -> ScalingRow:
-        facts, ledger = self._facts(pool, rules), self._ledgers.ledger(pool)
+        facts = self._facts(pool, rules)
+        ledger = self._ledgers.ledger(pool)
         decision = scaling.decide(facts, ledger)
         rate = self._meters[pool].rate()
         own = tuple(
@@ -366,7 +373,8 @@ class Scaler:
 
     def _next_request(self, facts: ScalingFacts, ledger: Ledger) -> NextRequest | None:
         """The command that would run next, ignoring any wait; None if there is nothing to do."""
-        rules, decision = facts.rules, scaling.decide(facts, replace(ledger, acted_at=None, failures=0))
+        rules = facts.rules
+        decision = scaling.decide(facts, replace(ledger, acted_at=None, failures=0))
         if decision.action is Action.NOTHING:
             return None
         name = decision.node or scaling.own_id(facts.pool, "xxxxxx")

@@ -84,7 +84,9 @@ class Watch:
 
     async def update_facts(self) -> None:
         """Update the facts that rarely change."""
-        policies, alerting, gateways = self.policies, self.context.alerting, self.context.gateways()
+        policies = self.policies
+        alerting = self.context.alerting
+        gateways = self.context.gateways()
         ends = await asyncio.to_thread(_first_expiry, self.context.settings.gateway.all_certificates)
         others = {row.name: row.alive for row in gateways.gateways if not row.this and row.why != SCALED_AWAY}
         facts = replace(

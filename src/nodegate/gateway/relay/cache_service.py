@@ -138,7 +138,8 @@ class CacheService:
         """See `nodegate.context.PersistentCache`."""
         if not self._settings.enabled:
             return None
-        usage, fault = Usage(sizes={}, counts={}, limit=self._location.max_bytes), self.fault
+        usage = Usage(sizes={}, counts={}, limit=self._location.max_bytes)
+        fault = self.fault
         if self._pools and not self._backend_fault:
             try:
                 usage = await asyncio.to_thread(self._backend.usage)

@@ -52,7 +52,8 @@ class RelayProcess:
     def __init__(self, paths: Paths, needed: Callable[[], bool]) -> None:
         self._paths = paths
         self._needed = needed
-        self._socket_path, self._log = paths.subscriptions_socket, paths.directory / "subscriptions.log"
+        self._socket_path = paths.subscriptions_socket
+        self._log = paths.directory / "subscriptions.log"
         self._is_deferred = False  # for the first client
         self._child: int | None = None
 

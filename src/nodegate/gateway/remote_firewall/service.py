@@ -67,7 +67,8 @@ class RemoteFirewall:
         pool has a policy; Unavailable."""
         clients = [_client(item, index) for index, item in enumerate(wanted.addresses)]
         node = self.authorize(source, wanted.addresses[0].destination_port if wanted.addresses else None)
-        exempt, snapshot = self._exempt(own), self._context.snapshot()
+        exempt = self._exempt(own)
+        snapshot = self._context.snapshot()
         spared = {client: why for client in clients if (why := exempt.why(client, snapshot)) is not None}
         for client, why in spared.items():
             self._report(node, f"{node} wants to block {client}, but {why}", why)
@@ -129,7 +130,8 @@ class RemoteFirewall:
 
     def _report(self, who: str, text: str, why: str = "") -> None:
         """Report a refused block to operators, at most once per `REPORT_INTERVAL`."""
-        now, key = self._context.clock.now(), f"{who} {why}"
+        now = self._context.clock.now()
+        key = f"{who} {why}"
         self._reported = {known: at for known, at in self._reported.items() if now - at < REPORT_INTERVAL}
         if key in self._reported:
             return

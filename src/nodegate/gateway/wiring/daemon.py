@@ -81,7 +81,9 @@ class Daemon:
     `previous` is the stopped daemon that this one replaces in a reload."""
 
     def __init__(self, settings: Settings, directory: StateDir, previous: Daemon | None = None) -> None:
-        self.settings, self.directory, self._previous = settings, directory, previous
+        self.settings = settings
+        self.directory = directory
+        self._previous = previous
         self.clock: SteadyClock = previous.clock if previous else SteadyClock()
         self.telemetry: Telemetry = (
             previous.telemetry if previous else Telemetry(clock=self.clock, version=__version__)
@@ -257,7 +259,8 @@ class Daemon:
         if self.settings.cluster.share_alerts:
             self.alerting.others = lambda: self._peer_alerts(cluster)
         if self.publisher is not None:
-            self.publisher.gateway, self.publisher.leads = cluster.me, cluster.leads
+            self.publisher.gateway = cluster.me
+            self.publisher.leads = cluster.leads
         return cluster
 
     def _make_shared_registrations(self) -> SharedRegistrations | None:

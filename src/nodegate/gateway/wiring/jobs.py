@@ -102,7 +102,8 @@ async def watch_certificate(driver: HaproxyDriver, alerting: Alerting, clock: Cl
 def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str) -> list[str]:
     """The startup banner: addresses, token and state directory."""
     https = settings.gateway.https_addresses
-    portal, firewall = settings.portal, settings.remote_firewall.listen
+    portal = settings.portal
+    firewall = settings.remote_firewall.listen
     return [
         f"nodegate {__version__}: {haproxy_state}",
         *(

@@ -57,13 +57,16 @@ class Supervisor(Reloader):
     """Runs one `Daemon` at a time. `source` is None for a gateway without a file. The constructor raises as `Daemon`'s."""
 
     def __init__(self, settings: Settings, directory: StateDir, source: ConfigSource | None = None) -> None:
-        self._directory, self._source = directory, source
+        self._directory = directory
+        self._source = source
         self._loaded = source.loaded(settings) if source else LoadedConfig(settings=settings, digests={})
         self._daemon = Daemon(settings, directory)
         self._resources = AsyncExitStack()
         self._jobs: dict[str, Run] = {}
         self._context = replace(self._daemon.context)  # the admin API's and the dashboard's copy
-        self._interrupt, self._hangup, self._settled = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._interrupt = asyncio.Event()
+        self._hangup = asyncio.Event()
+        self._settled = asyncio.Event()
         self._ended_by: signal.Signals | None = None
         self._pending: tuple[LoadedConfig, asyncio.Future[ReloadDocument]] | None = None
         self._reloading = asyncio.Lock()
@@ -72,7 +75,8 @@ class Supervisor(Reloader):
 
     async def serve(self, announce: Announce) -> None:
         """Run until SIGINT or SIGTERM. Raises Conflict if an address is in use, and any error from starting HAProxy."""
-        settings, address = self._daemon.settings, self._daemon.settings.gateway.admin
+        settings = self._daemon.settings
+        address = self._daemon.settings.gateway.admin
         async with AsyncExitStack() as stack:
             stack.enter_context(_handling(signal.SIGHUP, self._hangup.set))
             await stack.enter_async_context(self._resources)
@@ -171,7 +175,8 @@ class Supervisor(Reloader):
                     await run_all(self._jobs, self._interrupt, restarted=self._restarted)
                     self._interrupt.clear()
                     if self._pending is not None and not self._ended_by:
-                        (loaded, result), self._pending = self._pending, None
+                        (loaded, result) = self._pending
+                        self._pending = None
                         self._settled.clear()
                         try:
                             result.set_result(await self._switch(loaded))
@@ -301,7 +306,8 @@ class Supervisor(Reloader):
                 return
 
     def _report_reload(self, document: ReloadDocument) -> None:
-        listed, more = document.changes[:MAX_LISTED_CHANGES], len(document.changes) - MAX_LISTED_CHANGES
+        listed = document.changes[:MAX_LISTED_CHANGES]
+        more = len(document.changes) - MAX_LISTED_CHANGES
         parts = [*(listed or ["no changes"]), *([f"and {more} more"] if more > 0 else [])]
         if document.needs_restart:
             parts.append(f"not applied until a restart: {', '.join(document.needs_restart)}")

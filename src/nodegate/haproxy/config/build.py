@@ -39,7 +39,9 @@ KEEP_ALIVE_TIMEOUT = 60.0
 
 def build(gateway: GatewaySpec) -> Config:
     """Build the configuration without servers. Raises Unsafe for a value that HAProxy would reject or misread."""
-    settings, services, guarded = gateway.settings, gateway.services, gateway.guarded
+    settings = gateway.settings
+    services = gateway.services
+    guarded = gateway.guarded
     return Config(
         process=_global_lines(gateway),
         defaults=(*_defaults(settings.gateway), *error_responses.default_errors(gateway.traffic.values())),
@@ -80,7 +82,8 @@ def build(gateway: GatewaySpec) -> Config:
 
 
 def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    settings, services = gateway.settings, gateway.services
+    settings = gateway.settings
+    services = gateway.services
     # Buffers need space for whole bodies only where those are validated.
     buffers = [_buffer_size(gateway), rules.buffer_size(services, settings)]
     return (

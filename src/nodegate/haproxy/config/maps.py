@@ -31,7 +31,8 @@ def route_entries(gateway: GatewaySpec) -> dict[str, str]:
     A pool in the settings keeps a route that another pool would get by default. Pools of services have only their service
     routes, and the catch-all comes after those: the pool `main`, if it has no paths of its own, gets a special key.
     """
-    settings, services = gateway.settings, gateway.services
+    settings = gateway.settings
+    services = gateway.services
     entries: dict[str, str] = {}
     for name in sorted(gateway.pools, key=lambda name: (name not in settings.pools, name)):
         pool = settings.pool(name)

@@ -102,7 +102,8 @@ class StaticConfigBuilder:
 
     def set_dominant_client(self, entries: Mapping[str, str]) -> None:
         """Set the entries of the map `client_address.DOMINANT_CLIENT`; the next reconciliation applies them."""
-        self._dominant_client, self._last = entries, None
+        self._dominant_client = entries
+        self._last = None
 
     def get(
         self,

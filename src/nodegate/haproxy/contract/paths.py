@@ -37,7 +37,8 @@ class _File:
     """A descriptor for a file in the directory of `Paths`, or `beside` that directory."""
 
     def __init__(self, name: str, *, beside: bool = False) -> None:
-        self._name, self._beside = name, beside
+        self._name = name
+        self._beside = beside
 
     def __get__(self, paths: Paths, _: type[Paths]) -> Path:
         return (paths.directory.parent if self._beside else paths.directory) / self._name

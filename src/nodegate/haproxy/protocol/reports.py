@@ -205,7 +205,8 @@ def _server(
 ) -> Server:
     address, port, operational, administrative, weight, node_address, node_port = cells
     if rewritten := address == _UNIX:
-        address, port = node_address, node_port
+        address = node_address
+        port = node_port
     tls, verify, sni, node_id = parse_traits(cookie)
     state = _administrative(int(administrative))
     return Server(
@@ -259,7 +260,8 @@ def stat_rows(reply: str, columns: Sequence[str] = _STAT_COLUMNS) -> Iterator[tu
     """The given columns of `show stat` server rows. The first must be `type`, and is not returned. Raises Malformed."""
     header, *lines = check_reply(reply).split("\n")
     positions = _positions("show stat", header.removeprefix("# ").split(","), columns)
-    pick, last = itemgetter(*positions), max(positions) + 1
+    pick = itemgetter(*positions)
+    last = max(positions) + 1
     for line in filter(None, lines):
         cells = _csv_cells(line) if '"' in line else line.split(",", last)
         if len(cells) <= last:

@@ -53,7 +53,8 @@ def parse_streams(reply: str, at: Container[tuple[str, str]]) -> tuple[Stream, .
         route = _ROUTE.search(text)
         if route is None or (route["backend"], route["server"]) not in at:
             continue
-        tries, progress = _TRIES.search(text), _PROGRESS.search(text)
+        tries = _TRIES.search(text)
+        progress = _PROGRESS.search(text)
         if tries is None or progress is None:
             continue
         retryable = bool(int(progress["flags"], 16) & _TX_L7_RETRY)

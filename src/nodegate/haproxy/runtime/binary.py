@@ -79,7 +79,8 @@ def find_haproxy(setting: Path | None = None) -> Binary:
     fixes; the bundled PyPI build; a newer one on the system. Raises Unsafe, naming what was found, if none is usable."""
     if setting is not None:
         return _inspect(setting)
-    bundled, systems = bundled_path(), _system_binaries()
+    bundled = bundled_path()
+    systems = _system_binaries()
     for path in systems:
         with suppress(Unsafe):
             if (found := _inspect(path)).names_nodes:

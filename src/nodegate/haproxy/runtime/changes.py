@@ -267,7 +267,8 @@ class MapChanges:
         """Apply the changes and return the errors. Raises Unavailable if HAProxy is unreachable."""
         refused: list[str] = []
         for change in changes:
-            name, entries = change.map_name, change.entries
+            name = change.map_name
+            entries = change.entries
             if name is None or entries is None:
                 continue
             try:
@@ -284,7 +285,9 @@ class MapChanges:
         `pid` or if a change is urgent. Raises Refused with HAProxy's message, Unavailable if it is unreachable."""
         now = asyncio.get_running_loop().time()
         if pid != self._pid:
-            self._heights, self._heights_at, self._pid = {}, 0.0, pid
+            self._heights = {}
+            self._heights_at = 0.0
+            self._pid = pid
         changed = [pool for pool, height in heights.items() if self._heights.get(pool) != height]
         is_urgent = any(_is_urgent(self._heights.get(pool), heights[pool]) for pool in changed)
         if not changed or (now < self._heights_at and not is_urgent):

@@ -134,7 +134,8 @@ class HaproxyDriver:
                 self._static = static
             if await self._process.responds():
                 return await self._lifecycle.adopt(self._static)
-            self._written, self._servers.ids = None, {}
+            self._written = None
+            self._servers.ids = {}
             return await self._lifecycle.start(self._static, unchanged=self._static is self._bare)
 
     async def running(self) -> Running:
@@ -162,7 +163,8 @@ class HaproxyDriver:
             }
         except (Malformed, Refused) as error:
             raise Unavailable(str(error)) from error
-        self._known, self.pid = servers, info.pid
+        self._known = servers
+        self.pid = info.pid
         config_hash = "" if self.force_reload else parse_config_hash(info.description)
         routing = Routing(config_hash=config_hash, servers=servers, maps=maps)
         limit = max(0, info.max_connections - RESERVED_CONNECTIONS)
@@ -311,7 +313,8 @@ class HaproxyDriver:
 
     async def _reload(self, change: Change, wanted: Routing) -> str | None:
         """Reload with the wanted static config. Returns None on success, otherwise an error message."""
-        static, now = self._static, asyncio.get_running_loop().time()
+        static = self._static
+        now = asyncio.get_running_loop().time()
         if self._rejected is not None:
             config_hash, message, until = self._rejected
             if config_hash == static.config_hash and now < until:
@@ -326,14 +329,17 @@ class HaproxyDriver:
             message = format_error(change, f"{error}; the last good configuration stays active")
             self._rejected = (static.config_hash, message, now + RELOAD_RETRY_DELAY)
             return message
-        self._rejected, self._written, self._servers.ids = None, static, {}
+        self._rejected = None
+        self._written = static
+        self._servers.ids = {}
         self.force_reload = False
         await self._lifecycle.init_process(await self._lifecycle.info())
         return None
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Persist the running state. Blocks. A disk failure is reported, but does not stop the service."""
-        static, self._written = self._static, None
+        static = self._static
+        self._written = None
         servers = [item for item in static.writable(wanted.servers.values()) if key_of(item) not in failed]
         try:
             self._store.put_servers(server_lines(servers, static.transports), static.text)

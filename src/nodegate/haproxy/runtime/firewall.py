@@ -175,7 +175,8 @@ class HaproxyFirewall:
     async def _read(self, names: Sequence[str]) -> Tables:
         if not self._guarded().used:
             return Tables()
-        changes, now = self._changes, Instant(time.time())
+        changes = self._changes
+        now = Instant(time.time())
         replies = await self._runtime.send([wire.show_table(name) for name in names])
         try:
             found = await asyncio.to_thread(tables.read_tables, dict(zip(names, replies, strict=True)), now)

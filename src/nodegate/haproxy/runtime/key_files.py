@@ -35,7 +35,8 @@ PART_RECORDS = 5000
 """Records in one `UsagePart`. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
 
 _EPOCH = date(1970, 1, 1)
-_HEADER, _RECORD = struct.Struct("=QQ"), struct.Struct("=QQQ64s64s")
+_HEADER = struct.Struct("=QQ")
+_RECORD = struct.Struct("=QQQ64s64s")
 _COUNTER_FILE = re.compile(r"key-usage-([0-9]{1,6})\.v1")
 _STREAM = re.compile(r"^(0x[0-9a-f]+): \[[^]]*\] id=([0-9]+) ", re.MULTILINE)
 
@@ -65,7 +66,8 @@ class KeyFiles:
                 f"{_line(key)}\t{day * bool(key.calls_per_day)}\t{month * bool(key.calls_per_month)}\n"
             )
         text = "".join(lines).encode()
-        digest, file = sha256(text).hexdigest()[:16].encode(), self._paths.api_keys
+        digest = sha256(text).hexdigest()[:16].encode()
+        file = self._paths.api_keys
         if (not keys and not file.exists()) or _start_of(file, len(digest)) == digest:
             return False
         make_private(file.parent)
@@ -87,9 +89,11 @@ class KeyFiles:
         number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
         records = memoryview(data)[_HEADER.size :]
         records = records[: min(count, len(records) // _RECORD.size) * _RECORD.size]
-        parts, size = [], PART_RECORDS * _RECORD.size
+        parts = []
+        size = PART_RECORDS * _RECORD.size
         for start in range(0, len(records), size):
-            chunk, source = records[start : start + size], f"{number:016x}-{start // size}"
+            chunk = records[start : start + size]
+            source = f"{number:016x}-{start // size}"
             if self._digests.get(source) != (digest := sha256(chunk).digest()):
                 self._digests[source] = digest
                 parts.append(UsagePart(day=day, source=source, counts=_counts(_RECORD.iter_unpack(chunk))))
@@ -123,7 +127,8 @@ def _start_of(file: Path, size: int) -> bytes:
 
 def _counts(records: Iterable[tuple[int, int, int, bytes, bytes]]) -> list[UsageCount]:
     """Sum the records by key and method: two processes may each have added one."""
-    calls, units = Counter[tuple[bytes, bytes]](), Counter[tuple[bytes, bytes]]()
+    calls = Counter[tuple[bytes, bytes]]()
+    units = Counter[tuple[bytes, bytes]]()
     for called, cost, ready, key, method in records:
         if ready and called:
             calls[key, method] += called

@@ -57,11 +57,13 @@ class Lifecycle:
 
     async def adopt(self, static: StaticConfig) -> str | None:
         """Adopt the responding HAProxy. Returns a message the first time."""
-        known, self._adopted = self._adopted, True
+        known = self._adopted
+        self._adopted = True
         if known:
             return None
         self._warn(static)
-        info, binary = await self.info(), self._process.binary
+        info = await self.info()
+        binary = self._process.binary
         if info.version != binary.version:
             log.warning(
                 "HAProxy %s keeps running, so that no request is lost. Restart it at a quiet time to switch to %s (%s)",
@@ -193,7 +195,8 @@ class Lifecycle:
 
     async def refresh_certificate(self) -> bool:
         """As `ServedCertificate.refresh`, for all certificates. An invalid one does not hold back the others."""
-        changed, errors = False, []
+        changed = False
+        errors = []
         for certificate in self._certificates:
             try:
                 changed |= await certificate.refresh(self._process.runtime)

@@ -57,7 +57,8 @@ class Listeners:
         except (OSError, struct.error) as error:
             log.info("HAProxy's listeners are not held: %s", error)
             found, in_time = [], not isinstance(error, TimeoutError)
-        before, self._held = self._held, found
+        before = self._held
+        self._held = found
         _close(before)
         if found and self._offering is None:
             self._offering = asyncio.create_task(self._serve(), name="offer listeners")

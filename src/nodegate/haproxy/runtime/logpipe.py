@@ -123,7 +123,8 @@ class AccessLog:
 
     def __init__(self, paths: Paths, limit: int) -> None:
         self._paths = paths
-        self._log, self._lost = paths.access_log, paths.lost_lines
+        self._log = paths.access_log
+        self._lost = paths.lost_lines
         self._limit = limit
         self._reader = -1
         self._writer: int | None = None
@@ -135,7 +136,8 @@ class AccessLog:
 
     def look(self) -> bool:
         """Rotate the log if it is due, and check for lost lines. Returns True if the writer was restarted. Blocks."""
-        faults, restarted = [], False
+        faults = []
+        restarted = False
         try:
             restarted = self._ensure_writer()
             rotate(self._log, self._limit, self._lost)
@@ -184,7 +186,8 @@ class AccessLog:
     def _kill_frozen_writer(self) -> None:
         """Kill a writer that leaves lines in the pipe and does not run. The lines stay there for the next one."""
         written = [file.stat().st_mtime_ns for file in (self._log, self._lost) if file.exists()]
-        progressed, self._written = written != self._written, written
+        progressed = written != self._written
+        self._written = written
         if progressed or not self._pipe_has(select.POLLIN):
             self._hang = None
             return

@@ -80,4 +80,5 @@ class NodeHeights:
         ]
         for reply in await self._runtime.send(commands) if commands else ():
             check_reply(reply)
-        self._process, self._sent = process, pools
+        self._process = process
+        self._sent = pools

@@ -48,7 +48,8 @@ def parse_counts(reply: str, routing: Routing) -> tuple[Collected, Counter[Unmat
     rows = [row for line in reply.splitlines() if len(row := line.split(" ", 4)) == 5 and row[0].isdecimal()]
     servers = routing.servers.values() if rows else ()
     node_ids = {(each.backend, each.host or each.name): each.node_id for each in servers}
-    calls, disagreements = [], Counter[tuple[str, str]]()
+    calls = []
+    disagreements = Counter[tuple[str, str]]()
     unmatched = Counter[UnmatchedError]()
     for count, backend, server, name, subject in rows:
         if name == "quorum":

@@ -50,7 +50,8 @@ class StreamReleaser:
         drained = (key_of(server) for server in out.values() if server.state is ServerState.DRAIN)
         self._drained = {key: self._drained.get(key, now) for key in drained}
         replaced = _replaced(routing, judgement) if out else frozenset()
-        self._routing, self._replaced = routing, replaced
+        self._routing = routing
+        self._replaced = replaced
         await self._update_hung_map()
         if not any(server.sessions for server in out.values()):
             return {}

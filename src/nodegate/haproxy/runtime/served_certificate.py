@@ -49,7 +49,8 @@ class ServedCertificate:
         Refused if they are invalid; the old certificate then stays, also for the next start."""
         if await asyncio.to_thread(self._awaits_acme):
             return False
-        pem, name = await asyncio.to_thread(self._read), self._copy.name
+        pem = await asyncio.to_thread(self._read)
+        name = self._copy.name
         if pem == await asyncio.to_thread(read_text, self._copy):
             return False
         try:

@@ -131,7 +131,8 @@ class Watched:
         return Liveness.SPINNING if max_ticks >= MAX_SPIN_SECONDS * _TICKS else Liveness.LATE
 
     def _sample(self) -> Threads:
-        now, since = threads_of(self.pid), self._since
+        now = threads_of(self.pid)
+        since = self._since
         self._since = {
             task: since[task] if task in since and thread.computes_since(since[task]) else thread
             for task, thread in now.items()
@@ -161,7 +162,8 @@ class HangDetector:
             thread.runnable or thread.waits_for_disk for thread in threads.values()
         )
         self._frozen = self._frozen + 1 if is_idle and threads == self._last else 0
-        self._first, self._last = {**threads, **self._first}, threads
+        self._first = {**threads, **self._first}
+        self._last = threads
         if self._frozen >= FROZEN_SAMPLES:
             return Liveness.FROZEN
         used = sum(thread.ticks - self._first[task].ticks for task, thread in threads.items())
@@ -181,7 +183,8 @@ async def watch(
 ) -> None:
     """Check HAProxy forever. `worker` returns its pid, None until known. Calls `gone` if it has exited, and `hangs` with a
     message before killing it. The caller must restart it."""
-    misses, watched = 0, Watched(paths.exporter_socket, 0)
+    misses = 0
+    watched = Watched(paths.exporter_socket, 0)
     loop = asyncio.get_running_loop()
     due = loop.time()
     while True:
@@ -190,7 +193,8 @@ async def watch(
         if (pid := worker()) is None:
             continue
         if pid != watched.pid:
-            misses, watched = 0, Watched(paths.exporter_socket, pid)
+            misses = 0
+            watched = Watched(paths.exporter_socket, pid)
         found = await asyncio.to_thread(watched.check)
         if found is Liveness.GONE:
             gone()

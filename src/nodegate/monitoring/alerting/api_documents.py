@@ -82,7 +82,8 @@ def alerts_document(
     now: Instant,
 ) -> AlertsDocument:
     """Alerts, silences (by gateway, "" for this one), channels and rules."""
-    rules, times = tuple(rules), ("hold", "clear", "group", "repeat")
+    rules = tuple(rules)
+    times = ("hold", "clear", "group", "repeat")
     return AlertsDocument(
         alerts=alert_rows(rules, alerts, chain.from_iterable(silences.values()), now),
         silences=tuple(silence_row(one, name) for name, each in silences.items() for one in each),

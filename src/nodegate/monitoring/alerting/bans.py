@@ -40,11 +40,13 @@ class AuditedBans:
         return ban
 
     async def unban(self, client: str) -> bool:
-        previous, key = await self._current(client), client_network(client)
+        previous = await self._current(client)
+        key = client_network(client)
         if previous is not None:
             self.alerting.claim(Kind.UNBANNED, f"client/{key}")
         if lifted := await self.inner.unban(client):
-            text, old = f"{key} is no longer banned", previous and {"until": iso(previous.until)}
+            text = f"{key} is no longer banned"
+            old = previous and {"until": iso(previous.until)}
             self.alerting.emit(audit_event(self.clock.now(), Kind.UNBANNED, f"client/{key}", text, old=old))
         return lifted
 

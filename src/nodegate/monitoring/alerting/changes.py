@@ -48,7 +48,8 @@ def node_events(old: Node | None, new: Node | None, now: Instant) -> Iterator[Ev
 
 
 def added_event(node: Node, now: Instant) -> Event:
-    shown, text = _shown(node), f"{node.id} was declared in pool {node.pool}"
+    shown = _shown(node)
+    text = f"{node.id} was declared in pool {node.pool}"
     return event(
         now,
         Kind.NODE_ADDED,
@@ -67,7 +68,8 @@ def removed_event(node_id: str, pool: str, now: Instant, old: Mapping[str, Any] 
 
 
 def intent_event(node: Node, was: str, now: Instant) -> Event:
-    intent, text = node.intent.value, f"{node.id} is {_INTENT_PHRASES[node.intent]}"
+    intent = node.intent.value
+    text = f"{node.id} is {_INTENT_PHRASES[node.intent]}"
     return event(
         now,
         Kind.INTENT,
@@ -82,7 +84,8 @@ def intent_event(node: Node, was: str, now: Instant) -> Event:
 
 def ban_event(ban: Ban, now: Instant, *, previous: Ban | None = None, reason: str | None = None) -> Event:
     by = "node" if ban.node is not None else "policy" if ban.automatic else "operator"
-    who, until = f"{by}{f' {ban.node}' if ban.node else ''}", iso(ban.until)
+    who = f"{by}{f' {ban.node}' if ban.node else ''}"
+    until = iso(ban.until)
     text = f"{ban.client} is banned by the {who} until {until}{f': {reason}' if reason else ''}"
     return event(
         now,

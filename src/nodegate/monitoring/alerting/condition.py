@@ -156,7 +156,8 @@ class ConditionCache:
         connections = (snapshot.ready, snapshot.registry_error, snapshot.haproxy_error, loss)
         if self._latest is None or connections != self._connections or time.monotonic() >= self._expires_at:
             started = time.thread_time()
-            self._latest, self._connections = find(), connections
+            self._latest = find()
+            self._connections = connections
             spent = time.thread_time() - started
             self._expires_at = time.monotonic() + (
                 CACHE_FACTOR * spent if spent > CACHE_THRESHOLD_SECONDS else 0.0

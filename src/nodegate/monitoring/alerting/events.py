@@ -137,7 +137,8 @@ class _ChangeDetector(NamedTuple):
             yield StateChange("declared", "registry", "yes", None)
         clustered = self.facts.gateways is not None
         for node in inventory.nodes:
-            subject, pool = f"node/{node.id}", node.pool
+            subject = f"node/{node.id}"
+            pool = node.pool
             if self.reported.get(("declared", subject)) != pool:
                 new = None if first else added_event(node, self.now)
                 if new is not None and ("declared", subject) not in self.reported:  # not just moved
@@ -163,7 +164,8 @@ class _ChangeDetector(NamedTuple):
         for node, health in nodes_with_health(self.snapshot):
             if is_unprobed(health):
                 continue  # the last reported status stays
-            kind, subject = Kind(f"node-{health.status.value}"), f"node/{node.id}"
+            kind = Kind(f"node-{health.status.value}")
+            subject = f"node/{node.id}"
             was = self.reported.get(("status", subject))
             if was != kind.value:
                 reasons = "; ".join(health.reasons)

@@ -23,8 +23,10 @@ class ChannelOutbox(Outbox[Delivery]):
         self, name: str, channel: Channel, store: EventStore, clock: Clock, *, keep: Seconds, queue: int
     ) -> None:
         super().__init__(f"channel {name}", clock)
-        self._channel, self._store = channel, store
-        self._keep, self._queue = keep, queue
+        self._channel = channel
+        self._store = store
+        self._keep = keep
+        self._queue = queue
         self.deliveries: dict[int, Delivery] = {}
         self._partly: set[int] = set()  # delivered to some recipients
 
@@ -84,7 +86,8 @@ class Outboxes:
     def __init__(
         self, store: EventStore, channels: Mapping[str, Channel], clock: Clock, *, keep: Seconds, queue: int
     ) -> None:
-        self._store, self._clock = store, clock
+        self._store = store
+        self._clock = clock
         self.by_channel = {
             name: ChannelOutbox(name, channel, store, clock, keep=keep, queue=queue)
             for name, channel in channels.items()

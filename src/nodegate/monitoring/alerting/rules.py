@@ -179,7 +179,8 @@ def _with_signals(
     by_name: Mapping[str, Iterable[Rule]], alerts: Alerts, signals: Iterable[Signal], now: Instant
 ) -> tuple[dict[Key, Alert], dict[Key, Alert]]:
     """The earlier alerts not resolved by a signal, and those whose condition holds. `by_name`: rules by signal."""
-    before, after = dict(alerts), dict[Key, Alert]()
+    before = dict(alerts)
+    after = dict[Key, Alert]()
     for signal in signals:
         for rule in by_name.get(RESOLVING_EVENTS.get(signal.name, ""), ()):
             key = (rule.name, signal.subject)
@@ -306,14 +307,17 @@ def due_notices(
     rules: Iterable[Rule], alerts: Alerts, silences: Iterable[Silence], now: Instant
 ) -> tuple[Notice, ...]:
     """The notices to send now, at most one for each rule."""
-    rules, silences = tuple(rules), tuple(silences)
+    rules = tuple(rules)
+    silences = tuple(silences)
     quiet = muted(rules, alerts)
     held: dict[str, list[Alert]] = {}
     for alert in alerts.values():
         held.setdefault(alert.rule, []).append(alert)
     notices = []
     for rule in rules:
-        fresh, reminders, ended = [], [], []
+        fresh = []
+        reminders = []
+        ended = []
         for alert in held.get(rule.name, ()):
             if alert.ended_at is not None:
                 ended.append(alert)  # if an alert was sent, its end is sent too, silenced or not

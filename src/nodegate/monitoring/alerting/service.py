@@ -63,8 +63,12 @@ class Alerting:
         listeners: Sequence[Callable[[Iterable[Event]], None]] = (),
     ) -> None:
         self._settings = settings.alerts
-        self._store, self._clock, self._gateway, self._listeners = store, clock, gateway, listeners
-        self._channels, self._pages = channels, pages
+        self._store = store
+        self._clock = clock
+        self._gateway = gateway
+        self._listeners = listeners
+        self._channels = channels
+        self._pages = pages
         self.outcomes = RequestCounts()
         self.others: Callable[[], PeerAlerts] = PeerAlerts
         self._rules = rules_of(settings.alerts)
@@ -154,7 +158,8 @@ class Alerting:
 
     async def _resume(self) -> None:
         """Restore the previous run's state. Alerts notified before it was loaded are not notified again."""
-        reported, now = await self._store.last_reported(), self._clock.now()
+        reported = await self._store.last_reported()
+        now = self._clock.now()
         alerts = {key: resumed(one, now) for key, one in (await self._store.alerts()).items()}
         await self.outboxes.resume()
         own = self._memory.alerts
@@ -204,8 +209,10 @@ class Alerting:
             self.fault = None
 
     async def _append(self) -> None:
-        waiting, self._pending = self._pending, []
-        changed, self._changed = self._changed, {}
+        waiting = self._pending
+        self._pending = []
+        changed = self._changed
+        self._changed = {}
         if not waiting and not changed:
             return
         try:
@@ -224,7 +231,9 @@ class Alerting:
             return 0.0
         now = self._clock.now()
         silences = await self._silences_at(now)
-        began, occurred, before = time.thread_time(), len(self._occurred), self._memory.alerts
+        began = time.thread_time()
+        occurred = len(self._occurred)
+        before = self._memory.alerts
         present = [*signals(snapshot, self.current_facts, now, self._wanted), *self._occurred]
         self._memory, due, events = evaluate(
             self._rules,
@@ -262,7 +271,8 @@ class Alerting:
 
     def _deliveries(self, notice: Notice, snapshot: Snapshot, now: Instant) -> list[tuple[str, str]]:
         """(channel, payload) for each channel that the notice goes to."""
-        names, found = self._channels_of[notice.rule.name], list[tuple[str, str]]()
+        names = self._channels_of[notice.rule.name]
+        found = list[tuple[str, str]]()
         if not names:
             return found
         began = min(alert.since for alert in (*notice.firing, *notice.ended))
@@ -376,7 +386,8 @@ def make_alerting(
 ) -> Alerting:
     """Create the service, with `events.db` in the state directory and the configured channels, whose commands inherit
     `environ`. Raises BadDocument for inconsistent rules."""
-    alerts, dashboard = settings.alerts, settings.dashboard
+    alerts = settings.alerts
+    dashboard = settings.dashboard
     keep = Seconds(alerts.keep_days * DAY)
     store = EventStore(directory / "events.db", keep_events=alerts.keep_events, keep=keep)
     base_url = dashboard.public_url or f"http://{local_host_port(settings.gateway.admin)}"

@@ -234,7 +234,8 @@ def defer_to_peers(
 ) -> tuple[tuple[Notice, ...], dict[Key, Instant]]:
     """Hold back the alerts that higher-ranked peers still have time to notify. Return the remaining notices, and since
     when each held alert has waited; pass that as `waiting` in the next call."""
-    found, left = [], dict[Key, Instant]()
+    found = []
+    left = dict[Key, Instant]()
     for notice in notices:
         delay = FAILOVER_DELAY * others.rank(notice.rule.name)
         for alert in notice.firing:

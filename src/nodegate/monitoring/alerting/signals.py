@@ -80,7 +80,8 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
     for node, health in nodes_with_health(snapshot):
         if node.intent is not Intent.SERVE or is_new(health, now):
             continue
-        subject, status = f"node/{node.id}", health.status.value
+        subject = f"node/{node.id}"
+        status = health.status.value
         if f"node-{status}" in wanted:  # there is none for `up`
             why = "; ".join(health.reasons)
             text = f"{node.id} is {status}{f': {why}' if why else ''}"
@@ -110,7 +111,8 @@ Measured = tuple[float, str] | None
 
 def _lag(state: _NodeState) -> Measured:
     """Latest minus latest solid milestone, as the playbook counts; otherwise the lag behind the pool."""
-    lag, reading = state.verdict.lag, state.reading
+    lag = state.verdict.lag
+    reading = state.reading
     if reading is not None and reading.claimed_tip is not None and reading.height is not None:
         lag = max(reading.claimed_tip - reading.height, lag or 0)
     if lag is None:
@@ -125,7 +127,9 @@ def _neighbours(state: _NodeState) -> Measured:
 
 def _stall(state: _NodeState) -> Measured:
     """How long the height was observed not to rise. The time since the last probe, which may be long, does not count."""
-    at, observed_at, height = state.verdict.height_at, state.verdict.observed_at, state.verdict.height
+    at = state.verdict.height_at
+    observed_at = state.verdict.observed_at
+    height = state.verdict.height
     if at is None or observed_at is None or height is None:
         return None
     return observed_at - at, f"has been stalled at height {height:,} for {span(observed_at - at)}"
@@ -141,7 +145,8 @@ def _quota(state: _NodeState) -> Measured:
     found = []
     for quota in quotas_of(state.node.provider, state.usage, state.now):
         days = datetime.fromtimestamp(quota.renews_at - 1, UTC).day if quota.period == "month" else 1
-        spent, time_left = quota.spent / quota.limit, (quota.renews_at - state.now) / (days * DAY)
+        spent = quota.spent / quota.limit
+        time_left = (quota.renews_at - state.now) / (days * DAY)
         if spent > 1 - time_left:
             message = (
                 f"has used {spent:.0%} of its quota of {quota.limit:,} calls per {quota.period}, "

@@ -109,7 +109,8 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
         return
     yield State(Kind.HAPROXY_BACK, "haproxy", "HAProxy responds again")
     if (running := snapshot.running) is not None and running.max_connections:
-        held, limit = running.connections, running.max_connections
+        held = running.connections
+        limit = running.max_connections
         text = f"clients hold {held:,} of {limit:,} connections (gateway.maxconn); when all are taken, new clients wait"
         yield State("connections", "haproxy", text, held / limit)
 
@@ -140,7 +141,8 @@ def _age(since: Instant | None, now: Instant) -> float:
 def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State]:
     """Pool states: serving or empty, advancing or stalled, nodes out, and withheld changes."""
     for pool, count in (serving(snapshot) or {}).items():
-        subject, data = f"pool/{pool}", {"pool": pool}
+        subject = f"pool/{pool}"
+        data = {"pool": pool}
         if count:
             text = f"pool {pool} serves again, with {plural(count, 'node')}"
             yield State(Kind.POOL_SERVING, subject, text, data=data)
@@ -158,7 +160,8 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
         yield State("pool-out", f"pool/{pool}", text, sum(out) / len(out))
     for subject, reasons in _withheld(snapshot).items():
-        count, first = len(reasons), reasons[0]
+        count = len(reasons)
+        first = reasons[0]
         yield State(
             Kind.WITHHELD,
             subject,
@@ -211,7 +214,8 @@ def _doubts(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:
-    subject, data = f"pool/{view.pool}", {"pool": view.pool, "height": height}
+    subject = f"pool/{view.pool}"
+    data = {"pool": view.pool, "height": height}
     if stalled_for is None:
         text = f"pool {view.pool} has reached height {height:,}"
         return State(Kind.POOL_MOVING, subject, text, data=data)
@@ -263,7 +267,8 @@ def parts(facts: AlertFacts, now: Instant) -> Iterator[State]:
         summary = "a policy document is not active"
         yield State("policy-faults", "gateway", faults[0], len(faults), summary=summary)
     for gateway, alive in (facts.gateways or {}).items():
-        subject, summary = f"peer/{gateway}", "another gateway is gone"
+        subject = f"peer/{gateway}"
+        summary = "another gateway is gone"
         if alive:
             yield State(Kind.PEER_BACK, subject, f"gateway {gateway} is alive")
         else:
@@ -282,7 +287,8 @@ def parts(facts: AlertFacts, now: Instant) -> Iterator[State]:
 
 
 def _certificate(ends_at: Instant, now: Instant) -> Iterator[State]:
-    left, ends = ends_at - now, iso(ends_at)
+    left = ends_at - now
+    ends = iso(ends_at)
     remaining = f"{left / DAY:.0f} days" if left >= 2 * DAY else span(left)
     text = f"the listener's certificate {f'expires in {remaining}' if left > 0 else 'has expired'}"
     yield State("certificate-days", "gateway", text, left / DAY)

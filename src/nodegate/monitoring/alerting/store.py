@@ -177,7 +177,8 @@ class EventStore(SqliteStore):
 
     def __init__(self, path: Path, *, keep_events: int, keep: Seconds) -> None:
         super().__init__(EventFile(path.absolute()), "events")
-        self._keep_events, self._keep = keep_events, keep
+        self._keep_events = keep_events
+        self._keep = keep
         self._unsaved_alerts: dict[Key, Alert | None] = {}
         self._unsaved_deliveries: dict[int, Delivery | None] = {}
         self._since_trim = EVENTS_PER_TRIM
@@ -265,7 +266,8 @@ class EventStore(SqliteStore):
         once. A failed write is retried by the next call."""
         self._unsaved_alerts |= alerts
         self._unsaved_deliveries |= deliveries
-        alerts, deliveries = dict(self._unsaved_alerts), dict(self._unsaved_deliveries)
+        alerts = dict(self._unsaved_alerts)
+        deliveries = dict(self._unsaved_deliveries)
         if not alerts and not deliveries:
             return
 

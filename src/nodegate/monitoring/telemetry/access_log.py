@@ -53,7 +53,8 @@ def newest(
 ) -> Iterator[AccessLine]:
     """The lines with `text` in the last `size` bytes of the log, newest first; with `errors_only`, only requests that
     were refused, failed, or got a status of 400 or above. Raises Unavailable."""
-    needle, chunks = text.encode("utf-8", "replace"), max(1, size // CHUNK_BYTES)
+    needle = text.encode("utf-8", "replace")
+    chunks = max(1, size // CHUNK_BYTES)
     for path in _existing(directory):
         for chunk in _chunks_with(path, needle):
             for raw in chunk:

@@ -21,7 +21,8 @@ class CallCollector(Collector):
     def collect(self) -> Iterator[Family]:
         snapshot = self._snapshot()
         stats = {} if snapshot is None else snapshot.calls
-        calls, faults = Counter[tuple[str, ...]](), Counter[tuple[str, ...]]()
+        calls = Counter[tuple[str, ...]]()
+        faults = Counter[tuple[str, ...]]()
         for node_id, methods in stats.items():
             for name, method in methods.items():
                 labels = (node_id, name if len(stats) <= MAX_NODES_BY_METHOD else "*")

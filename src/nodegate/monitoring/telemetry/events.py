@@ -27,7 +27,9 @@ class Severity(StrEnum):
         return list(Severity).index(self)
 
 
-_I, _W, _C = Severity.INFO, Severity.WARNING, Severity.CRITICAL
+_I = Severity.INFO
+_W = Severity.WARNING
+_C = Severity.CRITICAL
 
 
 class Kind(StrEnum):
@@ -40,7 +42,9 @@ class Kind(StrEnum):
     def __new__(cls, value: str, severity: Severity = _I, topic: str = "") -> Kind:
         """The first value is the member's name in settings and in the log."""
         kind = str.__new__(cls, value)
-        kind._value_, kind.severity, kind.topic = value, severity, topic
+        kind._value_ = value
+        kind.severity = severity
+        kind.topic = topic
         return kind
 
     NODE_UP = "node-up", _I, "status"

@@ -124,9 +124,11 @@ def _quoted(value: object) -> str:
 
 def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Status, NodeHealth]]:
     """For each node whose status changed: its pool, previous status (unknown for a new node), and health state."""
-    old, new = before.judgement.verdicts, after.judgement.verdicts
+    old = before.judgement.verdicts
+    new = after.judgement.verdicts
     for node in after.nodes:
-        health, was = new.get(node.id), old.get(node.id)
+        health = new.get(node.id)
+        was = old.get(node.id)
         if health is None or health is was:
             continue
         was_status = Status.UNKNOWN if was is None else was.status

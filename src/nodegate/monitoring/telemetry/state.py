@@ -69,7 +69,8 @@ class StateCollector(Collector):
         self.figures = Figures()
 
     def collect(self) -> Iterator[Family]:
-        snapshot, figures = self.snapshot, self.figures
+        snapshot = self.snapshot
+        figures = self.figures
         is_ready = snapshot is not None and snapshot.ready
         yield family("nodegate_ready", is_ready)
         if snapshot is not None:

@@ -105,7 +105,8 @@ def attach_checks(
     bare: Mapping[CatalogKey, Instance], checks: Mapping[CatalogKey, Check], memo: Memo[CatalogKey, Instance]
 ) -> dict[CatalogKey, Instance]:
     """Attach the service-level and node-level checks to each instance."""
-    by_instance, by_node = defaultdict[CatalogKey, list[Check]](list), defaultdict[str, list[Check]](list)
+    by_instance = defaultdict[CatalogKey, list[Check]](list)
+    by_node = defaultdict[str, list[Check]](list)
     for (node, _), check in sorted(checks.items(), key=itemgetter(0)):
         (by_instance[node, check.service_id] if check.service_id else by_node[node]).append(check)
     on_node = {node: tuple(found) for node, found in by_node.items()}

@@ -192,7 +192,8 @@ class ConsulClient:
         """Close all connections; later calls raise Unavailable. Idempotent."""
         self._closed = True
         if self._session is not None:
-            session, self._session = self._session, None
+            session = self._session
+            self._session = None
             await session.close()
 
     def _failover_order(self) -> Sequence[int]:
@@ -204,7 +205,8 @@ class ConsulClient:
         """Try the current address, then the others. After a failure the servers may have restarted, so reads are
         consistent until one succeeds: a leader that is replaying its log returns old data, although its headers
         report a known leader and no lag."""
-        first, failures = self._current, list[Unavailable]()
+        first = self._current
+        failures = list[Unavailable]()
         for number in self._failover_order():
             consistent = (
                 self._needs_consistent_read and request.is_for_servers and "stale" not in request.params
@@ -248,7 +250,8 @@ class ConsulClient:
                 allow_redirects=False,
             ) as response:
                 raw = await response.read()
-                status, headers = response.status, response.headers
+                status = response.status
+                headers = response.headers
         except aiohttp.ClientConnectorError as error:
             raise NotSent(f"Consul at {address}: {describe_error(error)}") from error
         except TimeoutError as error:

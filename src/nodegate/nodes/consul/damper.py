@@ -74,7 +74,8 @@ def hold_vanished(
     gone = gone - missing
     kept = gone & held.kept
     if held.until is not None and now >= held.until:
-        gone, kept = gone - kept, set()
+        gone = gone - kept
+        kept = set()
     recent = gone - kept if hold > 0 else frozenset()
     group = recent | kept
     began = held.began if recent & held.recent and held.began is not None else now
@@ -223,7 +224,8 @@ class Damper:
 
     def reset(self, lost: Set[CatalogKey] = frozenset()) -> None:
         """Drop all held instances except `lost`, which an earlier run recorded as lost."""
-        self._held, self.data_loss = Held(lost=frozenset(lost)), False
+        self._held = Held(lost=frozenset(lost))
+        self.data_loss = False
 
     def notes(self, shown: Mapping[CatalogKey, Instance]) -> tuple[str, ...]:
         """Messages that describe what is currently held."""

@@ -89,7 +89,8 @@ class CatalogWatch:
         """Accept Consul's current data, and drop everything that is held."""
         async with self._lock:
             self.damper.reset()
-            self._accepted, self._composed_from = {}, (None, None)
+            self._accepted = {}
+            self._composed_from = (None, None)
         await self.read()
 
     def live_agents(self) -> frozenset[str]:
@@ -139,7 +140,8 @@ class CatalogWatch:
 
     async def close(self) -> None:
         """Cancel the requests in flight; the client stays open."""
-        tasks, self._waiting = list(self._waiting.values()), {}
+        tasks = list(self._waiting.values())
+        self._waiting = {}
         for task in tasks:
             task.cancel()
         for task in tasks:
@@ -198,7 +200,8 @@ class CatalogWatch:
             return
         checks = parse_checks(reply.value)
         refuse_if_filtered(checks, {"consul": ()})
-        self._read_checks, self._index[CHECKS_PATH] = checks, reply.index
+        self._read_checks = checks
+        self._index[CHECKS_PATH] = reply.index
 
     async def _update_services(self, reply: Reply) -> None:
         refuse_if_filtered(True, reply.value)
@@ -210,7 +213,8 @@ class CatalogWatch:
             await self._fetch_some(changed)
         else:  # the changed services are unknown, or too many
             await self._fetch_all(names)
-        self._names, self._index[SERVICES_PATH] = names, reply.index
+        self._names = names
+        self._index[SERVICES_PATH] = reply.index
 
     async def _fetch_all(self, names: Mapping[str, Any]) -> None:
         self._registered = {(one.node, one.id): one for one in await self._read_all(names)}
@@ -225,14 +229,16 @@ class CatalogWatch:
     async def _compose(self) -> None:
         """Join checks and instances, and apply the damper."""
         now = self._clock.now()
-        known, sources = self.catalog, (self._registered, self._read_checks)
+        known = self.catalog
+        sources = (self._registered, self._read_checks)
         if known is not None and not self.damper.due and all(map(is_, sources, self._composed_from)):
             self.catalog = replace(known, read_at=now)
             return
         checks = self.damper.checks(self._accepted_checks, self._read_checks, self._accepted, now)
         full = attach_checks(self._registered, checks, self._composed)
         instances = await self.damper.instances(self._accepted, full, now)
-        self._accepted_checks, self._accepted = checks, instances
+        self._accepted_checks = checks
+        self._accepted = instances
         if all(self._index.values()):  # everything was re-read since the indexes were reset
             self.damper.data_loss = False
         self._composed_from = sources

@@ -46,7 +46,8 @@ def has_legacy_tags(tags: Iterable[str]) -> bool:
 
 def parse_legacy_tags(tags: Iterable[str]) -> tuple[LegacyTags, tuple[str, ...]]:
     """Parse the legacy tags, with a message for each invalid one, which keeps its default."""
-    legacy, errors = LegacyTags(), []
+    legacy = LegacyTags()
+    errors = []
     for tag in (tag.strip() for tag in tags):
         if not tag.startswith(LEGACY_PREFIX):
             continue
@@ -256,7 +257,8 @@ def _node(
     hosts = (tag.options.treatment.host for tag in routing)
     name = next((host for host in hosts if host not in {"", UPSTREAM}), "")
     named = https and name and re.fullmatch(r"[0-9.]+|.*:.*", name) is None and is_address(instance.address)
-    tier, provider = instance.meta.get(f"{META_PREFIX}tier", ""), None
+    tier = instance.meta.get(f"{META_PREFIX}tier", "")
+    provider = None
     labels = {}
     try:
         provider = pop_provider(own_meta(instance))
@@ -379,11 +381,13 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
     name = meta.pop("host", None)  # a host name that is used only to verify the certificate
     host = bracketed(name or instance.address)
     url = checked_node_url(f"{meta.pop('scheme', 'http')}://{host}:{instance.port}{meta.pop('path', '')}")
-    kind, pool = meta.pop("kind"), meta.pop("pool", "main")
+    kind = meta.pop("kind")
+    pool = meta.pop("pool", "main")
     for key, text in (("kind", kind), ("pool", pool)):
         if NAME.fullmatch(text) is None:
             raise ValueError(f"meta {META_PREFIX}{key}: {text!r} is not a valid name")
-    provider, labels = pop_provider(meta), checked_labels(pop_labels(meta))
+    provider = pop_provider(meta)
+    labels = checked_labels(pop_labels(meta))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
     health = instance_health(instance, settings)
     return Node(
@@ -415,6 +419,7 @@ def _parse_credentials(url: str, headers: str | None, key: str | None) -> tuple[
     found = {} if headers is None else json.loads(headers)
     if not isinstance(found, dict) or not all(isinstance(value, str) for value in found.values()):
         raise ValueError(f'meta {META_PREFIX}headers: write {{"NAME": "VALUE"}}')
-    found, key = checked_headers(found), None if key is None else checked_key(key)
+    found = checked_headers(found)
+    key = None if key is None else checked_key(key)
     check_key_usage(url, found, key)
     return found, key

@@ -86,13 +86,15 @@ def _assign_ids(drafts: Mapping[CatalogKey, Draft]) -> tuple[dict[str, CatalogKe
     for key, draft in drafts.items():
         if (node := draft.node) is None:
             continue
-        pool, name = node.pool, _unique_id(keys, node.id, key)
+        pool = node.pool
+        name = _unique_id(keys, node.id, key)
         if draft.part is not None:
             if kinds.setdefault(pool, node.kind) != node.kind:
                 pool = f"{pool[: 62 - len(node.kind)]}.{node.kind}"
                 kinds.setdefault(pool, node.kind)
             pools.setdefault(pool, {})[name] = draft.part
-        keys[name], inputs[name] = key, (draft, name, pool, node.weight)
+        keys[name] = key
+        inputs[name] = (draft, name, pool, node.weight)
     # Scale the weights from Consul or the tags to HAProxy's range, per pool.
     for pool, parts in pools.items():
         inputs |= {name: (inputs[name][0], name, pool, weight) for name, weight in weights(parts).items()}

@@ -16,8 +16,11 @@ from nodegate.nodes.fabio.options import TagOptions
 def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
     """Build the tag's target in the form of Fabio's routing table, which determines duplicates, the order of targets
     and the route listing. `tags` are the service's other tags. The node and its share are filled in later."""
-    treatment, address = tag.options.treatment, host_port(instance.address, instance.port)
-    url, weight, remaining = f"http://{address}/", "", []
+    treatment = tag.options.treatment
+    address = host_port(instance.address, instance.port)
+    url = f"http://{address}/"
+    weight = ""
+    remaining = []
     for word in tag.text.split():
         name, _, value = word.partition("=")
         if word == "proto=https":

@@ -86,7 +86,8 @@ def faults() -> tuple[str, ...]:
 
 
 def _load_adapter(point: EntryPoint) -> Adapter:
-    package, kind = package_name(point), point.name
+    package = package_name(point)
+    kind = point.name
     subject = f"the node kind {kind!r} of the package {package}"
     try:
         adapter = point.load()()

@@ -62,7 +62,8 @@ class KindAdapter:
 
     def faults(self, node: Node) -> tuple[str, ...]:
         """One sentence for each unknown or invalid option of `node`, sorted by name."""
-        errors, table = [], self._options
+        errors = []
+        table = self._options
         for name, value in sorted(node.options.items()):
             if name == FEATURES_OPTION:  # of every kind
                 if not isinstance(value, str) or not _FEATURES.fullmatch(value):
@@ -98,7 +99,8 @@ class KindAdapter:
 
     def _replay(self, node: Node, answers: Answers) -> ProbeResult | Questions:
         """Replay the conversation: return the requests that are still pending, or the result."""
-        conversation, end = self.conversation(node), 0
+        conversation = self.conversation(node)
+        end = 0
         try:
             requests = next(conversation)
             while (end := end + len(requests)) <= len(answers):

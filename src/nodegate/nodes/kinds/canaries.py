@@ -9,7 +9,8 @@ from nodegate.common.model import Question
 from nodegate.nodes.kinds.beacon import FINALITY, SLOTS_PER_EPOCH
 from nodegate.nodes.kinds.jsonrpc import HEADERS
 
-_ACCOUNT, _HASH = "0x" + "00" * 20, "0x" + "00" * 32
+_ACCOUNT = "0x" + "00" * 20
+_HASH = "0x" + "00" * 32
 _SYSTEM_STATE = "0x5"
 
 _INDEXED = "{indexed}"

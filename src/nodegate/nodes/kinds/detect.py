@@ -83,7 +83,8 @@ def _endpoints(url: str, kind: str, *, is_complete: bool) -> list[str]:
 def typed_node(typed: str) -> Node:
     """A node without id and kind at the typed address, with any API key split off the URL."""
     fields = extract_key({"url": typed.strip()})
-    key, headers = fields.get("key"), fields.get("headers", {})
+    key = fields.get("key")
+    headers = fields.get("headers", {})
     return Node(id="", url=fields["url"], kind="", headers=headers, key=key, secret=Secret(value=key or ""))
 
 

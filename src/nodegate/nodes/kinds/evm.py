@@ -113,10 +113,13 @@ class Evm(KindAdapter):
         Later probes use single calls if the batch failed, and request only the latest block if calls are metered."""
         if node.transactions_only:
             return ProbeResult((yield from _probe_transaction_endpoint()))
-        options, metered, learned = node.options, node.provider is not None, dict[str, Scalar]()
+        options = node.options
+        metered = node.provider is not None
+        learned = dict[str, Scalar]()
         if CACHED_RESULTS in options:
             (response,) = yield (single(_BLOCK),)
-            cached, batched = json.loads(str(options[CACHED_RESULTS])), False
+            cached = json.loads(str(options[CACHED_RESULTS]))
+            batched = False
             replies = {
                 each.method: Reply(method=each.method, result=cached.get(each.method)) for each in _CALLS
             }
@@ -138,7 +141,8 @@ class Evm(KindAdapter):
         head_time = Instant(float(quantity(block.get("timestamp"), f"{_BLOCK.method}: timestamp")))
         syncing, tip = parse_syncing(replies["eth_syncing"].result, height)
         app, version = _parse_client_version(replies["web3_clientVersion"].result)
-        is_wasp, problem = app == "wasp" or _is_wasp(node), ""
+        is_wasp = app == "wasp" or _is_wasp(node)
+        problem = ""
         if _is_wasp(node):
             (response,) = yield (_health_request(node),)
             problem = _health_problem(response)

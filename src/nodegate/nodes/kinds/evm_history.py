@@ -18,7 +18,10 @@ from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 from nodegate.nodes.kinds.probe_errors import classify
 
-ARCHIVE, DEBUG, TRACE, FIRST_BLOCK = "archive", "debug", "trace", "first_block"
+ARCHIVE = "archive"
+DEBUG = "debug"
+TRACE = "trace"
+FIRST_BLOCK = "first_block"
 FIRST_RECEIPT = "first_receipt"
 OPTIONS: Final[Mapping[str, OptionValidator]] = {
     ARCHIVE: boolean,
@@ -51,7 +54,8 @@ _RETENTION_OPTIONS: Final = {
 }
 """Learned options for the retention window, in blocks, of a node that prunes continuously."""
 
-_ZERO_ADDRESS, _ZERO_HASH = "0x" + "0" * 40, "0x" + "0" * 64
+_ZERO_ADDRESS = "0x" + "0" * 40
+_ZERO_HASH = "0x" + "0" * 64
 _LATEST_STATE: Final = Call(method="eth_getBalance", params=(_ZERO_ADDRESS, "latest"))
 _EARLIEST: Final = Call(method="eth_getBlockByNumber", params=("earliest", False))
 _CAPABILITIES: Final = Call(method="eth_capabilities")
@@ -153,7 +157,8 @@ def _window(part: Mapping[str, Any]) -> int | None:
 
 def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
     """The height up to which state is certainly pruned; None if unknown."""
-    archive, lost = options.get(ARCHIVE), options.get(_PRUNED_DEPTH, PROBE_DEPTHS[0])
+    archive = options.get(ARCHIVE)
+    lost = options.get(_PRUNED_DEPTH, PROBE_DEPTHS[0])
     if not isinstance(archive, bool) or not isinstance(lost, int):
         return None
     return 0 if archive else max(0, height - lost)
@@ -167,7 +172,8 @@ def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
 
 def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
     """The oldest block of a node at `height`, or the oldest with receipts or in its indexes; None if unknown."""
-    oldest, kept = count(options, option), count(options, _RETENTION_OPTIONS[option])
+    oldest = count(options, option)
+    kept = count(options, _RETENTION_OPTIONS[option])
     if oldest is None:
         return None
     return min(height, oldest if kept is None else max(oldest, height - kept))

@@ -114,7 +114,8 @@ class Hornet(KindAdapter):
         paths = (*([ROUTES] if generation == 2 else []), *([PEERS[generation]] if check_exposed else []))
         responses = yield tuple(replace(_request(path), parallel=True, optional=True) for path in paths)
         by_path = dict(zip(paths, responses, strict=True))
-        peers, features = by_path.get(PEERS[generation]), reading.features
+        peers = by_path.get(PEERS[generation])
+        features = reading.features
         reading = replace(
             reading,
             features=_with_routes(features, by_path[ROUTES]) if ROUTES in by_path else features,
@@ -154,7 +155,8 @@ def _reading(info: Mapping[str, Any], generation: int) -> Reading:
         # Only the latest known milestone has a timestamp here; it is confirmed a moment later.
         time = fields.optional_integer(info, "latestMilestoneTimestamp")
         chain = fields.optional_string(info, "networkId")
-    features, healthy = fields.optional_strings(info, "features"), status.get("isHealthy")
+    features = fields.optional_strings(info, "features")
+    healthy = status.get("isHealthy")
     return Reading(
         height=height,
         # After a restart a node has confirmed what its database holds, but has not seen a latest milestone yet.

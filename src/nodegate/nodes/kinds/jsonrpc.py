@@ -119,7 +119,8 @@ def _id(element: Mapping[str, Any]) -> int | None:
 
 def _reply(call: Call, element: Mapping[str, Any]) -> Reply:
     """The reply in one element. Raises Malformed when it has both or neither of a result and an error."""
-    error, result = element.get("error"), element.get("result")
+    error = element.get("error")
+    result = element.get("result")
     if error is None and "result" in element:
         return Reply(method=call.method, result=result)
     if error is None or result is not None:
@@ -131,6 +132,7 @@ def _format_error(error: Any) -> str:
     """Format an error as its code and message, or describe what was sent instead."""
     if not isinstance(error, dict):
         return f"error {quote(error) if isinstance(error, str) else describe_value(error)}"
-    code, message = error.get("code"), error.get("message")
+    code = error.get("code")
+    message = error.get("message")
     number = f"{code} " if type(code) is int and abs(code) < 2**63 else ""
     return f"error {number}{quote(message) if isinstance(message, str) else 'without a message'}"

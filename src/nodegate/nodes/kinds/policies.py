@@ -117,7 +117,8 @@ def _with_both_windows(data: Mapping[str, Any], default_budget: tuple[int, int])
             return table
         return {**windows, **table}
 
-    budget, keys = complete(data.get("budget", {}), {}), data.get("keys", {})
+    budget = complete(data.get("budget", {}), {})
+    keys = data.get("keys", {})
     shared = {name: budget[name] for name in ("per_10s", "per_1m") if name in budget}
     if isinstance(keys, Mapping):
         keys = {name: complete(key, shared) for name, key in keys.items()}

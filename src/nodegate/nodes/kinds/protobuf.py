@@ -9,7 +9,10 @@ from nodegate.common.errors import Malformed
 GRPC_PREFIX_BYTES = 5
 """gRPC sends a compression flag and four bytes of length before each message."""
 
-_VARINT, _FIXED64, _BYTES, _FIXED32 = 0, 1, 2, 5
+_VARINT = 0
+_FIXED64 = 1
+_BYTES = 2
+_FIXED32 = 5
 
 
 def field(number: int, value: bytes) -> bytes:

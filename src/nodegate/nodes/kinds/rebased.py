@@ -81,7 +81,8 @@ class Rebased(KindAdapter):
         options = node.options
         newest = replace(_NEWEST, method=str(options.get(_KNOWN_METHOD, _NEWEST.method)))
         (response,) = yield (single(newest),)
-        reply, document = parse_single(newest, response), None
+        reply = parse_single(newest, response)
+        document = None
         if (reply.error or "").startswith("error -32601 "):
             (discovery,) = yield (single(_DISCOVER),)
             document = parse_single(_DISCOVER, discovery).result

@@ -39,7 +39,8 @@ class RebasedGraphql(KindAdapter):
         body = json.dumps({"query": _QUERY}).encode()
         (response,) = yield (Question(headers={"Content-Type": "application/json"}, body=body),)
         data = _data(response)
-        checkpoint, available = fields.part(data, "checkpoint"), data.get("availableRange")
+        checkpoint = fields.part(data, "checkpoint")
+        available = data.get("availableRange")
         first = available.get("first") if isinstance(available, dict) else None
         epoch = checkpoint.get("epoch")
         reading = Reading(

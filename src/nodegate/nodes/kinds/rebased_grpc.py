@@ -21,7 +21,13 @@ _SERVICE_INFO: Final = f"{_LEDGER}/GetServiceInfo"
 _HEADERS: Final = {"content-type": "application/grpc", "te": "trailers"}
 
 # Field numbers in the response, and their names in the read mask.
-_CHAIN, _EPOCH, _HEIGHT, _TIME, _LOWEST, _LOWEST_OBJECTS, _SERVER = 1, 3, 4, 5, 6, 7, 8
+_CHAIN = 1
+_EPOCH = 3
+_HEIGHT = 4
+_TIME = 5
+_LOWEST = 6
+_LOWEST_OBJECTS = 7
+_SERVER = 8
 _MASK: Final = (
     "chain_id", "epoch", "executed_checkpoint_height", "executed_checkpoint_timestamp", "lowest_available_checkpoint",
     "lowest_available_checkpoint_objects", "server",
@@ -59,7 +65,9 @@ class RebasedGrpc(KindAdapter):
         body = b"\0" + len(message).to_bytes(GRPC_PREFIX_BYTES - 1) + message
         (response,) = yield (Question(path=_SERVICE_INFO, headers=_HEADERS, body=body, http2=True),)
         info = protobuf.fields(_message(response))
-        epoch, lowest, server = info.get(_EPOCH), info.get(_LOWEST), info.get(_SERVER)
+        epoch = info.get(_EPOCH)
+        lowest = info.get(_LOWEST)
+        server = info.get(_SERVER)
         objects = info.get(_LOWEST_OBJECTS)
         app, _, version = _text(server).partition("/")
         reading = Reading(
@@ -83,7 +91,8 @@ def _message(response: Answer) -> bytes:
         raise Malformed(
             f"gRPC status {quote(code)}: {quote(unquote(response.headers.get('grpc-message', '')))}"
         )
-    prefix, message = response.body[:GRPC_PREFIX_BYTES], response.body[GRPC_PREFIX_BYTES:]
+    prefix = response.body[:GRPC_PREFIX_BYTES]
+    message = response.body[GRPC_PREFIX_BYTES:]
     if len(prefix) < GRPC_PREFIX_BYTES or prefix[0] or int.from_bytes(prefix[1:]) != len(message):
         raise Malformed(f"one whole gRPC message was expected, the response begins {quote(response.body)}")
     return message

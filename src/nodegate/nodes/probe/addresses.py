@@ -97,7 +97,8 @@ class Addresses:
     async def _look_up(self, host: str, name: _Name) -> None:
         try:
             async with self._slots:
-                name.addresses, name.failure = await resolve(host), None
+                name.addresses = await resolve(host)
+                name.failure = None
         except socket.gaierror as error:
             reason = (error.strerror or "no reason given").lower()
             name.failure = f"the name {host} does not resolve: {reason}"

@@ -39,7 +39,8 @@ async def detect(nodes: Sequence[Node], settings: ProbeSettings, clock: Clock) -
     """Return the first of `nodes` (from `nodegate.nodes.kinds.detect.candidates`) that responds as its kind should, with
     its observation. A plain HTTP service counts only if none is a node. If none matches, the node has no kind and the
     failure explains why. `settings.timeout` covers all requests. Raises Unavailable if this machine cannot probe."""
-    started, deadline = clock.now(), Deadline.within(settings.timeout)
+    started = clock.now()
+    deadline = Deadline.within(settings.timeout)
 
     async def probe(node: Node) -> tuple[Node, Observation]:
         try:

@@ -107,7 +107,8 @@ class Exchanger:
         if request.websocket:
             # A filtered port must not use up the time of the probe's other requests.
             remaining = deadline.at - asyncio.get_running_loop().time()
-            target, deadline = target.at(request.websocket), Deadline.within(Seconds(remaining / 2))
+            target = target.at(request.websocket)
+            deadline = Deadline.within(Seconds(remaining / 2))
         stage = _Stage(timeout_message=f"the name {target.host} was not resolved")
         try:
             async with asyncio.timeout(None) as timeout:
@@ -132,7 +133,8 @@ class Exchanger:
             return candidates
         outcome: Answer | Failure = Failure(kind=FailureKind.NAME, text=f"{target.host} has no address")
         for address in candidates:
-            stage.address, stage.connected_at = address, None
+            stage.address = address
+            stage.connected_at = None
             stage.timeout_message = f"no connection to {host_port(address, target.port)}"
             try:
                 outcome = await self._exchange(target, address, request, stage)
@@ -192,7 +194,8 @@ class Exchanger:
 
     async def _over_websocket(self, target: Target, address: str, path: str, request: Question) -> Answer:
         assert self._session is not None
-        started, peer = perf_counter(), host_port(address, target.port)
+        started = perf_counter()
+        peer = host_port(address, target.port)
         async with self._session.ws_connect(
             _url(target.scheme, peer, path),
             headers={**target.headers, "Host": target.host_header},

@@ -36,7 +36,8 @@ def tls_context(verified: ssl.SSLContext | bool) -> ssl.SSLContext:
     """A context that offers HTTP/2. A pool's own context is modified in place: all its nodes are of this kind."""
     context = verified if isinstance(verified, ssl.SSLContext) else client_context(None)
     if verified is False:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
     return context
 

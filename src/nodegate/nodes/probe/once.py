@@ -128,7 +128,8 @@ async def converse(
 
 def failed_observation(node: Node, clock: Clock, began: Instant, text: str) -> Observation:
     """The observation of a probe that failed because of the node's record or its adapter."""
-    now, failure = clock.now(), Failure(kind=FailureKind.MALFORMED, text=text)
+    now = clock.now()
+    failure = Failure(kind=FailureKind.MALFORMED, text=text)
     return Observation(node_id=node.id, at=now, duration=Seconds(now - began), outcome=failure)
 
 

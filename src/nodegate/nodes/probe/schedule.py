@@ -95,7 +95,8 @@ class Schedule:
             self._clear_in_flight(self._entries.pop(node_id))
         fresh = wanted - self._entries.keys()
         self._entries |= {node_id: _Entry(phase=_fraction(node_id, 0)) for node_id in fresh}
-        interval, soonest = self.interval, min(FIRST_PROBE_WINDOW, FIRST_PROBE_STEP * len(fresh))
+        interval = self.interval
+        soonest = min(FIRST_PROBE_WINDOW, FIRST_PROBE_STEP * len(fresh))
         spread = min(interval, max(soonest, len(fresh) / FIRST_PROBE_RATE))
         for node_id in fresh:
             entry = self._entries[node_id]
@@ -135,13 +136,15 @@ class Schedule:
         self._clear_in_flight(entry)
         entry.successes = entry.successes + 1 if ok else 0 if ok is False else entry.successes
         if ok:
-            entry.failing_since, entry.doublings = None, 0
+            entry.failing_since = None
+            entry.doublings = 0
         elif ok is False and entry.failing_since is None:
             entry.failing_since = now
         due = self._next(node_id, entry, now)
         if again_in is not None:
             due = now + again_in
-        again, entry.again = entry.again, False
+        again = entry.again
+        entry.again = False
         self._put(node_id, entry, now if again else due, first=again)
 
     def next_due(self) -> Instant | None:
@@ -170,7 +173,9 @@ class Schedule:
 
     def _put(self, node_id: str, entry: _Entry, due: float, *, first: bool = False) -> None:
         self._tickets += 1
-        entry.due, entry.ticket, entry.first = due, self._tickets, first
+        entry.due = due
+        entry.ticket = self._tickets
+        entry.first = first
         heap = self._first if first else self._healthy
         heapq.heappush(heap if entry.failing_since is None else self._failing, (due, self._tickets, node_id))
 

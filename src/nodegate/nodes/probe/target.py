@@ -73,7 +73,8 @@ class Target:
     @classmethod
     def of(cls, node: Node, upstream: Upstream | None = None) -> Target:
         """The target of `node`, with its pool's connection settings. Raises Malformed like `upstream_of`."""
-        upstream, sent = upstream or Upstream(), upstream_of(node)
+        upstream = upstream or Upstream()
+        sent = upstream_of(node)
         parts = urlsplit(node.url)
         verified = upstream.tls if upstream.tls is not None else True
         return cls(

@@ -150,7 +150,8 @@ class Prober:
 
     def set_throttled(self, node_ids: Iterable[str]) -> None:
         """Pause probes of these nodes, which their providers throttle, and probe those whose cooldown has ended."""
-        before, self._throttled = self._throttled, frozenset(node_ids)
+        before = self._throttled
+        self._throttled = frozenset(node_ids)
         for node_id in before - self._throttled:
             self.probe_soon(node_id)
 
@@ -230,7 +231,8 @@ class Prober:
                 )
 
     async def _observe(self, subject: Subject, exchanger: Exchanger) -> Observation:
-        node, began = subject.node, self._clock.now()
+        node = subject.node
+        began = self._clock.now()
         if subject.adapter is None or subject.fault is not None:
             return failed_observation(node, self._clock, began, subject.fault or "no adapter")
         try:
@@ -274,7 +276,8 @@ class Prober:
 
     async def _cancel_all(self) -> None:
         """Cancel all probes in flight; their nodes are due again."""
-        tasks, self._tasks = self._tasks, {}
+        tasks = self._tasks
+        self._tasks = {}
         for node_id, task in tasks.items():
             task.cancel()
             self._schedule.done(node_id, self._clock.now(), ok=None)

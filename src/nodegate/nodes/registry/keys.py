@@ -130,7 +130,8 @@ def read_key(key: str, environ: Mapping[str, str]) -> str:
         return key
     if key.startswith(ENV_KEY_PREFIX):
         name = key.removeprefix(ENV_KEY_PREFIX)
-        source, text = f"the variable {name}", environ.get(name, "")
+        source = f"the variable {name}"
+        text = environ.get(name, "")
     else:
         path = Path(key.removeprefix(FILE_KEY_PREFIX))
         source = f"the key file {path}"

@@ -22,7 +22,8 @@ class Saver:
     """Calls `save` shortly after `schedule`, once for all changes until then. Unavailable is logged once."""
 
     def __init__(self, save: Callable[[], Awaitable[None]], clock: Clock) -> None:
-        self._save, self._clock = save, clock
+        self._save = save
+        self._clock = clock
         self._dirty = False
         self._task: asyncio.Task[None] | None = None
         self._flush_now = asyncio.Event()
@@ -54,4 +55,5 @@ class Saver:
                 self._last_error = str(error)
                 return
             now = self._clock.now()
-            self._last_error, self._not_before = "", now + (now - began) / MAX_TIME_SHARE
+            self._last_error = ""
+            self._not_before = now + (now - began) / MAX_TIME_SHARE

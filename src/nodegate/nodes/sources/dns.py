@@ -41,7 +41,10 @@ class DnsSource:
         tls = settings.options.get("tls", False)
         if not isinstance(tls, bool):
             raise ValueError("`tls` must be true or false")
-        self._host, self._port, self._path, self._tls = url.hostname or "", url.port, url.path, tls
+        self._host = url.hostname or ""
+        self._port = url.port
+        self._path = url.path
+        self._tls = tls
         self._seen: dict[str, tuple[float, Mapping[str, object]]] = {}  # survives failed lookups
         self._check(settings)
 
@@ -53,7 +56,8 @@ class DnsSource:
         """Yield the nodes seen in the last minute. Raises Unavailable if the name does not resolve."""
         loop = asyncio.get_running_loop()
         while True:
-            found, now = await self._look_up(), loop.time()
+            found = await self._look_up()
+            now = loop.time()
             seen = {name: one for name, one in self._seen.items() if now - one[0] < LINGER_SECONDS}
             self._seen = seen = seen | {name: (now, node) for name, node in found.items()}
             yield [seen[name][1] for name in sorted(seen)]
@@ -110,7 +114,8 @@ class SrvSource(DnsSource):
         slots = asyncio.Semaphore(MAX_CONCURRENT_TARGETS)
 
         async def node_of(record: Any) -> Mapping[str, object]:
-            name, most = str(record.target).rstrip("."), heaviest[record.priority]
+            name = str(record.target).rstrip(".")
+            most = heaviest[record.priority]
             node_id = make_node_id(name, record.port)
             try:
                 async with slots:
@@ -144,7 +149,8 @@ class SrvSource(DnsSource):
         resolver = Resolver(configure=self._server is None)
         resolver.lifetime = QUERY_TIMEOUT
         if self._server is not None:
-            resolver.nameservers, resolver.port = [self._server[0]], self._server[1]
+            resolver.nameservers = [self._server[0]]
+            resolver.port = self._server[1]
         return resolver
 
 

@@ -55,7 +55,9 @@ class DockerSource:
             raise ValueError(f"`{invalid[0]}` must be a string")
         self._base = "http://docker" if self._socket else f"http://{url.netloc}"
         self._labels = [one.strip() for one in str(strings["select"] or f"{LABEL_PREFIX}kind").split(",")]
-        self._port, self._kind, self._network = checked_port(settings), settings.kind, str(strings["network"])
+        self._port = checked_port(settings)
+        self._kind = settings.kind
+        self._network = str(strings["network"])
         self._reset()
 
     def _reset(self) -> None:
@@ -87,7 +89,8 @@ class DockerSource:
     async def _list(
         self, client: aiohttp.ClientSession, own: OwnContainer | None
     ) -> Sequence[Mapping[str, object]]:
-        timeout, params = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT), _filters({"label": self._labels})
+        timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT)
+        params = _filters({"label": self._labels})
         async with client.get(f"{self._base}/containers/json", params=params, timeout=timeout) as response:
             if response.status != 200:
                 await self._raise_for_status(response)
@@ -126,7 +129,8 @@ class DockerSource:
         if not line:
             return False
         event = json.loads(line)
-        container, attributes = event["Actor"]["ID"], event["Actor"]["Attributes"]
+        container = event["Actor"]["ID"]
+        attributes = event["Actor"]["Attributes"]
         if event["Action"] == "kill" and attributes.get("signal") in _STOP_SIGNALS:
             self._stopping[container] = asyncio.get_running_loop().time()
         elif event["Action"] == "die":

@@ -40,7 +40,8 @@ class FileSource:
             if before != await asyncio.to_thread(self._fingerprint):
                 continue
             if before != loaded:
-                found, loaded = await asyncio.to_thread(self._read), before
+                found = await asyncio.to_thread(self._read)
+                loaded = before
             yield found
 
     def _fingerprint(self) -> tuple[int, int, int]:

@@ -28,7 +28,8 @@ def make_sources(settings: Settings, document: Document | None = None) -> tuple[
 
 def _source(settings: SourceSettings, document: Document, path: KeyPath) -> NodeSource:
     """Create the source of the table at `path`. Raises BadDocument."""
-    scheme, url = settings.scheme, (*path, "url")
+    scheme = settings.scheme
+    url = (*path, "url")
     if scheme not in (known := installed_plugins(SOURCES)):
         message = f"{scheme}:// is not a source of nodes; known: {', '.join(known) or 'none installed'}{did_you_mean(scheme, known)}"
         raise BadDocument([document.fault(url, message)])

@@ -44,7 +44,8 @@ def merge_lists(lists: Sequence[SourceList]) -> tuple[dict[str, Node], tuple[str
             endpoint = endpoint_key(node)
             taken = node.id if node.id in nodes else endpoints.get(endpoint)
             if taken is None or (node.source is Source.FILE and node.id not in nodes):
-                nodes[node.id], owners[node.id] = node, listed.name
+                nodes[node.id] = node
+                owners[node.id] = listed.name
                 endpoints.setdefault(endpoint, node.id)
             else:
                 duplicates.append(
@@ -137,7 +138,8 @@ class SourcedRegistry(Registry):
     async def changed(self, after: int) -> int:
         if not self._sources:
             return await self._inner.changed(after - self._changes) + self._changes
-        changes, event = self._changes, self._changed
+        changes = self._changes
+        event = self._changed
         waiting = (
             asyncio.create_task(self._inner.changed(after - changes)),
             asyncio.create_task(event.wait()),

@@ -310,7 +310,8 @@ class SourceWatch:
     # Persistence
 
     def _save(self) -> None:
-        listed, self._saved_at = self.listed, self._clock.now()
+        listed = self.listed
+        self._saved_at = self._clock.now()
         saved = {"read_at": listed.read_at, "nodes": {node.id: write_record(node) for node in listed.nodes}}
         try:
             self._file.parent.mkdir(mode=0o700, exist_ok=True)

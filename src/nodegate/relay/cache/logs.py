@@ -86,7 +86,8 @@ def _alternatives(value: Any) -> str:
 def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
     """Cover the query's span with the fewest of the segments that have these `keys`, and with gaps."""
     segments = sorted((Span(int(key[-28:-14], 16), int(key[-14:], 16)) for key in keys), reverse=True)
-    steps, (position, last) = [], query.span
+    steps = []
+    (position, last) = query.span
     while position <= last:
         begun = []
         while segments and segments[-1].first <= position:
@@ -137,7 +138,8 @@ def _aligned(span: Span) -> Iterator[Span]:
 
 def _encode(heights: list[int], logs: list[Raw], span: Span) -> bytes:
     """A line that lists each block with logs and the offset of its first one; then the logs, each followed by a comma."""
-    start, end = bisect_left(heights, span.first), bisect_right(heights, span.last)
+    start = bisect_left(heights, span.first)
+    end = bisect_right(heights, span.last)
     offsets: dict[int, int] = {}
     text = bytearray()
     for height, log in zip(heights[start:end], logs[start:end], strict=True):

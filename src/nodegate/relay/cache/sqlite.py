@@ -192,7 +192,8 @@ class SqliteBackend:
         """Also returns free pages to the file system, if the file is over the limit."""
         while True:
             with self._connection() as db:
-                limit, pages = self._limit(), _pragma(db, "page_count")
+                limit = self._limit()
+                pages = _pragma(db, "page_count")
                 if pages * _pragma(db, "page_size") <= limit * 1.01:  # pages split when entries are added
                     return
             with self._transaction() as db:

@@ -195,7 +195,8 @@ class ValkeyBackend:
 
     @_operation
     def usage(self) -> Usage:
-        sizes, counts = self._numbers(f"{PREFIX}sizes"), self._numbers(self._counts)
+        sizes = self._numbers(f"{PREFIX}sizes")
+        counts = self._numbers(self._counts)
         return Usage(
             sizes={
                 (name.partition(" ")[0], name.partition(" ")[2]): Size(number, sizes.get(("bytes", name), 0))

@@ -189,7 +189,8 @@ class Upstream:
         return None
 
 
-WEB, TEXT = "application/grpc-web", "application/grpc-web-text"
+WEB = "application/grpc-web"
+TEXT = "application/grpc-web-text"
 MISSING = frozenset({5, 9})
 """The gRPC status codes for pruned data: NOT_FOUND, and FAILED_PRECONDITION if a transaction's objects are gone."""
 

@@ -52,7 +52,8 @@ class MemoryBudget:
         return False
 
     def _resize(self, reservation: Reservation, size: int) -> bool:
-        client, change = reservation.client, size - reservation.size
+        client = reservation.client
+        change = size - reservation.size
         if change > 0 and not self._allows(self._held[client] + change, self.used + change):
             return False
         reservation.size = size

@@ -31,7 +31,9 @@ class Upload(Protocol):
 async def read_body(upload: Upload, reservation: Reservation, max_bytes: int) -> bytes:
     """The body, or over `max_bytes` of it, reserved as it arrives. Raises OverBudget, or TimeoutError on a stall."""
     clock = asyncio.get_running_loop().time
-    body, allowance, waited = bytearray(), UPLOAD_TIMEOUT, 0.0
+    body = bytearray()
+    allowance = UPLOAD_TIMEOUT
+    waited = 0.0
     try:
         while len(body) <= max_bytes and not upload.at_eof():
             start = clock()

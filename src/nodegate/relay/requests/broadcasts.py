@@ -43,7 +43,8 @@ class Broadcasts:
         if (reads := self._reads.get(sender.pool)) is None:
             reads = self._reads[sender.pool] = NodeClient(sender.pool, self._socket_path)
         assert decision.allowed is not None
-        nodes, accepted = decision.allowed.nodes, asyncio.get_running_loop().create_future()
+        nodes = decision.allowed.nodes
+        accepted = asyncio.get_running_loop().create_future()
         # The copies outlive the client's request, so they have their own reservation.
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
         reached: set[str] = set()

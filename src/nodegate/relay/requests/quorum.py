@@ -94,7 +94,8 @@ async def handle_quorum_read(reads_socket: Path, sender: Sender, request: Parsed
     """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
     decision = admitted(request.decision, sender.request)
     assert decision.allowed is not None
-    needed, method = decision.allowed.nodes, decision.call.method
+    needed = decision.allowed.nodes
+    method = decision.call.method
     # HAProxy must not move a call to a node that votes anyway.
     decision = replace(decision, allowed=replace(decision.allowed, idempotent=False))
     try:
@@ -222,7 +223,8 @@ async def _call(sender: Sender, decision: Decision, body: bytes, pick: str) -> H
 
 async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sender) -> None:
     """Add a response to the votes, unless it is the gateway's own or shows a fault of its node. Raises OverBudget."""
-    node, start = response.headers.get(ANSWERED), bytes(response.body[:CHUNK_BYTES])
+    node = response.headers.get(ANSWERED)
+    start = bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:

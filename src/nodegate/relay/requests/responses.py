@@ -93,7 +93,8 @@ class Responses:
 
     async def for_call(self, call_id: str) -> AsyncIterator[bytes]:
         """The response to one call, in chunks. Raises BrokenResponse, only for one that could not be held back."""
-        key, text = _key(call_id), bytearray()
+        key = _key(call_id)
+        text = bytearray()
         while not self._received[key] and (piece := await self._next()):
             text += piece.data
             if len(text) > MAX_BUFFERED_BYTES or not self._reserve(len(piece.data)):

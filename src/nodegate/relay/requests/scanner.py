@@ -46,12 +46,14 @@ class Scanner:
 
     def feed(self, chunk: bytes) -> list[Piece]:
         """The pieces in the next chunk. An empty chunk ends the body."""
-        text, pieces = self._undecided + chunk, []
+        text = self._undecided + chunk
+        pieces = []
         start = offset = 0
         while (offset := self._skip(text, offset)) < len(text) and text[offset] != ord("\\"):
             if text[offset] == ord("{"):
                 if not self._depth:
-                    start, self._id = offset, None
+                    start = offset
+                    self._id = None
                 self._depth += 1
             elif text[offset] == ord("}"):
                 self._depth -= 1

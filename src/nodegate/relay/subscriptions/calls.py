@@ -200,7 +200,8 @@ class SubscriptionCalls:
             if not charge.try_resize(charge.size + len(criteria)):
                 raise CallFailed(OVER_BUDGET)
             follower = await self._ready(caller)
-        name, now = f"0x{token_hex(16)}", asyncio.get_running_loop().time()
+        name = f"0x{token_hex(16)}"
+        now = asyncio.get_running_loop().time()
         new = Filter(
             pool=caller.pool, network=caller.network, topic=topic, criteria=criteria, used=now, charge=charge
         )

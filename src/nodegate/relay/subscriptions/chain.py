@@ -152,5 +152,6 @@ class Chain:
         self._blocks.update({block.hash: block for block in added})
         for old in list(self._blocks)[:-MAX_BLOCKS]:
             del self._blocks[old]
-        self._fetched, self._unconfirmed = {}, ""
+        self._fetched = {}
+        self._unconfirmed = ""
         return Change(removed=tuple(removed), added=added, has_gap=has_gap)

@@ -49,7 +49,8 @@ class Channel(asyncio.Protocol):
         self._drop = drop
         self._closed = False
         self._unhandled = 0  # bytes that aiohttp has, as messages or as the beginning of one
-        self._inbound, self._outbound = budget.reserve(client), budget.reserve(client)
+        self._inbound = budget.reserve(client)
+        self._outbound = budget.reserve(client)
         self._throttle: asyncio.Task[None] | None = None
         self._backlog: deque[bytes] = deque()
         self._sending = asyncio.Lock()  # nothing may come between the fragments of a message
@@ -146,7 +147,8 @@ class Channel(asyncio.Protocol):
     async def send(self, chunks: AsyncIterator[bytes]) -> None:
         """Send one text message, unless it is empty; a long one in fragments, as fast as the client reads."""
         decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")  # clients hang up on invalid UTF-8
-        unsent, is_first = bytearray(), True
+        unsent = bytearray()
+        is_first = True
         async with AsyncExitStack() as stack:
 
             async def send_fragment(*, is_last: bool) -> None:

@@ -141,7 +141,8 @@ class Connection:
         while len(self._calls) >= MAX_CALLS_IN_FLIGHT or sum(self._calls.values()) > MAX_IN_FLIGHT_BYTES:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
         await self._channel.drain()
-        ids, reservation = await ids_in(body), self.budget.reserve(self.network)
+        ids = await ids_in(body)
+        reservation = self.budget.reserve(self.network)
         try:
             await reservation.grow(REQUEST_BYTES + len(body) + BYTES_PER_ID * len(ids))
         except OverBudget:
@@ -193,7 +194,8 @@ async def _message(
     response: HttpResponse, ids: list[str], reservation: Reservation, *, is_batch: bool
 ) -> AsyncIterator[bytes]:
     """The message with one response for each of these ids, and with the errors for invalid calls. Raises BrokenResponse."""
-    responses, has_array = Responses(response, ids, reservation), is_array(response.body)
+    responses = Responses(response, ids, reservation)
+    has_array = is_array(response.body)
     as_array = is_batch and (bool(ids) or has_array)
     separator = b"[" if as_array else b""
     for call_id in ids if as_array else ids[:1]:

@@ -50,7 +50,9 @@ class NodeSocket:
         self, reads: NodeClient, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]
     ) -> None:
         self.missed = 0  # new blocks that came from elsewhere since the node's last one
-        self._reads, self._feed, self._offer = reads, feed, offer
+        self._reads = reads
+        self._feed = feed
+        self._offer = offer
         self._new_subscriber = asyncio.Event()
         self._topics: dict[str, Topic] = {}  # by the node's subscription id
         self._state_changed = asyncio.Event()
@@ -97,7 +99,8 @@ class NodeSocket:
         """Receive a node's notifications until it disconnects, or falls behind the others."""
         requested: dict[int, Topic] = {}
         async with await self._reads.connect(number) as socket:
-            self.missed, self._unwanted = 0, False
+            self.missed = 0
+            self._unwanted = False
             subscribing = asyncio.create_task(self._subscribe(socket, requested))
             try:
                 while self._feed.has_subscribers and self.missed < MAX_MISSED_BLOCKS and not self._unwanted:
@@ -152,7 +155,9 @@ class PendingPoller:
     """Feeds pending transactions from a filter at one node, for the topics that `socket` does not deliver."""
 
     def __init__(self, reads: NodeClient, feed: Feed, socket: NodeSocket) -> None:
-        self._reads, self._feed, self._socket = reads, feed, socket
+        self._reads = reads
+        self._feed = feed
+        self._socket = socket
         self._filters: dict[Topic, _NodeFilter] = {}
         self._retry_at: dict[Topic, float] = {}  # after every node has refused, by the loop's clock
         self._installing = asyncio.Lock()

@@ -110,13 +110,15 @@ def parse_filter(document: object) -> LogFilter:
 
 def _block_range(document: Mapping[str, Any]) -> tuple[int, int | None]:
     """The ranges that geth accepts: from a block to another one or to "latest", and from "latest" to "latest"."""
-    first, last = document.get("fromBlock"), document.get("toBlock")
+    first = document.get("fromBlock")
+    last = document.get("toBlock")
     if "pending" in (first, last):
         raise Malformed("pending logs are not supported")
     is_open = last in (None, "latest")
     if is_open and first in (None, "latest"):
         return 0, None
-    start, end = range_bound(first), range_bound(last)
+    start = range_bound(first)
+    end = range_bound(last)
     if start is None or not (is_open or (end is not None and start <= end)):
         raise Malformed("invalid block range params")
     return start, end
@@ -133,7 +135,10 @@ def _parse_values(value: object, pattern: re.Pattern[str], name: str) -> frozens
     return lowered
 
 
-HEADS, LOGS, PENDING, SYNCING = "newHeads", "logs", "newPendingTransactions", "syncing"
+HEADS = "newHeads"
+LOGS = "logs"
+PENDING = "newPendingTransactions"
+SYNCING = "syncing"
 ALL = (HEADS, LOGS, PENDING, SYNCING)
 
 
@@ -168,7 +173,8 @@ def parse_topic(params: object) -> Topic:
     """Parse the parameters of eth_subscribe, whose type the guard has checked against the policy. Raises Malformed."""
     if not isinstance(params, list) or not params:
         raise Malformed("missing value for required argument 0")
-    name, more = params[0], params[1] if len(params) > 1 else None
+    name = params[0]
+    more = params[1] if len(params) > 1 else None
     if name == LOGS:
         return Topic(LOGS, logs=parse_filter(more))
     if name == PENDING:

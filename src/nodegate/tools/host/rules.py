@@ -88,7 +88,9 @@ def role_variables() -> Mapping[str, object]:
     return {f"wanted_{name}": list(value) if isinstance(value, tuple) else value for name, value in wanted}
 
 
-_C, _W, _I = Severity.CRITICAL, Severity.WARNING, Severity.INFO
+_C = Severity.CRITICAL
+_W = Severity.WARNING
+_I = Severity.INFO
 _GUIDE = "security guides for IRI nodes: firewall on, SSH on another port with keys only, no root, no needless commands"
 _SSHD = "sshd_config(5)"
 _MEASURED = "measured on Debian hosts"

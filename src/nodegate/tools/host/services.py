@@ -50,7 +50,8 @@ HIDDEN = ("/home/", "/tmp/", "/var/tmp/")  # noqa: S108
 SYSTEMD = Path("/run/systemd/system")
 """Exists only while systemd runs."""
 USER = "nodegate"
-CONTROL, TRAFFIC = "nodegate.service", "nodegate-haproxy.service"
+CONTROL = "nodegate.service"
+TRAFFIC = "nodegate-haproxy.service"
 SCRIPTS = Path(__file__).parent / "provision/role/roles/nodehost/files"
 COMMAND_ENV = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 """The environment for commands; the installing user's NODEGATE_* variables must not reach the services."""
@@ -223,7 +224,8 @@ def _differ(target: Path, origin: Path) -> bool:
 
 def _runnable_program(report: Callable[[str], None]) -> Path:
     """Return a compiled nodegate that services can run, copying this one if it is in a home directory."""
-    program, python = own_program(), Path(sys.executable).resolve()
+    program = own_program()
+    python = Path(sys.executable).resolve()
     if not str(program).startswith(HIDDEN) and closed_to(USER, program) is None:
         if sys.prefix != sys.base_prefix:  # the system's own packages are up to its package manager
             _compile(Path(sysconfig.get_path("purelib")))
@@ -246,10 +248,8 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
 def copy_environment(packages: Path, destination: Path) -> None:
     """Create a virtual environment at `destination` with this nodegate and its `packages`. An existing one is swapped
     in one step, so running processes still find their modules. Raises Unavailable and keeps the old one on failure."""
-    draft, former = (
-        destination.with_name(f"{destination.name}.new"),
-        destination.with_name(f"{destination.name}.old"),
-    )
+    draft = destination.with_name(f"{destination.name}.new")
+    former = destination.with_name(f"{destination.name}.old")
     shutil.rmtree(draft, ignore_errors=True)
     shutil.rmtree(former, ignore_errors=True)
     try:

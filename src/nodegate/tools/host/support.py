@@ -96,7 +96,8 @@ def read_plain(path: Path, *, end: bool = False) -> str:
 
 def state_files(state: Path) -> Iterator[Item]:
     """Yield a listing of the state directory and its text files: configuration, logs, maps and policies."""
-    listing, closed = [], list[OSError]()
+    listing = []
+    closed = list[OSError]()
     for folder, names, files in os.walk(state, onerror=closed.append, followlinks=False):
         names.sort()
         for name in sorted([*files, *(name for name in names if (Path(folder) / name).is_symlink())]):
@@ -128,9 +129,12 @@ def daemon(url: str, token: str) -> Iterator[Item]:
             file = f"daemon/{name}.{'txt' if name == 'metrics' else 'json'}"
             try:
                 response = client.get(path)
-                text, missing = response.text[:MAX_FILE_BYTES], f"status {response.status_code}"
+                text = response.text[:MAX_FILE_BYTES]
+                missing = f"status {response.status_code}"
             except httpx.HTTPError as error:
-                response, text, missing = None, "", f"no response: {error}"
+                response = None
+                text = ""
+                missing = f"no response: {error}"
             good = response is not None and response.is_success
             yield Item(name=file, source=f"{url}{path}", text=text, missing=None if good else missing)
 
@@ -156,7 +160,8 @@ def journal(node: str | None) -> Iterator[Item]:
     """The last lines of the units that belong to a gateway, and of the node's own."""
     for unit in (*_UNITS, *([node] if node else [])):
         command = ["journalctl", "--no-pager", "-q", "-n", str(JOURNAL_LINES), "-u", unit]
-        name, source = f"journal/{unit.removesuffix('.service')}.log", " ".join(command)
+        name = f"journal/{unit.removesuffix('.service')}.log"
+        source = " ".join(command)
         try:
             process = subprocess.run(command, capture_output=True, check=False, timeout=30)
         except FileNotFoundError:
@@ -181,7 +186,9 @@ def redact_items(
 
     The manifest counts redactions by type (`removed`) and gives the reason for each omission (`why`).
     """
-    files, taken, left_out = [], [], []
+    files = []
+    taken = []
+    left_out = []
     for item in items:
         redactor = Redactor(known=known, counts=Counter())
         entry: dict[str, Any] = {"name": item.name, "source": item.source}

@@ -89,7 +89,8 @@ async def run(options: AttackOptions, *, on_report: OnReport = lambda report: No
     Raises Unsafe for a target off the loopback, Refused for invalid options, NotFound for an unknown attack, and
     Unavailable if honest clients already fail during the baseline.
     """
-    attacks, target = select_attacks(options.names), _target(options)
+    attacks = select_attacks(options.names)
+    target = _target(options)
     honest = {name: _load(options, len(attacks), *group) for name, group in _GROUPS.items()}
     try:
         for load in honest.values():
@@ -242,7 +243,8 @@ class _AttackRun:
 
     async def _attacker(self) -> None:
         while True:
-            index, self._next_index = self._next_index, self._next_index + 1
+            index = self._next_index
+            self._next_index = self._next_index + 1
             # No catching up after a delay: the rate and the end time bound what is sent.
             at = max(self._began + index / self._attack.rate, _now())
             if at >= self._deadline:
@@ -253,7 +255,8 @@ class _AttackRun:
 
     async def _attempt(self, script: Script) -> None:
         """Send the script on a new connection and count the responses."""
-        sent, target = self._sent, self._target
+        sent = self._sent
+        target = self._target
         try:
             async with asyncio.timeout(_CONNECT_TIMEOUT):
                 reader, writer = await asyncio.open_connection(

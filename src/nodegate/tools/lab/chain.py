@@ -81,7 +81,8 @@ class ChainNode(ABC):
 
     def set_fault(self, fault: Fault | None, now: Instant) -> None:
         """Set the fault (None clears it), effective from `now`."""
-        self.fault, self._since = fault, now
+        self.fault = fault
+        self._since = now
 
     def has_fault(self, *names: FaultName) -> bool:
         return self.fault is not None and self.fault.name in names

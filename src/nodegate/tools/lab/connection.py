@@ -77,7 +77,8 @@ class Connection(BaseConnection):
                 self.send(b"", last=True)
                 return
             await self._writable.wait()
-            response, last = await self._respond(node, request), not request.keep_alive or node.closes
+            response = await self._respond(node, request)
+            last = not request.keep_alive or node.closes
             if response is not None:
                 self.send(response, last=last)
             if response is None or last:
@@ -160,7 +161,8 @@ class Listener:
     async def resume(self) -> None:
         if self._reserved is None:
             return
-        sock, self._reserved = self._reserved, None
+        sock = self._reserved
+        self._reserved = None
         self._server = await asyncio.get_running_loop().create_server(
             self._accept, sock=sock, backlog=_BACKLOG
         )
@@ -181,7 +183,8 @@ class Listener:
         self._reserved = None
 
     async def _stop_accepting(self) -> None:
-        server, self._server = self._server, None
+        server = self._server
+        self._server = None
         if server is None:
             return
         # Closing a server drops connections that it has just accepted, and their clients would hang.

@@ -114,13 +114,15 @@ async def _remove(request: web.Request) -> web.Response:
 
 
 async def _fault(request: web.Request) -> web.Response:
-    lab, name = request.app[_LAB], request.match_info["id"]
+    lab = request.app[_LAB]
+    name = request.match_info["id"]
     lab.node(name)
     await lab.fault(name, parse_fault(await _read_json(request), file="request"))
     return web.json_response(lab.node(name).document())
 
 
 async def _heal(request: web.Request) -> web.Response:
-    lab, name = request.app[_LAB], request.match_info["id"]
+    lab = request.app[_LAB]
+    name = request.match_info["id"]
     await lab.heal(name)
     return web.json_response(lab.node(name).document())

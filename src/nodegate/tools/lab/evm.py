@@ -134,7 +134,9 @@ class EvmNode(ChainNode):
     def _call(self, data: object, now: Instant) -> dict[str, Any]:
         if not isinstance(data, dict) or not isinstance(data.get("method"), str):
             return rpc_error_response(None, -32600, "invalid request")
-        name, call_id, params = data["method"], data.get("id"), data.get("params", [])
+        name = data["method"]
+        call_id = data.get("id")
+        params = data.get("params", [])
         if name == "eth_getTransactionReceipt" and self.has_fault(FaultName.ABSURD):
             return rpc_response(call_id, result={"blockNumber": "0xffffffffff", "status": "0x1"})
         if name not in METHODS or (self.has_fault(FaultName.WRITE_ONLY) and name != "eth_sendRawTransaction"):

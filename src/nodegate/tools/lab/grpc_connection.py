@@ -76,7 +76,8 @@ class GrpcConnection(BaseConnection):
 
     def _begin(self, stream: int) -> None:
         node = self._node
-        path, body = self._paths.pop(stream), bytes(self._bodies.pop(stream))
+        path = self._paths.pop(stream)
+        body = bytes(self._bodies.pop(stream))
         call = asyncio.get_running_loop().create_task(self._respond(node, stream, path, body))
         self._calls[stream] = call
         node.tasks.add(call)

@@ -70,13 +70,15 @@ def _to_standard_json(text: str) -> str:
     """Translate lenient JSON to standard JSON; empty input becomes null."""
     parts: list[str] = []
     open_: list[str] = []
-    offset, previous = 0, ""
+    offset = 0
+    previous = ""
     while offset < len(text):
         token = _TOKEN.match(text, offset)
         # After the document Gson is strict again.
         if token is None or (token["space"] and not token["space"].isspace() and parts and not open_):
             raise Malformed(f"unexpected input at character {offset + 1}")
-        offset, word = token.end(), token[0]
+        offset = token.end()
+        word = token[0]
         if token["space"]:
             continue
         is_name = open_[-1:] == ["{"] and previous in {"{", ","}

@@ -115,7 +115,8 @@ class HornetNode(LoopbackServer):
         return web.json_response({"data": document} if self._generation == 1 else document)
 
     def _document(self, peer: Peer) -> dict[str, Any]:
-        unit, now = _UNIT[self._generation], time.monotonic()
+        unit = _UNIT[self._generation]
+        now = time.monotonic()
         share = 20 + crc32(peer.id.encode()) % 50
         new = int(((peer.silent_at or now) - peer.since) * share)
         sent = int((now - peer.since) * 100)

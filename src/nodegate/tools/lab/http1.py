@@ -83,7 +83,8 @@ def _parse_head(text: str) -> Request:
         name, colon, value = line.partition(":")
         if not colon or not name or name != name.strip():
             raise Malformed("not a header line")
-        lowered, stripped = name.lower(), value.strip()
+        lowered = name.lower()
+        stripped = value.strip()
         if lowered == "content-length" and headers.get(lowered, stripped) != stripped:
             raise Malformed("two lengths for one body")
         headers[lowered] = stripped
@@ -106,13 +107,15 @@ class Response:
 
 async def read_response(reader: asyncio.StreamReader, *, without_body: bool = False) -> Response:
     """Read the next response. Raises IncompleteReadError or Malformed."""
-    status, headers = 100, dict[str, str]()
+    status = 100
+    headers = dict[str, str]()
     while 100 <= status < 200:
         first, *lines = (await read_until(reader, b"\r\n\r\n")).decode("latin-1").split("\r\n")
         if (found := _STATUS.match(first)) is None:
             raise Malformed("not an HTTP/1 response")
         pairs = (line.partition(":") for line in lines)
-        status, headers = int(found[1]), {name.lower(): value.strip() for name, _, value in pairs}
+        status = int(found[1])
+        headers = {name.lower(): value.strip() for name, _, value in pairs}
     keep_alive = "close" not in headers.get("connection", "").lower()
     if without_body or status in {204, 304}:
         body = b""
@@ -121,7 +124,8 @@ async def read_response(reader: asyncio.StreamReader, *, without_body: bool = Fa
     elif "content-length" in headers:
         body = await reader.readexactly(parse_length(headers["content-length"]))
     else:
-        body, keep_alive = await reader.read(MAX_BODY_BYTES), False
+        body = await reader.read(MAX_BODY_BYTES)
+        keep_alive = False
     return Response(status=status, headers=headers, body=body, keep_alive=keep_alive)
 
 

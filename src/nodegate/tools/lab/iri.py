@@ -140,7 +140,8 @@ class IriNode(ChainNode):
 
     def synchronised(self, now: Instant) -> bool:
         """IRI's own rule: a solid milestone after the snapshot and, since 1.8.1, at most one behind the latest."""
-        solid, latest = self.height(now), self.latest(now)
+        solid = self.height(now)
+        latest = self.latest(now)
         return solid != self.snapshot(now) and (self.profile.release.legacy or solid >= latest - 1)
 
     @property

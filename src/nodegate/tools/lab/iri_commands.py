@@ -21,7 +21,9 @@ _GIB = 1024**3
 
 
 def _get_node_info(node: IriNode, params: Params, now: Instant) -> Document:
-    latest, solid, legacy = node.latest(now), node.height(now), node.profile.release.legacy
+    latest = node.latest(now)
+    solid = node.height(now)
+    legacy = node.profile.release.legacy
     # The old release reports no coordinator, so another network shows only in the application name.
     testnet = legacy and node.has_fault(FaultName.WRONG_CHAIN)
     document: Document = {
@@ -99,7 +101,8 @@ def _add_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
 
 
 def _remove_neighbors(node: IriNode, params: Params, now: Instant) -> Document:
-    uris, before = strings(node, params, "uris"), len(node.neighbors)
+    uris = strings(node, params, "uris")
+    before = len(node.neighbors)
     node.neighbors = [uri for uri in node.neighbors if uri not in uris or not _resolves(uri)]
     return {"removedNeighbors": before - len(node.neighbors)}
 
@@ -159,7 +162,8 @@ def _get_trytes(node: IriNode, params: Params) -> Work:
 
 
 def _get_balances(node: IriNode, params: Params, now: Instant) -> Document:
-    tangle, addresses = node.tangle, strings(node, params, "addresses", 81)
+    tangle = node.tangle
+    addresses = strings(node, params, "addresses", 81)
     tips = strings(node, params, "tips", 81) if "tips" in params else []
     if node.profile.release.legacy and not 0 < iri.integer(node, params, "threshold") <= 100:
         raise Rejected(error("Illegal 'threshold'"))
@@ -168,7 +172,8 @@ def _get_balances(node: IriNode, params: Params, now: Instant) -> Document:
             raise Rejected(error(f"Tip not found: {tip}"))
     if tips and not tangle.is_consistent(tips):
         raise Rejected(error("Tips are not consistent"))
-    solid, pending = node.height(now), tangle.changes(tips) or {}
+    solid = node.height(now)
+    pending = tangle.changes(tips) or {}
     balances = [tangle.balance(address, solid) + pending.get(address, 0) for address in addresses]
     return {
         "balances": list(map(str, balances)),
@@ -182,7 +187,8 @@ def _were_addresses_spent_from(node: IriNode, params: Params, now: Instant) -> D
 
 
 def _get_inclusion_states(node: IriNode, params: Params, now: Instant) -> Document:
-    legacy, confirmed = node.profile.release.legacy, node.tangle.confirmed
+    legacy = node.profile.release.legacy
+    confirmed = node.tangle.confirmed
     names = strings(node, params, "transactions", 81)
     tips = strings(node, params, "tips", 81) if legacy else []
     require_synced(node, now)
@@ -241,7 +247,8 @@ def _get_transactions_to_approve(node: IriNode, params: Params) -> Work:
 
 def _select_tips(node: IriNode, reference: str | None, now: Instant) -> Reply:
     """Select two transactions to approve, oldest tips first so that none is orphaned."""
-    tangle, solid = node.tangle, node.tangle.hash_of(node.height(now))
+    tangle = node.tangle
+    solid = node.tangle.hash_of(node.height(now))
     trunk = solid if tangle.get(solid) is not None else tangle.hash_of(tangle.height(now))
     tips = (tip for tip in tangle.tips if tip != trunk and tangle.is_solid(tip))
     branch = next((tip for tip in tips if tangle.is_consistent([tip, trunk])), trunk)

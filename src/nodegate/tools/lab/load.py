@@ -236,7 +236,8 @@ class Load:
         connection = ClientConnection(self._target, without_body=options.method == "HEAD", source=source)
         try:
             while not self._finished():
-                index, self._next_index = self._next_index, self._next_index + 1
+                index = self._next_index
+                self._next_index = self._next_index + 1
                 due = await self._wait_until_due(index)
                 if due is None:
                     return

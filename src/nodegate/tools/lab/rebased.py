@@ -90,7 +90,9 @@ class RebasedNode(ChainNode):
             return "batch", Reply(document=rpc_error_response(None, -32005, message))
         if not isinstance(call, dict) or not isinstance(call.get("method"), str):
             return "unreadable", Reply(document=rpc_error_response(None, -32600, "Invalid request"))
-        name, id_, params = call["method"], call.get("id"), call.get("params")
+        name = call["method"]
+        id_ = call.get("id")
+        params = call.get("params")
         if name not in METHODS:
             return "unknown", Reply(document=rpc_error_response(id_, -32601, "Method not found"))
         try:
@@ -168,7 +170,8 @@ def _available(node: RebasedNode, number: int, now: Instant) -> int:
 
 
 def _get_checkpoint(node: RebasedNode, params: Params, now: Instant) -> Any:
-    wanted, newest = str(_param(params, 0, object)), node.height(now)
+    wanted = str(_param(params, 0, object))
+    newest = node.height(now)
     if _NUMBER.fullmatch(wanted) is not None:
         return _checkpoint(node, _available(node, int(wanted), now), now)
     recent = range(newest, max(node.lowest(now), newest - 1_000), -1)
@@ -179,7 +182,8 @@ def _get_checkpoint(node: RebasedNode, params: Params, now: Instant) -> Any:
 
 
 def _get_checkpoints(node: RebasedNode, params: Params, now: Instant) -> Any:
-    cursor, limit = str(_param(params, 0, object, "")), _param(params, 1, int, MAX_CHECKPOINTS)
+    cursor = str(_param(params, 0, object, ""))
+    limit = _param(params, 1, int, MAX_CHECKPOINTS)
     step, end = (-1, -1) if _param(params, 2, bool, default=False) else (1, node.height(now) + 1)
     if cursor and _NUMBER.fullmatch(cursor) is None:
         raise _invalid("the cursor is not a number")
@@ -203,7 +207,8 @@ def _coins(node: RebasedNode, params: Params, now: Instant, kind: object = docum
 
 def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
     """One page of coins; its cursor and its limit are the parameters from `first` on."""
-    cursor, limit = _param(params, first, str, ""), _param(params, first + 1, int, MAX_PAGE)
+    cursor = _param(params, first, str, "")
+    limit = _param(params, first + 1, int, MAX_PAGE)
     names = [coin.id for coin in coins]
     begin = names.index(cursor) + 1 if cursor in names else 0
     shown = coins[begin : begin + min(max(limit, 1), MAX_PAGE)]
@@ -280,10 +285,12 @@ def _transaction(node: RebasedNode, digest: Any, options: Mapping[str, Any], now
 
 
 def _execute(node: RebasedNode, params: Params, now: Instant) -> Any:
-    raw, signatures = _bytes(params[0] if params else None), tuple(_param(params, 1, list))
+    raw = _bytes(params[0] if params else None)
+    signatures = tuple(_param(params, 1, list))
     for signature in signatures:
         _bytes(signature)
-    options, wait = _param(params, 2, dict, {}), _param(params, 3, str, "")
+    options = _param(params, 2, dict, {})
+    wait = _param(params, 3, str, "")
     digest = digest_of("TransactionData", raw)
     executed = node.ledger.executed.get(digest)
     if executed is None:

@@ -47,7 +47,8 @@ def object_document(coin: Coin, options: Mapping[str, Any]) -> Document:
 
 
 def transaction_document(executed: Executed, options: Mapping[str, Any], epoch: int) -> Document:
-    transaction, outcome = executed.transaction, executed.outcome
+    transaction = executed.transaction
+    outcome = executed.outcome
     document: Document = {"digest": transaction.digest}
     if options.get("showInput") is True:
         document["transaction"] = {"data": transaction.document(), "txSignatures": list(executed.signatures)}

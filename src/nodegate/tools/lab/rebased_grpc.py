@@ -31,7 +31,11 @@ class Status(NamedTuple):
 
 
 OK: Final = Status(0)
-INVALID_ARGUMENT, DEADLINE_EXCEEDED, NOT_FOUND, UNIMPLEMENTED, UNAVAILABLE = 3, 4, 5, 12, 14
+INVALID_ARGUMENT = 3
+DEADLINE_EXCEEDED = 4
+NOT_FOUND = 5
+UNIMPLEMENTED = 12
+UNAVAILABLE = 14
 FAILED_PRECONDITION = 9
 
 
@@ -78,7 +82,8 @@ def _health(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
 
 def _info(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     del message  # the field mask is ignored
-    height, lowest = node.height(now), node.lowest(now)
+    height = node.height(now)
+    lowest = node.lowest(now)
     digest = bytes.fromhex(node.network) + bytes(28)
     info = (
         field(1, field(1, digest))
@@ -153,7 +158,8 @@ def _checkpoint_messages(checkpoint: int, summary: bytes = b"") -> tuple[bytes, 
 def _stream(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     """Stream checkpoints from the requested one (default: the newest), with progress messages while idle."""
     request = fields(message)
-    next_checkpoint, last_sent = _integer(request.get(1, node.height(now))), now
+    next_checkpoint = _integer(request.get(1, node.height(now)))
+    last_sent = now
     last = _integer(request.get(2, _UNBOUNDED))
     interval = max(_MIN_PROGRESS_INTERVAL_MS, _integer(request.get(7, _PROGRESS_INTERVAL_MS))) / 1000
     if next_checkpoint < node.lowest(now):
@@ -177,7 +183,8 @@ def _execute(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     transactions = [each for each in repeated(message, 1) if isinstance(each, bytes)]
     if not 1 <= len(transactions) <= MAX_TRANSACTIONS:
         return Status(INVALID_ARGUMENT, f"from 1 to {MAX_TRANSACTIONS} transactions")
-    began, height = now, node.height(now)
+    began = now
+    height = node.height(now)
     while wait and node.height(now) == height and now - began < wait:
         now = yield ()
     yield (b"".join(field(1, hashlib.blake2b(each, digest_size=32).digest()) for each in transactions),)

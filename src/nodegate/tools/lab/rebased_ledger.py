@@ -186,8 +186,10 @@ def execute(transaction: Transaction, coins: Mapping[str, Coin]) -> Effects:
     if not transaction.payment:
         before[_MOCK_GAS_COIN.id] = replace(_MOCK_GAS_COIN, owner=transaction.sender)
     gas_coin = transaction.payment[0].id if transaction.payment else _MOCK_GAS_COIN.id
-    work, error = _Execution(transaction, before, gas_coin), None
-    computation, rebate = _COMPUTATION_UNITS * transaction.price, _STORAGE_NANOS * len(before)
+    work = _Execution(transaction, before, gas_coin)
+    error = None
+    computation = _COMPUTATION_UNITS * transaction.price
+    rebate = _STORAGE_NANOS * len(before)
     try:
         work.run()
         if computation + work.storage - rebate > transaction.budget:
@@ -274,7 +276,8 @@ class _Execution:
         if source in (target, self._gas_coin):
             raise Refused("CommandArgumentError { arg_idx: 1, kind: InvalidValueUsage }")
         self.balances[target] += self.balances[source]
-        self.balances[source], self.owners[source] = 0, None
+        self.balances[source] = 0
+        self.owners[source] = None
         self._consumed.add(source)
 
     def _split(self, coin: str, amount: int) -> str:
@@ -283,7 +286,8 @@ class _Execution:
         name = f"{self._transaction.digest}/{len(self.balances)}".encode()
         new = "0x" + hashlib.blake2b(name, digest_size=32).hexdigest()
         self.balances[coin] -= amount
-        self.balances[new], self.owners[new] = amount, ""
+        self.balances[new] = amount
+        self.owners[new] = ""
         return new
 
     def _coin(self, argument: Any) -> str:

@@ -27,7 +27,8 @@ def digest_of(kind: str, raw: bytes) -> str:
 
 def base58(raw: bytes) -> str:
     """Encode in base58, with a 1 for each leading zero byte."""
-    number, text = int.from_bytes(raw), ""
+    number = int.from_bytes(raw)
+    text = ""
     while number:
         number, digit = divmod(number, 58)
         text = _BASE58[digit] + text
@@ -43,7 +44,8 @@ def from_base58(digest: str) -> bytes:
 
 
 def length_prefixed(raw: bytes) -> bytes:
-    length, head = len(raw), b""
+    length = len(raw)
+    head = b""
     while length >= 0x80:
         head += bytes((length & 0x7F | 0x80,))
         length >>= 7
@@ -102,7 +104,9 @@ def decode(raw: bytes) -> Transaction:
     commands = reader.many(_command)
     sender = reader.address()
     payment = reader.many(_ref)
-    payer, price, budget = reader.address(), reader.number(8), reader.number(8)
+    payer = reader.address()
+    price = reader.number(8)
+    budget = reader.number(8)
     if reader.variant("TransactionExpiration", ("None", "Epoch")) == "Epoch":
         reader.number(8)  # a lab's epochs are too long for one to end
     reader.end()
@@ -122,7 +126,8 @@ class Reader:
     """A sequential reader of little-endian BCS and Stardust values."""
 
     def __init__(self, raw: bytes) -> None:
-        self._raw, self._at = raw, 0
+        self._raw = raw
+        self._at = 0
 
     def take(self, length: int) -> bytes:
         found = self._raw[self._at : self._at + length]
@@ -162,7 +167,8 @@ class Reader:
 
 
 def _ref(reader: Reader) -> ObjectRef:
-    object_id, version = reader.address(), reader.number(8)
+    object_id = reader.address()
+    version = reader.number(8)
     return ObjectRef(id=object_id, version=version, digest=base58(reader.take(reader.length())))
 
 

@@ -105,7 +105,8 @@ class Budget:
     def spend(self, terms: Terms, calls: int, now: float) -> Refusal | None:
         """Count these calls, or refuse them without counting. `now` is Unix time."""
         if self._day != (day := int(now // _DAY)):
-            self._day, self.today = day, 0
+            self._day = day
+            self.today = 0
         while self._recent and self._recent[0][0] <= now - 1:
             self._recent.popleft()
         second = sum(count for _, count in self._recent)
@@ -117,7 +118,8 @@ class Budget:
             self._recent.append((now, calls))
             self.today += calls
             return None
-        status, wait = terms.refusal_status, terms.retry_after
+        status = terms.refusal_status
+        wait = terms.retry_after
         return Refusal(reason=over[0], message=over[1], code=-32005, status=status, retry_after=wait)
 
 
@@ -157,7 +159,8 @@ class LabProvider(LoopbackServer):
         return None if self.terms.host in {"", name} else ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
-        body, terms = await request.read(), self.terms
+        body = await request.read()
+        terms = self.terms
         if terms.page is not None:
             return _page(terms.page)
         if refusal := authenticate(terms, request.url.host, request.path, request.headers):
@@ -194,7 +197,8 @@ class LabProvider(LoopbackServer):
 
     async def _check_call(self, call: Call) -> Refusal | None:
         """The reason not to forward this call, or None."""
-        method, max_range = call["method"], self.terms.max_block_range
+        method = call["method"]
+        max_range = self.terms.max_block_range
         if method in self.terms.unsupported:
             message = f"The method {method} does not exist/is not available"
             return Refusal(reason="method", message=message, code=-32601)

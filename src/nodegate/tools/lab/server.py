@@ -143,11 +143,13 @@ class NodeServer:
         """Serialise the response, corrupted as the fault requires."""
         fault = self.fault
         headers = {**self.simulated.headers(), **reply.headers}
-        status, body = reply.status, self.simulated.encode(reply, duration)
+        status = reply.status
+        body = self.simulated.encode(reply, duration)
         if fault is not None and fault.name is FaultName.ERROR:
             # The header distinguishes an injected fault from a bug in the lab.
             headers["X-Lab-Fault"] = "error"
-            status, body = fault.status, b'{"error":"simulated fault"}'
+            status = fault.status
+            body = b'{"error":"simulated fault"}'
         elif fault is not None and fault.name is FaultName.GARBAGE:
             body = GARBAGE
             if fault.layer == "wire":

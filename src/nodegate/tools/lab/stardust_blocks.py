@@ -43,7 +43,8 @@ class Block:
     def encode(self) -> bytes:
         payload = b""
         if self.payload is not None:
-            tag, data = self.payload.tag, self.payload.data
+            tag = self.payload.tag
+            data = self.payload.data
             payload = struct.pack("<IB", _TAGGED_DATA, len(tag)) + tag + struct.pack("<I", len(data)) + data
         head = struct.pack("<BB", PROTOCOL, len(self.parents)) + b"".join(self.parents)
         return head + struct.pack("<I", len(payload)) + payload + struct.pack("<Q", self.nonce)
@@ -76,7 +77,8 @@ def from_document(document: object) -> Block:
     if not isinstance(document, Mapping):
         raise Malformed("the block is not an object")
     _check_protocol(document.get("protocolVersion"))
-    parents, payload = document.get("parents") or (), document.get("payload")
+    parents = document.get("parents") or ()
+    payload = document.get("payload")
     if not isinstance(parents, list | tuple) or not (payload is None or isinstance(payload, Mapping)):
         raise Malformed("parents or payload have the wrong type")
     if payload is not None:
@@ -99,7 +101,8 @@ def _payload(reader: Reader) -> TaggedData:
 
 
 def _validate(block: Block) -> Block:
-    parents, tag = block.parents, block.payload.tag if block.payload is not None else b""
+    parents = block.parents
+    tag = block.payload.tag if block.payload is not None else b""
     rules: Mapping[str, Callable[[], bool]] = {
         f"a parent's id does not have {_ID_BYTES} bytes": lambda: all(
             len(each) == _ID_BYTES for each in parents

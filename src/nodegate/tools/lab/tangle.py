@@ -174,7 +174,8 @@ class Tangle(Chain):
         """The tail's whole bundle in order, or an empty list when it is not complete or does not add up."""
         found = [tail]
         while found[-1].current_index < tail.last_index:
-            tx, index = self._transactions.get(found[-1].trunk), found[-1].current_index + 1
+            tx = self._transactions.get(found[-1].trunk)
+            index = found[-1].current_index + 1
             if tx is None or (tx.bundle, tx.current_index) != (tail.bundle, index):
                 return []
             found.append(tx)
@@ -244,7 +245,8 @@ class Tangle(Chain):
                     del self._by_field[key]
 
     def __repr__(self) -> str:
-        newest, transactions = max(self._milestones), len(self._transactions)
+        newest = max(self._milestones)
+        transactions = len(self._transactions)
         return f"<Tangle milestone={newest} transactions={transactions} tips={len(self.tips)}>"
 
 

@@ -56,7 +56,9 @@ def serve_websocket(
 
 class _Session:
     def __init__(self, node: NodeServer, socket: web.WebSocketResponse, target: str) -> None:
-        self._node, self._socket, self._target = node, socket, target
+        self._node = node
+        self._socket = socket
+        self._target = target
         self._topics: dict[str, Topic] = {}
 
     async def run(self) -> None:
@@ -105,7 +107,8 @@ class _Session:
 
     async def _publish(self) -> None:
         """Announce each new block. All WebSockets poll at the same instants, so clients are notified together."""
-        node, loop = self._node, asyncio.get_running_loop()
+        node = self._node
+        loop = asyncio.get_running_loop()
         assert isinstance(node.simulated, EvmNode)
         known = node.simulated.height(node.now())
         while True:

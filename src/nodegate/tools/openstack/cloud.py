@@ -51,7 +51,8 @@ def connect(cloud: str | None, environ: Mapping[str, str] = os.environ) -> Conne
 def log_in(connection: Connection) -> None:
     """Get a token and check that the region exists. Raises openstacksdk's errors, or NotFound."""
     connection.session.get_token()
-    wanted, auth = connection.config.get_region_name(), connection.session.auth
+    wanted = connection.config.get_region_name()
+    auth = connection.session.auth
     if not wanted or auth is None or not hasattr(auth, "get_access"):
         return
     catalog = auth.get_access(connection.session).service_catalog.get_endpoints_data() or {}

@@ -48,7 +48,8 @@ def parse_machine(xml: str, name: str, network: str, bridges: Mapping[str, str |
     """Parse a domain's XML, keeping its interfaces on `network` (a network or bridge name). `bridges` maps networks to
     their bridges. The disk size is left unset. Raises Malformed."""
     domain = _parse(xml, name)
-    cpus, kind = domain.find("vcpu"), domain.find("os/type")
+    cpus = domain.find("vcpu")
+    kind = domain.find("os/type")
     macs = [
         str(mac.get("address")).lower()
         for interface in domain.iterfind("devices/interface")

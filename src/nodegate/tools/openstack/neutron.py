@@ -145,7 +145,8 @@ def _router(router: Any, interfaces: Iterable[str]) -> Iterator[Resource]:
 
 def _port(port: Any) -> Iterator[Resource]:
     """Yield a port, or a router interface; skip Neutron's other internal ports."""
-    owner, fixed = port.device_owner or "", port.fixed_ips or ()
+    owner = port.device_owner or ""
+    fixed = port.fixed_ips or ()
     uses = _keys(Kind.SUBNET, [each["subnet_id"] for each in fixed])
     name = port.name or ", ".join(each["ip_address"] for each in fixed)
     if owner in INTERFACE_OWNERS:

@@ -82,7 +82,8 @@ def purge(
                 ):
                     for result in found:
                         note(result)
-            before, left = left, {key for key in left if results[key].outcome is Deletion.STAYED}
+            before = left
+            left = {key for key in left if results[key].outcome is Deletion.STAYED}
             if stop() or left == before:
                 break
     return tuple(results[each.key] for each in plan.to_delete)
@@ -90,7 +91,8 @@ def purge(
 
 def _cascades(plan: PurgePlan) -> dict[Key, list[Resource]]:
     """Resources that are deleted along with their parent, by parent."""
-    planned, cascaded = {each.key for each in plan.to_delete}, dict[Key, list[Resource]]()
+    planned = {each.key for each in plan.to_delete}
+    cascaded = dict[Key, list[Resource]]()
     for each in plan.to_delete:
         if each.cascades and each.part_of in planned and each.part_of is not None:
             cascaded.setdefault(each.part_of, []).append(each)

@@ -187,10 +187,12 @@ def _layout(panels: Sequence[Panel]) -> list[dict[str, Any]]:
     for number, panel in enumerate(panels, start=1):
         height = _HEIGHT // 2 if panel.kind == "stat" else _HEIGHT
         if x + panel.width > _WIDTH:
-            x, y = 0, y + row
+            x = 0
+            y = y + row
             row = 0
         placed.append(_panel(number, panel) | {"gridPos": {"x": x, "y": y, "w": panel.width, "h": height}})
-        x, row = x + panel.width, max(row, height)
+        x = x + panel.width
+        row = max(row, height)
     return placed
 
 

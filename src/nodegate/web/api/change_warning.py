@@ -24,7 +24,8 @@ class ChangeWarning:
     """Adds the result of `warning`, if there is one, to the response of each successful change of shared state."""
 
     def __init__(self, app: ASGIApp, *, warning: Callable[[], str | None]) -> None:
-        self._app, self._warning = app, warning
+        self._app = app
+        self._warning = warning
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def sending(message: Message) -> None:

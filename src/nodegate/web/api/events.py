@@ -128,7 +128,8 @@ async def test_channels(context: Context, new: NewTest) -> TestsDocument:
 async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
     """Alerts whose rule and subject match the patterns are not sent until then. They stay listed."""
     row = await context.alerting.silence(new.rule, new.subject, new.seconds, new.reason)
-    text, reason = f"alerts {row.rule} of {row.subject} are silenced until {row.until}", new.reason or None
+    text = f"alerts {row.rule} of {row.subject} are silenced until {row.until}"
+    reason = new.reason or None
     log_intent(text, reason=reason)
     context.audit(Kind.SILENCE, f"silence/{row.id}", text, reason=reason, new=row.model_dump())
     return row
@@ -139,6 +140,7 @@ async def add_silence(context: Context, new: NewSilence) -> SilenceRow:
 )
 async def end_silence(context: Context, id: int) -> None:
     """Alerts are sent again."""
-    row, text = await context.alerting.unsilence(id), f"silence {id} was ended"
+    row = await context.alerting.unsilence(id)
+    text = f"silence {id} was ended"
     log_intent(text)
     context.audit(Kind.SILENCE, f"silence/{id}", text, old=row and row.model_dump())

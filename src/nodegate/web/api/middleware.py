@@ -46,7 +46,8 @@ class AdminMiddleware:
         mounts: Mapping[str, ASGIApp] | None = None,
         proxies: Sequence[str] = (),
     ) -> None:
-        self._app, self._proxies = app, proxies
+        self._app = app
+        self._proxies = proxies
         self._role_of = role_of
         self._listener = _host_of(admin)
         self._mounts = dict(mounts or {})
@@ -61,7 +62,8 @@ class AdminMiddleware:
             await (mount if mount is not None and known else _refuse_websocket)(scope, receive, send)
             return
 
-        headers, send = Headers(scope=scope), with_headers(send, SECURITY_HEADERS)
+        headers = Headers(scope=scope)
+        send = with_headers(send, SECURITY_HEADERS)
         if mount is not None and self._is_own_host(headers.get("host", "")):
             await mount(scope, receive, send)
             return
@@ -160,7 +162,8 @@ def _is_json(content_type: str) -> bool:
 async def buffer_body(receive: Receive, limit: int) -> Receive | None:
     """Buffer the body and return a `receive` that replays it once, then passes on later messages (the disconnect).
     Returns None as soon as the body exceeds `limit` bytes; respond with `body_too_large` then."""
-    body, more = bytearray(), True
+    body = bytearray()
+    more = True
     while more:
         message = await receive()
         body += message.get("body", b"")

@@ -157,7 +157,8 @@ async def put_policy(context: GatewayContext, kind: str, document: Document | No
 
 
 def _row(found: ActivePolicy) -> PolicyRow:
-    policy, own = found.loaded.policy, found.operator
+    policy = found.loaded.policy
+    own = found.operator
     opened = sum(is_open(policy, name) for name in policy.methods)
     return PolicyRow(
         kind=found.kind,
@@ -194,7 +195,8 @@ async def preview(context: GatewayContext, kind: str, text: str, file: str = "do
 
 def _preview(directory: Path, active: ActivePolicy, loaded: LoadedPolicy) -> PolicyPreview:
     before = active.loaded.policy
-    after, warnings = loaded.policy, require_valid(loaded)
+    after = loaded.policy
+    warnings = require_valid(loaded)
     try:
         lines = [line for line in newest(directory, size=REPLAY_BYTES) if line.kind == after.kind][::-1]
     except Unavailable:

@@ -93,7 +93,8 @@ class DashboardAuth:
 
     async def _own_response(self, request: Request, nonce: str) -> Response | None:
         """The response if the request ends here, None if a page handles it."""
-        path, method = request.scope["path"], request.method
+        path = request.scope["path"]
+        method = request.method
         forms = {LOGIN: self._log_in, f"{PREFIX}/logout": self._log_out}
         if method == "POST" and path in forms:
             if not same_origin(request.headers):

@@ -55,10 +55,12 @@ def points_between(since: Instant, until: Instant, limit: int = POINTS) -> int:
 def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: bool = False) -> None:
     """Draw a chart of the last hour; values are multiplied by `unit`. Only several lines have a legend. A node's chart
     need not start at zero."""
-    plot, zone = Plot(f"{title}, last hour"), frame.zone
+    plot = Plot(f"{title}, last hour")
+    zone = frame.zone
 
     def show(data: LiveData) -> None:
-        since, options = window(data.snapshot.started_at, data.at), _options()
+        since = window(data.snapshot.started_at, data.at)
+        options = _options()
         found = lines(since)
         if of_node:
             options["yAxis"] |= {"min": None, "scale": True}
@@ -79,7 +81,8 @@ def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
     plot = Plot(f"{label} per day")
 
     def draw(first: date, last: date, values: Mapping[date, int]) -> None:
-        days, options = [first + timedelta(number) for number in range((last - first).days + 1)], _options()
+        days = [first + timedelta(number) for number in range((last - first).days + 1)]
+        options = _options()
         options["xAxis"] |= {"type": "category", "data": [day.isoformat() for day in days]}
         options["xAxis"]["axisLabel"]["alignMinLabel"] = "left"  # a centred date would be cut off
         options["yAxis"]["minInterval"] = 1
@@ -98,14 +101,16 @@ def sparkline(frame: Frame, name: str, label: str) -> None:
     svg = ui.element("svg").classes("trend")
     svg.props(f'viewBox="0 0 80 20" preserveAspectRatio="none" role="img" aria-label="{label}, last hour"')
     with svg:
-        area, line = ui.element("path").classes("area"), ui.element("path")
+        area = ui.element("path").classes("area")
+        line = ui.element("path")
 
     def show(data: LiveData) -> None:
         since = window(data.snapshot.started_at, data.at)
         points = frame.context.history.series(name, since=since, points=points_between(since, data.at, 60))
         # From the first point to the last, so that all sparklines have the same width.
         path = spark(points, points[0].at, points[-1].at, from_zero=True) if points else ""
-        line.props["d"], area.props["d"] = path, path and f"{path}V{HEIGHT}H0Z"
+        line.props["d"] = path
+        area.props["d"] = path and f"{path}V{HEIGHT}H0Z"
 
     frame.on_update(show, every=UPDATES_PER_REDRAW)
 

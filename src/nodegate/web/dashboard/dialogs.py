@@ -27,7 +27,8 @@ INTENTS = {
 }
 
 
-WEIGHTS, TIERS = range(257), range(1, 10)
+WEIGHTS = range(257)
+TIERS = range(1, 10)
 BAN_MINUTES = range(1, 60 * 24 * 24 + 1)
 """Allowed ban durations: HAProxy's tables keep no entry longer."""
 SILENCE_DURATIONS = {

@@ -54,7 +54,8 @@ class Files:
         """Fetch from `app` independently of the browser, whose disconnect would otherwise cache a truncated file."""
         async with _client(self._app) as client:
             found = await client.get(quote(path), headers={"Accept-Encoding": "identity"})
-        headers, content = {**found.headers}, found.content
+        headers = {**found.headers}
+        content = found.content
         headers.pop("content-length", None)
         if found.status_code == 200:
             headers |= {"cache-control": ASSET_CACHE_CONTROL, "vary": "Accept-Encoding"}

@@ -90,7 +90,8 @@ class Frame:
     """One open page of one session. `zone` formats all its times."""
 
     def __init__(self, hub: Hub, client: Client, session: Session) -> None:
-        self.hub, self.context = hub, hub.context
+        self.hub = hub
+        self.context = hub.context
         self.client = client
         self.session = session.id
         self.role = session.role

@@ -126,7 +126,8 @@ class Grid:
         act: Callable[[Any], RowAction | None] | None = None,
         empty: str = "No entries.",
     ) -> None:
-        self._zone, self._key = frame.zone, key
+        self._zone = frame.zone
+        self._key = key
         self._act = act if frame.may_write else None
         self._columns = {column.name: column for column in columns}
         self._noun = noun
@@ -197,7 +198,8 @@ class Grid:
             return box.props("type=datetime-local outlined dense stack-label debounce=500")
 
         with self.tools:
-            since, until = field("from", "From"), field("to", "To")
+            since = field("from", "From")
+            until = field("to", "To")
 
         def chosen() -> tuple[Instant | None, Instant | None]:
             last = zone.minute(until.value)
@@ -272,7 +274,8 @@ class Grid:
         self._table.update()
 
     def _filtered(self, event: events.ValueChangeEventArguments[str | None]) -> None:
-        self._filter, self._page = str(event.value or "").strip().casefold(), 0
+        self._filter = str(event.value or "").strip().casefold()
+        self._page = 0
         self._set_url_param(self._name, str(event.value or "").strip())
         self.refresh()
 
@@ -281,7 +284,8 @@ class Grid:
         if column is None or column.key is None:
             return
         descending = self._sort == (column.name, False)
-        self._sort, self._page = (column.name, descending), 0
+        self._sort = (column.name, descending)
+        self._page = 0
         self._set_url_param(
             f"{self._name}-sort",
             "" if self._sort == self._default_sort else f"{'-' * descending}{column.name}",

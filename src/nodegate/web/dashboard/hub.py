@@ -95,7 +95,9 @@ class Hub:
     the clock for sessions, in seconds."""
 
     def __init__(self, context: GatewayContext, sessions: Sessions, now: Callable[[], float]) -> None:
-        self.context, self.sessions, self.now = context, sessions, now
+        self.context = context
+        self.sessions = sessions
+        self.now = now
         self._pages: dict[str, _Page] = {}
         self._has_pages = asyncio.Event()
         self._data: LiveData | None = None
@@ -123,7 +125,8 @@ class Hub:
 
     async def refresh(self, *, whole: bool = False) -> LiveData:
         """Read the state again. `whole` includes the rarely read parts, which an action may have changed."""
-        context, before = self.context, self._data
+        context = self.context
+        before = self._data
         snapshot = context.snapshot()
         self._number += 1
         fresh: dict[str, Any] = {
@@ -156,7 +159,8 @@ class Hub:
                 found = await _read(context.registrations.listed())
                 infrequent["registrations"], infrequent["registrations_error"] = found
         # Refreshes overlap. Each part comes from the one that started last, because it may follow an action.
-        latest, number = self._data, fresh["number"]
+        latest = self._data
+        number = fresh["number"]
         if latest is None:
             latest = before
         elif latest.number > number:

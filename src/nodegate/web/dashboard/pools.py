@@ -77,7 +77,8 @@ def pool_text(pool: PoolRow, hits: float | None) -> str:
 
 class _PoolCard:
     def __init__(self, frame: Frame, name: str) -> None:
-        self._zone, page = frame.zone, subject_page(f"pool/{name}")
+        self._zone = frame.zone
+        page = subject_page(f"pool/{name}")
         with ui.element("section").classes("card pool") as box:
             box.props["aria-label"] = f"Pool {name}"
             with ui.element("div").classes("card-head"):

@@ -74,7 +74,8 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
 
 async def _preload(hub: Hub, files: ASGIApp, prefix: str) -> None:
     """Build the first pages in advance, with a temporary session."""
-    sessions, now = hub.sessions, hub.now()
+    sessions = hub.sessions
+    now = hub.now()
     viewer = sessions.begin(Role.VIEWER, INTERNAL_PROOF, now)
     try:
         await preload(files, [f"{prefix}{path}" for path in PRELOADED_PAGES], viewer)

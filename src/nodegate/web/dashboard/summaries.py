@@ -27,11 +27,13 @@ share of reads that may be hedged, because those count as errors of the slow nod
 
 def with_traffic(rows: Sequence[dict[str, Any]], traffic: Mapping[str, Traffic]) -> dict[str, dict[str, Any]]:
     """The rows by id, each with its recent `error_rate` and its `share` of the pool's requests; None without requests."""
-    idle, totals = Traffic(0, 0), Counter[str]()
+    idle = Traffic(0, 0)
+    totals = Counter[str]()
     for row in rows:
         totals[row["pool"]] += traffic.get(row["id"], idle).requests
     for row in rows:
-        (requests, errors), total = traffic.get(row["id"], idle), totals[row["pool"]]
+        (requests, errors) = traffic.get(row["id"], idle)
+        total = totals[row["pool"]]
         row["error_rate"] = errors / requests if requests else None
         row["share"] = requests / total if total else None
     return {row["id"]: row for row in rows}

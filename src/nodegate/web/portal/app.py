@@ -45,8 +45,12 @@ SESSION_COOKIE = "nodegate_owner"
 
 class Portal:
     def __init__(self, parts: PortalParts, registrar: Registrar, owners: Owners) -> None:
-        self._parts, self._context, self._registrar, self._owners = parts, parts.context, registrar, owners
-        self._settings, self._pages = parts.context.settings.portal, parts.pages
+        self._parts = parts
+        self._context = parts.context
+        self._registrar = registrar
+        self._owners = owners
+        self._settings = parts.context.settings.portal
+        self._pages = parts.pages
 
     def app(self) -> ASGIApp:
         link = "/{purpose:str}/{token:str}"
@@ -129,7 +133,8 @@ class Portal:
             session = self._owners.session(registration)
             note = "?done=confirmed" if registration.state in OPEN else ""
         else:
-            session, note = await self._owners.open(text), ""
+            session = await self._owners.open(text)
+            note = ""
         response = RedirectResponse(f"{self._pages.base}/mine{note}", 303)
         self._pages.set_cookie(response, SESSION_COOKIE, session, life=self._settings.session_life)
         return response
@@ -167,7 +172,8 @@ class Portal:
             found = await self._owners.owned(session)
         except Refused as error:
             return self._pages.form(request, "link", 403, note=str(error))
-        now, snapshot = self._context.clock.now(), self._context.snapshot()
+        now = self._context.clock.now()
+        snapshot = self._context.snapshot()
         shown = [one for one in found if one.state is not State.UNCONFIRMED]
         nodes = [owned_node(one, snapshot, now, self._settings) for one in shown]
         note = _NOTES.get(request.query_params.get("done", ""), "")

@@ -66,7 +66,8 @@ MAX_LABEL_CHARS = 40
 def badge(label: str, status: str) -> str:
     """An SVG with label and status; an unknown status is grey. It has no script, style or link."""
     name = label if len(label) <= MAX_LABEL_CHARS else f"{label[: MAX_LABEL_CHARS - 1]}…"
-    left, right = _CHAR_WIDTH_PX * len(name) + 14, _CHAR_WIDTH_PX * len(status) + 14
+    left = _CHAR_WIDTH_PX * len(name) + 14
+    right = _CHAR_WIDTH_PX * len(status) + 14
     colour = _COLOURS.get(status, _COLOURS["unknown"])
     title = escape(f"{name}: {status}", {'"': "&quot;"})
     text = 'font-family="Verdana,DejaVu Sans,sans-serif" font-size="11" fill="#fff" text-anchor="middle"'

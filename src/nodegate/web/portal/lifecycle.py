@@ -31,7 +31,8 @@ def next_state(
     registration: Registration, current: NodeState, now: Instant, elapsed: Seconds, settings: PortalSettings
 ) -> tuple[Registration, Mail | None]:
     """The next state of an active registration, `elapsed` after the last check, and the mail to send for it."""
-    node, health = current.node, current.verdict
+    node = current.node
+    health = current.verdict
     if node is None or node.intent is Intent.REMOVE:
         reason = registration.reason or "removed by the operator"
         return _removed(registration, now, reason, "The operator of this fleet removed it.")
@@ -55,7 +56,8 @@ def _next_state_down(
     removed while the whole fleet is down, or until `tell_after` has passed since the notification."""
     out_since = min(now, registration.out_since or now)
     down = replace(registration, out_since=out_since)
-    downtime, remove_after = now - out_since, settings.remove_after
+    downtime = now - out_since
+    remove_after = settings.remove_after
     tell_after = min(settings.tell_after, remove_after or settings.tell_after)
     if down.told_at is None:
         if downtime < tell_after:

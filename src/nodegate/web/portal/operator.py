@@ -31,8 +31,10 @@ class Operator:
     """Lists, approves, rejects and bans registrations; implements the `Registrations` protocol of the admin API."""
 
     def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
-        self._context, self._store = parts.context, parts.store
-        self._clock, self._registrar = parts.context.clock, registrar
+        self._context = parts.context
+        self._store = parts.store
+        self._clock = parts.context.clock
+        self._registrar = registrar
 
     async def listed(self, state: str | None = None) -> RegistrationsDocument:
         states = tuple(State) if state is None else (_state(state),)
@@ -45,7 +47,8 @@ class Operator:
     async def approve(self, registration_id: str) -> RegistrationRow:
 
         def work(db: sqlite3.Connection) -> tuple[Registration, bool]:
-            current, states = queries.get(db, registration_id), (State.WAITING, State.APPROVED)
+            current = queries.get(db, registration_id)
+            states = (State.WAITING, State.APPROVED)
             approved = queries.change(db, registration_id, states, state=State.APPROVED, reason="")
             if approved is None:
                 raise Conflict(
@@ -71,7 +74,8 @@ class Operator:
         return RegistrationBansDocument(bans=await self._store.transact(queries.bans))
 
     async def ban(self, subject: str, reason: str) -> RegistrationsEnded:
-        normalised, now = checked_subject(subject), self._clock.now()
+        normalised = checked_subject(subject)
+        now = self._clock.now()
         ban, registrations = await self._store.transact(
             lambda db: (queries.save_ban(db, normalised, reason, now), queries.listed(db, NOT_ENDED))
         )

@@ -32,7 +32,9 @@ class MailOutbox(Outbox[Mail]):
 
     def __init__(self, parts: PortalParts) -> None:
         super().__init__("the registration page's mail", parts.context.clock)
-        self._parts, self._context, self._store = parts, parts.context, parts.store
+        self._parts = parts
+        self._context = parts.context
+        self._store = parts.store
         self._sent: list[tuple[Mail, Instant]] = []  # sent, but not recorded yet
 
     async def run(self) -> None:
@@ -91,9 +93,11 @@ class MailOutbox(Outbox[Mail]):
 
     def render(self, mail: Mail, registration: Registration | None) -> EmailMessage:
         """Render the mail, with a new link if its template has one. The template's first line is the subject."""
-        settings, portal = self._context.settings, self._context.settings.portal
+        settings = self._context.settings
+        portal = self._context.settings.portal
         purpose = Purpose.CONFIRM if mail.kind is MailKind.CONFIRM else Purpose.OWNER
-        nonce, life = secrets.token_urlsafe(12), Seconds(portal.link_life)
+        nonce = secrets.token_urlsafe(12)
+        life = Seconds(portal.link_life)
         token = self._parts.signer.sign(purpose, mail.registration, nonce, now=self._clock.now(), life=life)
         link = f"{portal.public_url}/{purpose.value}/{token}"
         text = self._parts.pages.mail(mail.kind, registration=registration, link=link, detail=mail.detail)

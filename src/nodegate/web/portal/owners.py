@@ -30,8 +30,12 @@ class Owners:
     """Opens sessions by link, and pauses, resumes and removes nodes. All methods may raise Unavailable."""
 
     def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
-        self._parts, self._context, self._store, self._nodes = parts, parts.context, parts.store, parts.nodes
-        self._clock, self._registrar = parts.context.clock, registrar
+        self._parts = parts
+        self._context = parts.context
+        self._store = parts.store
+        self._nodes = parts.nodes
+        self._clock = parts.context.clock
+        self._registrar = registrar
 
     async def open(self, text: str) -> str:
         """Redeem an owner's link; return the session token. Raises as `Registrar.read_link`."""

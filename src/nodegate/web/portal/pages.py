@@ -71,7 +71,8 @@ class Pages:
     Against CSRF, a form carries a signed copy of the browser's cookie (double submit) and must come from this site."""
 
     def __init__(self, settings: PortalSettings, signer: Signer, clock: Clock) -> None:
-        self._signer, self._clock = signer, clock
+        self._signer = signer
+        self._clock = clock
         public_url = settings.public_url or ""
         self.base = urlsplit(public_url).path.rstrip("/")
         self.headers = dict(HEADERS)
@@ -186,12 +187,14 @@ class Pages:
 
     def _refused(self, request: Request, error: Refused) -> Response:
         """An error page; for an invalid link it offers a new one."""
-        text, path = sentence(str(error)), request.path_params
+        text = sentence(str(error))
+        path = request.path_params
         expired = isinstance(error, LinkExpired)
         if not expired and ("token" not in path or request.method != "GET"):
             return self._message("That did not work", text, 403)
         action = f"{self.base}/{path['purpose']}/{path['token']}/renew" if expired else ""
-        heading, status = "This link does not work any more", 410 if expired else 403
+        heading = "This link does not work any more"
+        status = 410 if expired else 403
         return self.form(request, "expired_link", status, heading=heading, text=text, action=action)
 
     async def not_found(self, request: Request, error: HTTPException) -> Response:

@@ -155,7 +155,8 @@ def matches(subject: str, registration: Registration) -> bool:
     """True if the ban covers the registration's owner, the owner's mail domain, or its address."""
     if "@" in subject:
         return subject in {registration.mailbox, f"@{registration.mail_domain}"}
-    network, ip = ip_network(subject), ip_address(registration.address)
+    network = ip_network(subject)
+    ip = ip_address(registration.address)
     return network.version == ip.version and ip in network
 
 

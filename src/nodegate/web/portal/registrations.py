@@ -36,8 +36,12 @@ class Registrar:
 
     def __init__(self, parts: PortalParts, wake_outbox: Callable[[], None]) -> None:
         """`wake_outbox` sends new mails at once."""
-        self._parts, self._context, self._store, self._nodes = parts, parts.context, parts.store, parts.nodes
-        self._clock, self._settings = parts.context.clock, parts.context.settings.portal
+        self._parts = parts
+        self._context = parts.context
+        self._store = parts.store
+        self._nodes = parts.nodes
+        self._clock = parts.context.clock
+        self._settings = parts.context.settings.portal
         self.kinds = kinds_of(parts.context.settings)
         self.wake_outbox = wake_outbox
 
@@ -182,10 +186,13 @@ class Registrar:
         operator's decision about the node, which then needs approval to return."""
         if registration.state not in NOT_ENDED:
             return None
-        now, by_owner = self._clock.now(), state is State.LEFT
-        kind, detail = MailKind.REJECTED, reason
+        now = self._clock.now()
+        by_owner = state is State.LEFT
+        kind = MailKind.REJECTED
+        detail = reason
         if by_owner:
-            kind, detail = MailKind.REMOVED, "You removed it yourself."
+            kind = MailKind.REMOVED
+            detail = "You removed it yourself."
         await self._nodes.remove(registration.node_id, by_owner=by_owner)
 
         def work(db: sqlite3.Connection) -> Registration | None:
@@ -214,7 +221,8 @@ class Registrar:
             email = checked_mailbox(email.strip())
         except ValueError as error:
             raise FormErrors({"email": sentence(str(error))}) from error
-        now, limit = self._clock.now(), 3 * self._settings.client_checks
+        now = self._clock.now()
+        limit = 3 * self._settings.client_checks
         await self._limit("You have requested too many links", f"links {limit_key_of(client)}", limit)
 
         def work(db: sqlite3.Connection) -> None:

@@ -34,8 +34,12 @@ PRUNE_INTERVAL = Seconds(3600.0)
 
 class Watch:
     def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
-        self._parts, self._context, self._store, self._nodes = parts, parts.context, parts.store, parts.nodes
-        self._clock, self._settings = parts.context.clock, parts.context.settings.portal
+        self._parts = parts
+        self._context = parts.context
+        self._store = parts.store
+        self._nodes = parts.nodes
+        self._clock = parts.context.clock
+        self._settings = parts.context.settings.portal
         self._registrar = registrar
         self._last: Instant | None = None
         self._pruned: Instant | None = None

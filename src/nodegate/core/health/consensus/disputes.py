@@ -133,7 +133,8 @@ class Disputes:
             by_key.setdefault((result.node_id, result.check), []).append(result)
         disputes = {}
         for key in {**self.open, **by_key}:
-            name, old = key[0], self.open.get(key)
+            name = key[0]
+            old = self.open.get(key)
             if (
                 dispute := _continued(old, by_key.get(key, ()), progress.heads.get(name, 0), now)
             ) is not None:
@@ -167,7 +168,8 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
     if not failures:
         return None
     decided = {height: each for height, each in failures.items() if each.decided}
-    candidates, expected = decided or failures, {each.height: each.expected for each in results}
+    candidates = decided or failures
+    expected = {each.height: each.expected for each in results}
     height = old.height if old is not None and old.height in candidates else min(candidates)
     fresh = Dispute(
         mismatch=candidates[height],

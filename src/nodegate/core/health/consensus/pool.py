@@ -63,7 +63,8 @@ def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidat
     Drained nodes are not, which lets an operator overrule a wrong majority."""
     found = []
     for node in nodes:
-        health, observation = facts.judgement.verdicts[node.id], facts.observations.get(node.id)
+        health = facts.judgement.verdicts[node.id]
+        observation = facts.observations.get(node.id)
         if node.intent is not Intent.SERVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
             continue
         reading = None if observation is None else observation.outcome
@@ -144,7 +145,8 @@ class PoolState:
         """The round to run now; None if none is due."""
         if now - self.round_at < MIN_ROUND_INTERVAL:
             return None
-        disputed, pending = {name for name, _ in self.disputes.open}, self.disputes.pending
+        disputed = {name for name, _ in self.disputes.open}
+        pending = self.disputes.pending
         heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
         conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
         if pending:  # all rechecks keep their distance, since a round without a tie-breaker decides nothing
@@ -157,7 +159,8 @@ class PoolState:
         if not is_due or not (members := self.schedule.choose(candidates, suspects, now)):
             return None
         ordered = sorted(each.height for each in members)
-        head, low = ordered[(len(ordered) - 1) // 2], ordered[0]
+        head = ordered[(len(ordered) - 1) // 2]
+        low = ordered[0]
         depth = max(0, low - finality_depth)
         forks = [
             each for (_, check), each in self.disputes.open.items() if check is Check.FORK and not each.ejects

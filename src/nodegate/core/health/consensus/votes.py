@@ -72,10 +72,8 @@ def compare_blocks(
     for height, hashes in _by_height(reports).items():
         if len(hashes) < min(2, len(reports)):
             continue
-        shown, block = (
-            {name: short_hash(each) for name, each in hashes.items()},
-            f"{unit} {format_number(height)}",
-        )
+        shown = {name: short_hash(each) for name, each in hashes.items()}
+        block = f"{unit} {format_number(height)}"
         for name, own in hashes.items():
             mismatch = None
             if own != agreed.get(height):
@@ -133,7 +131,8 @@ def compare_finality(
         # Of two nodes either may be wrong, so each is compared with the other.
         decided = len(ordered) > 2
         other = ordered[len(ordered) // 2] if decided else ordered[-1 if name == ordered[0] else 0]
-        pool, (near, far) = heights[other], sorted((depths[name], depths[other]))
+        pool = heights[other]
+        (near, far) = sorted((depths[name], depths[other]))
         if far <= FINALITY_FACTOR * near + FINALITY_SLACK_BLOCKS:
             yield Result(name, Check.FINALITY, 0)
             continue

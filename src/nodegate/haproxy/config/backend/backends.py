@@ -56,15 +56,18 @@ def pool_ca_bundle(settings: Settings, pool: str, paths: Paths) -> CaBundle | No
 
 
 def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
-    pool, policy, traffic = gateway.pool(name), gateway.guarded.of(name), gateway.traffic_of(name)
-    options, guarded, named = gateway.settings.gateway, gateway.guarded, name in gateway.named
-    ca, header = pool_ca_bundle(gateway.settings, name, gateway.paths), options.node_header
+    pool = gateway.pool(name)
+    policy = gateway.guarded.of(name)
+    traffic = gateway.traffic_of(name)
+    options = gateway.settings.gateway
+    guarded = gateway.guarded
+    named = name in gateway.named
+    ca = pool_ca_bundle(gateway.settings, name, gateway.paths)
+    header = options.node_header
     shown = alias_sample(name) if options.node_alias else gateway.node if named else "srv_name"
     lane_config = guarded.lanes(name).get(lane)
-    sticky, once = (
-        has_affinity(gateway.settings.pool(name), traffic),
-        lane_config is not None and lane_config.once,
-    )
+    sticky = has_affinity(gateway.settings.pool(name), traffic)
+    once = lane_config is not None and lane_config.once
     repeatable = _retry_conditions(name, traffic) if policy is None else rules.retry_conditions(lane)
     resends = _resends_transactions(lane_config, traffic)
     if resends:
@@ -159,7 +162,8 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
     """The load balancing algorithm. Servers change at run time, so any hash must be consistent."""
     if affinity:
         client_network = gateway.client_network if gateway.policies else gateway.client
-        lane_config, guarded = gateway.guarded.lanes(name).get(lane), gateway.guarded.of(name) is not None
+        lane_config = gateway.guarded.lanes(name).get(lane)
+        guarded = gateway.guarded.of(name) is not None
         return affinity_lines(client_network, name, lane, lane_config, guarded=guarded)
     balance = gateway.pool(name).balance
     return (

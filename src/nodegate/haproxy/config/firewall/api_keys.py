@@ -38,7 +38,8 @@ def _for_pool(sample: str, converter: str) -> str:
 def moving_lines() -> Iterator[Words]:
     """Move a key from the Authorization header or the URL to X-Api-Key, the only place that the relay and the cache know."""
     has_authorization = cond("req.hdr(authorization)", "-m", "found")
-    in_header, in_url = if_found(Var.AUTHORIZATION_KEY), if_found(Var.URL_KEY)
+    in_header = if_found(Var.AUTHORIZATION_KEY)
+    in_url = if_found(Var.URL_KEY)
     yield set_var(Var.AUTHORIZATION_KEY, _for_pool("req.hdrs", "authorization_key"), *has_authorization)
     yield words("http-request", "del-header", "Authorization", "if", *in_header)
     yield words("http-request", "set-header", HEADER, f"%[var({Var.AUTHORIZATION_KEY})]", "if", *in_header)

@@ -34,7 +34,8 @@ from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, SOURCE
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
 from nodegate.haproxy.contract.variables import Var
 
-BACKEND, FILL_BACKEND = "answered", "cache_fill"
+BACKEND = "answered"
+FILL_BACKEND = "cache_fill"
 
 MAX_FILLS = 64
 """Concurrent requests on the fill route, each of which may hold 8 MiB. Further large responses are not cached."""
@@ -176,7 +177,9 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     """A lane's rules for caching a node's response. `sticky`: the pool has sticky sessions."""
     if not gateway.guarded.is_cached(pool, lane):
         return ()
-    cacheable, first, good = if_found(Var.CACHE), if_state("first"), cond("status", 200)
+    cacheable = if_found(Var.CACHE)
+    first = if_state("first")
+    good = cond("status", 200)
     return (
         _track_leader(),
         # If the leader is queued, a waiter with a better place in the queue replaces it.

@@ -102,10 +102,8 @@ def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     otherwise lock everyone else out."""
     if not gateway.policies:
         return ()
-    source, maxconn = (
-        f"var({Var.SESS_CLIENT})" if gateway.has_ipv6 else "src",
-        gateway.settings.gateway.maxconn,
-    )
+    source = f"var({Var.SESS_CLIENT})" if gateway.has_ipv6 else "src"
+    maxconn = gateway.settings.gateway.maxconn
     exempt = [
         cond(f"{source},map_ip({map_reference(policy_map(name, policy.name))})", "-m", "str", value)
         for policy in gateway.policies
@@ -114,7 +112,8 @@ def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     bound = f"str(connections),map_str_int({map_reference(LIMITS)},{UNLIMITED})"
     if gateway.settings.gateway.trusted_proxies:
         exempt.append(is_trusted_proxy(source))
-    rule, tracked = connection_rule(gateway.settings.gateway), f"track-sc{TRACK_CONNECTIONS}"
+    rule = connection_rule(gateway.settings.gateway)
+    tracked = f"track-sc{TRACK_CONNECTIONS}"
     return (
         *(words(*rule, "accept", "if", *each) for each in exempt),
         words(*rule, tracked, f"var({Var.SESS_CLIENT_NETWORK})", "table", CONNECTIONS),

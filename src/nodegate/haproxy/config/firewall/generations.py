@@ -63,7 +63,8 @@ class Generations:
 def _restarted(before: PoolView, view: PoolView) -> bool:
     if before.chain is not None and view.chain != before.chain:
         return True
-    old, new = before.consensus, view.consensus
+    old = before.consensus
+    new = view.consensus
     if old.identity and new.identity != old.identity:
         return True
     if old.head and new.head and new.head.height == old.head.height and new.head.hash != old.head.hash:
@@ -83,7 +84,8 @@ def trust_of(nodes: Iterable[Node], judgement: FleetHealth) -> dict[str, Trust]:
     """By pool. A node is trusted while it is healthy and, where nodes are compared, on the majority's chain."""
     trusted: dict[str, set[str]] = {pool: set() for pool in judgement.pools}
     for node in nodes:
-        health, view = judgement.verdicts.get(node.id), judgement.pools.get(node.pool)
+        health = judgement.verdicts.get(node.id)
+        view = judgement.pools.get(node.pool)
         if health is None or view is None or not health.status.is_healthy:
             continue
         if view.consensus.head is None or node.id in view.consensus.verified:

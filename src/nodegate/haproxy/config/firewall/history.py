@@ -40,7 +40,8 @@ def is_enabled(guarded: GuardedPools) -> bool:
 
 def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
     """A backend's history retry rules. While no node has more history than the others, "not found" is final."""
-    policy, lane_config = gateway.guarded.of(pool), gateway.guarded.lanes(pool).get(lane)
+    policy = gateway.guarded.of(pool)
+    lane_config = gateway.guarded.lanes(pool).get(lane)
     if policy is None or lane_config is None or not lane_config.historic:
         return ()
     reads = cond(from_guard("method"), "-m", "str", *lane_config.historic)
@@ -76,7 +77,8 @@ def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]
 
 def not_found_lines() -> tuple[Words, ...]:
     """Set `txn.not_found` on "not found" for a read marked by `txn.retry_path`. With `txn.retry_body`, also check the body."""
-    rule, posted = (f"set-var({Var.NOT_FOUND})", "status"), (*if_found(Var.RETRY_BODY), *cond("status", 200))
+    rule = (f"set-var({Var.NOT_FOUND})", "status")
+    posted = (*if_found(Var.RETRY_BODY), *cond("status", 200))
     has_error = cond("res.body", "-m", "sub", '"error"')
     return (
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *posted),

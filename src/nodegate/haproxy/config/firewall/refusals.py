@@ -48,7 +48,8 @@ def refusals(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
-    client_network, refused = gateway.client_network, if_outcome(Outcome.REFUSED)
+    client_network = gateway.client_network
+    refused = if_outcome(Outcome.REFUSED)
     speaks_grpc = any(gateway.guarded.names.get(pool) == policy.name for pool in gateway.grpc)
     tracked = cond(from_guard("account"), "-m", "found")
     # Requests during a ban do not extend it.
@@ -56,7 +57,8 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
     units = policy.refused_units
     bound = limit(f"str({policy.name}/ban/after)", Var.REFUSALS)
     shorter = cond(f"date,add({Var.PENALTY}),sub({Var.BANNED})", "gt", 0)
-    by_guard, by_rule = if_found(Var.BY_GUARD), unless_found(Var.BY_GUARD)
+    by_guard = if_found(Var.BY_GUARD)
+    by_rule = unless_found(Var.BY_GUARD)
     return (
         *_preflight(policy),
         set_var(Var.BY_GUARD, "bool(true)", *refused, *unless_found(Var.RULE)),

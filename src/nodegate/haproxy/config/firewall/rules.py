@@ -198,8 +198,10 @@ def sanitize_headers(*, forwarded: bool) -> tuple[Words, ...]:
 
 def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
     """Per-method limits, per client and overall. Only admitted requests count, so refusals lock nobody out."""
-    rated, mine = if_found(Var.RATED), if_found(Var.PAIR)
-    pair, overall = f"var({Var.PAIR})", f"var({Var.RATED})"
+    rated = if_found(Var.RATED)
+    mine = if_found(Var.PAIR)
+    pair = f"var({Var.PAIR})"
+    overall = f"var({Var.RATED})"
     lines = [
         set_var(
             Var.RATED,
@@ -255,7 +257,9 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
 
 def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Set the policy's CORS headers on every response, replacing the node's."""
-    header, allowed, here = "Access-Control-Allow-Origin", if_found(Var.CORS), gateway.under_any
+    header = "Access-Control-Allow-Origin"
+    allowed = if_found(Var.CORS)
+    here = gateway.under_any
     for policy in gateway.policies:
         origin = f"req.fhdr(origin),map_regm({map_reference(policy_map('cors', policy.name))})"
         yield set_var(Var.CORS, origin, *gateway.under(policy))

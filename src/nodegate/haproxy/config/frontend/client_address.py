@@ -82,7 +82,8 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
     options = gateway.settings.gateway
     if not options.trusted_proxies:
         return
-    name, proxied = options.client_header.lower(), is_trusted_proxy("src")
+    name = options.client_header.lower()
+    proxied = is_trusted_proxy("src")
     if gateway.policies:
         yield _mark_proxied(*proxied)
     # HAProxy does not split at commas after a quote, so a client's quote would hide the entries that proxies append.

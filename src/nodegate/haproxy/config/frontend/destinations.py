@@ -37,7 +37,8 @@ DYNAMIC_POOL = f"pool_%[var({Var.POOL})]"
 def destination_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
     """A frontend's `use_backend` rules; see `request_rules` for the arguments. A gRPC call that returns from the relay does
     not go there again, but may go to the history lane."""
-    settings, pools = gateway.settings, gateway.pools
+    settings = gateway.settings
+    pools = gateway.pools
     pool = f"pool_{pools[0]}" if len(pools) == 1 else DYNAMIC_POOL
     if settings.gateway.acme is not None:
         yield _to(acme.BACKEND, *acme.IS_CHALLENGE)

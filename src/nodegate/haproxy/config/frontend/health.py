@@ -112,8 +112,10 @@ def empty_get_lines() -> tuple[Words, ...]:
     )
     # The main lane's backend has the pool's name alone.
     ready = f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv"
-    is_check, none_ready = if_found(Var.READY), cond(f"var({Var.READY})", "eq", 0)
-    respond, uncached = ("http-request", "return", "status"), ("hdr", "Cache-Control", "no-store")
+    is_check = if_found(Var.READY)
+    none_ready = cond(f"var({Var.READY})", "eq", 0)
+    respond = ("http-request", "return", "status")
+    uncached = ("hdr", "Cache-Control", "no-store")
     return (
         set_var(Var.READY, ready, *empty_get),
         *(words("http-request", f"unset-var({name})", "if", *is_check) for name in (Var.RULE, Var.REASON)),

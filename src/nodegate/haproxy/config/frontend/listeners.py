@@ -137,10 +137,8 @@ def history_reads(gateway: GatewaySpec) -> Frontend:
 
 def _client_address(gateway: GatewaySpec) -> Iterator[Words]:
     """Set the client's address and key (`sess.client_network`) once per connection. IPv4-mapped IPv6 addresses become IPv4."""
-    rule, plain = (
-        client_address.connection_rule(gateway.settings.gateway),
-        f",{client_address.UNMAPPED}" if gateway.has_ipv6 else "",
-    )
+    rule = client_address.connection_rule(gateway.settings.gateway)
+    plain = f",{client_address.UNMAPPED}" if gateway.has_ipv6 else ""
     yield words(*rule, f"set-var({Var.SESS_CLIENT})", f"src,concat(){plain}")
     if gateway.policies:
         yield words(

@@ -19,7 +19,8 @@ STRIP_DEPTH = 4
 
 def lookup_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """Find the pool and its policy, or return 404. Requests `returned` by the relay keep their route and path."""
-    services, settings = gateway.services, gateway.settings
+    services = gateway.services
+    settings = gateway.settings
     yield from proxy_headers.scheme_lines(gateway)  # service redirects and nodes need the scheme
     if gateway.sole_pool:
         yield set_var(Var.POOL, f"str({gateway.sole_pool})")
@@ -78,5 +79,6 @@ def _strip_lines(gateway: GatewaySpec) -> Iterator[Words]:
     deepest = max((route.count("/") for route in routes), default=0)
     yield set_var(Var.DEPTH, f"var({Var.ROUTE}),field(2,/)")
     for depth in range(1, max(STRIP_DEPTH, deepest) + 1):
-        rest, deep = f"/%[path,field({depth + 2},/,0)]", if_equals(Var.DEPTH, depth)
+        rest = f"/%[path,field({depth + 2},/,0)]"
+        deep = if_equals(Var.DEPTH, depth)
         yield words("http-request", "set-path", rest, "if", *deep)

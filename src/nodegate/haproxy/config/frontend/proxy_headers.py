@@ -30,7 +30,8 @@ def id_format(gateway: GatewaySpec) -> str:
 
 def id_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Keep the request id set by a trusted proxy."""
-    proxies, header = gateway.trusted_proxies, gateway.settings.gateway.request_id_header
+    proxies = gateway.trusted_proxies
+    header = gateway.settings.gateway.request_id_header
     if not proxies:
         return ()
     given = f"req.fhdr({header})"
@@ -45,10 +46,12 @@ def scheme_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Set `txn.proto` to the client's scheme, http or https. A trusted proxy may report it in either header."""
     if gateway.services is None:
         return ()
-    own, proxies = gateway.by_scheme("https", "http"), gateway.trusted_proxies
+    own = gateway.by_scheme("https", "http")
+    proxies = gateway.trusted_proxies
     if not proxies:
         return (set_var(Var.PROTO, own),)
-    trusted, unset = if_found(Var.TRUSTED), unless_found(Var.PROTO)
+    trusted = if_found(Var.TRUSTED)
+    unset = unless_found(Var.PROTO)
     forwarded = f'req.fhdr(forwarded),lower,regsub("{_PROTO}","\\\\2")'
     return (
         set_var(Var.TRUSTED, "bool(true)", *cond(f"var({Var.SESS_CLIENT})", "-m", "ip", *proxies)),

@@ -22,7 +22,8 @@ def frontend_lines(settings: Settings) -> Iterator[Words]:
     """
     if not is_enabled(settings):
         return
-    options, here = settings.gateway, matches(settings)
+    options = settings.gateway
+    here = matches(settings)
     client = Var.CLIENT if options.trusted_proxies else Var.SESS_CLIENT
     yield words("http-request", "add-header", "X-Forwarded-For", f"%[var({client})]", "if", *here)
     yield set_var(Var.VERDICT, "str(served)", *here)

@@ -23,7 +23,8 @@ from nodegate.haproxy.contract.variables import Var
 def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False) -> Iterator[Words]:
     """The rules of a frontend that has identified the client. `speaks_grpc`: requests may be gRPC. `returned`: they come
     back from the relay, with their route and possibly a decision."""
-    settings, options = gateway.settings, gateway.settings.gateway
+    settings = gateway.settings
+    options = gateway.settings.gateway
     # First, so that the request is logged whichever rule ends it.
     yield from log_format.log_lines(gateway, returned=returned)
     if gateway.proxied and (

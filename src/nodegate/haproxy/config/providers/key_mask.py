@@ -26,7 +26,8 @@ FILTER = words("filter", "lua.nodegate_key_mask")
 def frontend_lines(secrets_map: str) -> tuple[Words, ...]:
     """Look up what to mask for `txn.node`, and keep its responses readable. One that is compressed all the same counts as no
     response, as it does for probes."""
-    keyed, coding = if_found(Var.KEY_FORMS), "res.hdr(content-encoding)"
+    keyed = if_found(Var.KEY_FORMS)
+    coding = "res.hdr(content-encoding)"
     compressed = (*cond(coding, "-m", "found"), "!", *cond(coding, "-i", "-m", "str", "identity"))
     return (
         set_var(Var.KEY_FORMS, f"var({Var.NODE}),concat(/{MASK_KEY}),map_str({secrets_map})"),

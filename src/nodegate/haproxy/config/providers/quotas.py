@@ -90,7 +90,9 @@ def calls_of(key: str) -> Iterator[tuple[str, int]]:
 
 def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
     """Count or refuse a request for `txn.node`, by the limits in `terms_map`. `has_lua`: Lua inspects calls."""
-    metered, refused, admitted = if_found(Var.TERMS), if_found(Var.REFUSAL), unless_found(Var.REFUSAL)
+    metered = if_found(Var.TERMS)
+    refused = if_found(Var.REFUSAL)
+    admitted = unless_found(Var.REFUSAL)
     quota = f"var({Var.NODE}),concat(/{QUOTA}),map_str({terms_map})"
     counted = f"var({Var.COUNTED})"
     return (
@@ -140,7 +142,8 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
     """Detect throttling by a provider, in any of its forms, and retry on another node. `external` is the condition that a
     third party runs the node. Our own nodes see the client's address, so their limits concern only that client.
     `coded` replaces the error table in pools without one."""
-    over, json = if_found(Var.REFUSAL), (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
+    over = if_found(Var.REFUSAL)
+    json = (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
     after = f"var({Var.RETRY})"
     return (
         words(

@@ -70,10 +70,14 @@ def upstream(field: Upstream) -> str:
 
 
 def frontend(gateway: GatewaySpec) -> Frontend:
-    traffic, paths, has_lua = gateway.traffic, gateway.paths, bool(gateway.policies)
+    traffic = gateway.traffic
+    paths = gateway.paths
+    has_lua = bool(gateway.policies)
     headers = sorted({*DEFAULT_HEADERS, *(name for each in traffic.values() for name in each.headers)})
-    external, name = cond(upstream(Upstream.EXTERNAL), "-m", "str", "1"), upstream(Upstream.NAME)
-    upgrade, backend = cond("req.hdr(upgrade)", "-m", "found"), f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]"
+    external = cond(upstream(Upstream.EXTERNAL), "-m", "str", "1")
+    name = upstream(Upstream.NAME)
+    upgrade = cond("req.hdr(upgrade)", "-m", "found")
+    backend = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]"
     coded = list(dict.fromkeys(entry for each in traffic.values() for entry in each.coded_errors))
     return Frontend(
         name=FRONTEND,
@@ -113,7 +117,8 @@ def frontend(gateway: GatewaySpec) -> Frontend:
 def _path() -> tuple[Words, ...]:
     """Set the node's own path, followed by the request path without the pool's base path. A bare root keeps its slash only
     if the result would otherwise be empty."""
-    whole, path = cond(upstream(Upstream.STRIP), "-m", "str", WHOLE_PATH), upstream(Upstream.PATH)
+    whole = cond(upstream(Upstream.STRIP), "-m", "str", WHOLE_PATH)
+    path = upstream(Upstream.PATH)
     socket = f"%[{upstream(Upstream.SOCKET)}]"
     longer = (*cond(f"var({Var.NEW_PATH})", "-m", "len", "1:"), "or", *cond(path, "-m", "len", 0))
     return (
@@ -131,7 +136,8 @@ def _path() -> tuple[Words, ...]:
 
 def _query() -> tuple[Words, ...]:
     """Add the node's own query in front of the client's."""
-    own, has_own = f"%[{upstream(Upstream.QUERY)}]", cond(upstream(Upstream.QUERY), "-m", "len", "1:")
+    own = f"%[{upstream(Upstream.QUERY)}]"
+    has_own = cond(upstream(Upstream.QUERY), "-m", "len", "1:")
     return (
         words("http-request", "set-query", f"{own}&%[query]", "if", *cond("query", "-m", "found"), *has_own),
         words("http-request", "set-query", own, "if", *has_own, "!", *cond("query", "-m", "found")),
@@ -154,7 +160,8 @@ def _no_error_pages() -> Iterable[Words]:
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     """Two backends per transport (CA files are set per server): one that masks keys, and one for nodes without a key."""
-    settings, ways = gateway.settings, dict[str, Words]()
+    settings = gateway.settings
+    ways = dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
         protocol = ("proto", "h2") if http2 else ()
         tls = ("ssl", "sni", f"var({Var.TLS_NAME})", *(("alpn", "h2") if http2 else ()))

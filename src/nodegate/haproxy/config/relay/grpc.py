@@ -67,7 +67,8 @@ def if_admitted() -> Words:
 
 def call_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """Turn HAProxy's own responses into trailers-only responses in the client's protocol, and let pages read the status."""
-    rule, here = "http-after-response", if_grpc_pool(gateway)
+    rule = "http-after-response"
+    here = if_grpc_pool(gateway)
     web = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc-web")
     yield set_var(Var.GRPC_WEB, "req.hdr(content-type)", *here, *web)
     own = (*cond("res.hdr(grpc-status)", "-m", "found"), "!", *cond("res.hdr(content-type)", "-m", "found"))
@@ -85,7 +86,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
     traffic = [gateway.traffic_of(pool) for pool in gateway.grpc]
     lasting = sorted({path for each in traffic for path in each.lasting})
     historic = sorted({path for each in traffic for path in each.historic})
-    posted, handed = (*if_grpc_pool(gateway), *cond("method", "POST")), if_found(Var.GRPC)
+    posted = (*if_grpc_pool(gateway), *cond("method", "POST"))
+    handed = if_found(Var.GRPC)
     yield set_var(Var.GRPC, f"str({CALL})", *posted, *if_found(Var.GRPC_WEB))
     for pool in gateway.grpc:
         if historic and HISTORY_LANE in gateway.guarded.lanes(pool):
@@ -129,7 +131,8 @@ def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
     stream limit. Trusted clients have no account."""
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
-    rule, counted = ("http-after-response", "set-header"), cond(from_guard("account"), "-m", "found")
+    rule = ("http-after-response", "set-header")
+    counted = cond(from_guard("account"), "-m", "found")
     if gateway.policies:
         yield words(*rule, ACCOUNT, f"%[{from_guard('account')}]", "if", *counted)
     for policy in gateway.policies:

@@ -110,7 +110,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
     The guard also asks nodes for their heads here."""
     if not any(policy.subscriptions or policy.monotonic for policy in gateway.guarded.used):
         return
-    pool, client = f"pool_%[var({Var.POOL})]", f"req.hdr({CLIENT})"
+    pool = f"pool_%[var({Var.POOL})]"
+    client = f"req.hdr({CLIENT})"
     upgrade = cond("req.hdr(upgrade)", "-m", "found")
     crowded = ("!", *if_equals(Var.POOL, *sorted(gateway.guarded.crowded))) if gateway.guarded.crowded else ()
     yield Frontend(

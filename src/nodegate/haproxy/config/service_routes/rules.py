@@ -50,7 +50,8 @@ def path_lines() -> tuple[Words, ...]:
     Paths that stay ambiguous are refused. If only slashes are doubled, `txn.raw_path` keeps the original path, and
     `_restore_slashes` decides whether to forward it."""
     dotted = "(^|[/\\\\])\\.\\.?([/\\\\]|$)"
-    doubled, dots = cond("path", "-m", "sub", "//"), cond("path", "-m", "sub", "/.")
+    doubled = cond("path", "-m", "sub", "//")
+    dots = cond("path", "-m", "sub", "/.")
     encoded = (*cond("path", "-m", "sub", "%"), *cond("path,url_dec", "-m", "sub", "//"))
     return (
         set_var(
@@ -77,7 +78,8 @@ def path_lines() -> tuple[Words, ...]:
 
 def declared_lookups(path: str) -> tuple[Words, ...]:
     """Find the route in the settings that matches `path` (a sample): by host and path, then by path alone."""
-    lookup, missing = f"map_beg({map_reference(ROUTES)})", unless_found(Var.ROUTE)
+    lookup = f"map_beg({map_reference(ROUTES)})"
+    missing = unless_found(Var.ROUTE)
     return (
         set_var_fmt(Var.MAP_KEY, f"%[{_HOST}]%[{path}]/", *missing),
         set_var(Var.ROUTE, f"var({Var.MAP_KEY}),{lookup}", *missing),
@@ -88,7 +90,8 @@ def declared_lookups(path: str) -> tuple[Words, ...]:
 
 def lookup_lines(services: Services, settings: Settings) -> tuple[Words, ...]:
     """Look up `txn.route` among the service routes if none in the settings matched, which `txn.service` records."""
-    rules, lines = services.rules, [set_var(Var.SERVICE, "bool(true)", *unless_found(Var.ROUTE))]
+    rules = services.rules
+    lines = [set_var(Var.SERVICE, "bool(true)", *unless_found(Var.ROUTE))]
     path = _cased(_PATH, services)
     if services.ports:
         port = ":443" if rules.tls else ":80"
@@ -134,7 +137,8 @@ def treatment_lines(services: Services, settings: Settings) -> tuple[Words, ...]
 def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """Set the forwarding headers that Fabio sets. Incoming values count only from trusted proxies (`proxy_headers`). The
     `Connection` header is dropped, because the next hop would remove any header that it names."""
-    services, trusted = gateway.services, gateway.trusted_proxies
+    services = gateway.services
+    trusted = gateway.trusted_proxies
     if services is None:
         return ()
     port = f"%[{gateway.by_scheme(443, 80)}]"
@@ -220,7 +224,8 @@ def _cased(path: str, services: Services) -> str:
 def _restore_slashes(services: Services) -> list[Words]:
     """Forward doubled slashes if the original path matches the same route. Otherwise the node gets the normalised path, or
     the request is refused if that cannot be expressed."""
-    has_raw, same = if_found(Var.RAW_PATH), cond(f"var({Var.ROUTE}),strcmp({Var.FLAT})", "eq", 0)
+    has_raw = if_found(Var.RAW_PATH)
+    same = cond(f"var({Var.ROUTE}),strcmp({Var.FLAT})", "eq", 0)
     return [
         set_var(Var.FLAT, f"var({Var.ROUTE})", *has_raw),
         words("http-request", f"unset-var({Var.ROUTE})", "if", *has_raw),
@@ -268,7 +273,8 @@ def _resolve(services: Services) -> list[Words]:
 
 def _new_path() -> list[Words]:
     """Set `txn.new_path` to the path with its prefix replaced, by powers of two: HAProxy strips only constant lengths."""
-    treated, cut = if_found(Var.TREATMENT), if_found(Var.STRIP)
+    treated = if_found(Var.TREATMENT)
+    cut = if_found(Var.STRIP)
     bits = [(bit, cond(f"var({Var.STRIP}),and({bit})", "eq", bit)) for bit in (64, 32, 16, 8, 4, 2, 1)]
     return [
         set_var_fmt(Var.MAP_KEY, f"%[var({Var.TREATMENT})]%[path]", *treated),
@@ -289,7 +295,9 @@ def _new_path() -> list[Words]:
 
 def _redirected(services: Services, path: str) -> list[Words]:
     """Compute the redirect's target. If it is the requested URL itself, look up again among the routes without redirects."""
-    code, loops, (a, b, c) = if_found(Var.REDIRECT), if_found(Var.LOOP), map(treatment_of, "abc")
+    code = if_found(Var.REDIRECT)
+    loops = if_found(Var.LOOP)
+    (a, b, c) = map(treatment_of, "abc")
     lines = [
         set_var(Var.REDIRECT, treatment_of("code"), *if_found(Var.TREATMENT)),
         *(

@@ -47,7 +47,9 @@ class Channel(ABC):
         environ: Environment = _inherited,
     ) -> None:
         """`mail` is for channels that send mail, `environ` for those that run programs."""
-        self.settings, self.mail, self.environ = settings, mail, environ
+        self.settings = settings
+        self.mail = mail
+        self.environ = environ
 
     @staticmethod
     def url_fault(url: str) -> str | None:

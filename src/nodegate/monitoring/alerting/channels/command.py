@@ -18,7 +18,8 @@ class CommandChannel(Channel):
 
     async def deliver(self, document: Document, number: str) -> None:
         """Raises Unavailable if it cannot start, times out, or exits with a non-zero status."""
-        command, timeout = self.settings.command, self.settings.timeout
+        command = self.settings.command
+        timeout = self.settings.timeout
         variables = {"STATUS": document["status"], "RULE": document["rule"], "SEVERITY": document["severity"]}
         known = {f"NODEGATE_ALERT_{key}": str(value) for key, value in variables.items()}
         environ = {**self.environ(), **known, "NODEGATE_ALERT_DELIVERY": number}

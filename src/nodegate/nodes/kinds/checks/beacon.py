@@ -23,7 +23,8 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     paths = (FINALITY, *(f"{HEADERS}{name}" for name in ("head", "finalized", *heights)))
     checkpoints, *responses = yield tuple(map(get, paths))
     head, finalized, *numbered = (_block(document_of(response)) for response in responses)
-    hashes, safe = {}, None
+    hashes = {}
+    safe = None
     for slot, block, response in zip(heights, numbered, responses[2:], strict=True):
         if block is not None and block.height == slot:
             hashes[slot] = block.hash

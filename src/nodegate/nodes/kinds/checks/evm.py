@@ -59,7 +59,8 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
 
 
 def sample_of(block: Any) -> BlockSample | None:
-    height, block_hash = optional_quantity(dig(block, "number")), optional_hash(dig(block, "hash"))
+    height = optional_quantity(dig(block, "number"))
+    block_hash = optional_hash(dig(block, "hash"))
     if height is None or block_hash is None:
         return None
     miner = str(block.get("miner"))

@@ -52,7 +52,8 @@ class CacheWriter:
     """Writes the cache file at `path` in the background (None: no cache). A failure to write is only logged."""
 
     def __init__(self, path: Path | None, clock: Clock) -> None:
-        self._path, self._clock = path, clock
+        self._path = path
+        self._clock = clock
         self._saver = Saver(self._save, clock)
         self.finish = self._saver.finish
         self._make: Callable[[], CachedInventory] | None = None  # the pending write

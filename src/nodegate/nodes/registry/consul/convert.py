@@ -104,12 +104,14 @@ def service_definitions(
         document["ID"] = node.id
         document["Meta"] |= _extra_meta(node)
         if node.address is not None:
-            document["Meta"][f"{META_PREFIX}host"], document["Address"] = document["Address"], node.address
+            document["Meta"][f"{META_PREFIX}host"] = document["Address"]
+            document["Address"] = node.address
         service = _service_of(node, routed.get(f"{document['Address']}:{document['Port']}", {}), routed[""])
         for key in (RECORD_META_KEY, DIGEST_META_KEY, *(_GIVEN_BY_TAGS if service is not None else ())):
             document["Meta"].pop(key, None)
         if service is not None:
-            document["Name"], document["Tags"] = service[0], list(service[1])
+            document["Name"] = service[0]
+            document["Tags"] = list(service[1])
             document["Weights"] = {"Passing": max(1, node.weight), "Warning": 1}
         if node.kind == "http" and "path" not in node.options:
             # The root path's status is unknown, and Consul's HTTP check requires 2xx.

@@ -141,7 +141,8 @@ class Publisher:
 
     async def leave(self) -> None:
         """Deregister the TTL checks, which would turn critical, and the gateway's aliases."""
-        names, self._published = list(self._published), {}
+        names = list(self._published)
+        self._published = {}
         aliases, _ = alias_definitions(self._registry.registers, self._settings, self.gateway)
         for fault in await _run_all(
             [*map(self._remove_health_check, names), *map(self._deregister, aliases)]
@@ -181,7 +182,8 @@ class Publisher:
 
     def _adoptable(self) -> list[Node]:
         """Nodes that this gateway must take over: those without an agent, or whose agent has long been lost."""
-        now, timeout = self._registry.clock.now(), self._settings.registry.take_over_after
+        now = self._registry.clock.now()
+        timeout = self._settings.registry.take_over_after
         self._lost = {agent: self._lost.get(agent, now) for agent in self._registry.lost_agents()}
         expired = {agent for agent, since in self._lost.items() if now - since >= timeout}
         return [
@@ -210,7 +212,8 @@ class Publisher:
 
     def _health_updates(self, services: Iterable[str]) -> list[Any]:
         """The updates to send: health states that have changed, or whose TTL would expire soon."""
-        snapshot, now = self._snapshot(), asyncio.get_running_loop().time()
+        snapshot = self._snapshot()
+        now = asyncio.get_running_loop().time()
         jobs = []
         for name, node in self._nodes(services, snapshot):
             health = snapshot.judgement.verdicts.get(node.id)

@@ -206,7 +206,8 @@ class ConsulRegistry:
         await asyncio.sleep(self._budget.delay(self.clock.now()))
         if self._waiting is None or has_failed(self._waiting):
             self._waiting = asyncio.create_task(self._records.listing(wait=True), name="Consul's keys")
-        keys, services = self._waiting, asyncio.create_task(self._watch.changed(), name="Consul's services")
+        keys = self._waiting
+        services = asyncio.create_task(self._watch.changed(), name="Consul's services")
         try:
             await asyncio.wait((keys, services), return_when=asyncio.FIRST_COMPLETED)
             began = self.clock.now()
@@ -233,7 +234,8 @@ class ConsulRegistry:
 
     def _update_inventory(self) -> Inventory:
         """Build the inventory from the data that was read; its index grows only when something changed."""
-        catalog, last = self._watch.catalog, self._last
+        catalog = self._watch.catalog
+        last = self._last
         assert catalog is not None
         new = self._assemble(catalog)
         same = last is not None and last == replace(new, index=last.index, read_at=last.read_at)
@@ -242,7 +244,8 @@ class ConsulRegistry:
         else:
             index = max(1, self._records.index, catalog.index, last.index + 1 if last is not None else 0)
             new = replace(new, index=index, read_at=self.clock.now())
-        self._last, self.current = new, True
+        self._last = new
+        self.current = True
         self._cache.update(lambda: self._to_cache(catalog, new), unchanged=same)
         return new
 

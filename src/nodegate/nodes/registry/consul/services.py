@@ -176,7 +176,9 @@ def alias_definitions(
 
     A Consul DNS lookup of NAME then finds the gateways, which know the route. Each gateway registers the name as a
     service whose check mirrors that of the gateway's own service. `gateway` is None if it has no such service."""
-    cluster, documents, errors = settings.cluster, dict[str, dict[str, Any]](), []
+    cluster = settings.cluster
+    documents = dict[str, dict[str, Any]]()
+    errors = []
     for name in names:
         if gateway is None:
             errors.append(
@@ -187,7 +189,8 @@ def alias_definitions(
                 f"register={name}: this name is taken by Consul or by the gateways; choose another one"
             )
         else:
-            key, own = f"{name}-{gateway}", f"{cluster.service}-{gateway}"
+            key = f"{name}-{gateway}"
+            own = f"{cluster.service}-{gateway}"
             documents[key] = with_digest(
                 {
                     "ID": key,

@@ -36,7 +36,9 @@ class RecoverableRegistry:
         self._clock = clock
         self._file = file = SqliteRegistry(self._path, clock)
         # A lost node has version 0, so writing it creates it.
-        self.changed, self.put, self.put_all = file.changed, file.put, file.put_all
+        self.changed = file.changed
+        self.put = file.put
+        self.put_all = file.put_all
         self._last: Inventory | None = None
         self._lost: dict[str, Node] = {}
         self._lock = asyncio.Lock()
@@ -68,7 +70,8 @@ class RecoverableRegistry:
     async def confirm(self) -> tuple[str, ...]:
         """Remove the lost nodes; returns their ids. Their records stay in `confirmed-registry.db`."""
         async with self._lock:
-            gone, self._lost = tuple(self._lost), {}
+            gone = tuple(self._lost)
+            self._lost = {}
             if gone:
                 self._sibling("lost").replace(self._sibling("confirmed"))
         if gone:
@@ -131,7 +134,8 @@ class RecoverableRegistry:
 
     async def _set_lost(self, nodes: Iterable[Node]) -> None:
         """Replace the set of lost nodes, and persist it for the next start."""
-        lost, path = _without_version(nodes), self._sibling("lost")
+        lost = _without_version(nodes)
+        path = self._sibling("lost")
         if lost:
             with tempfile.TemporaryDirectory(dir=path.parent, prefix=f".{path.name}-") as folder:
                 async with self._opened(Path(folder) / "draft") as file:

@@ -37,7 +37,8 @@ class Contents:
 
     def put(self, writes: Sequence[Write], now: Instant) -> Contents:
         """Write all keys, with the new index as their version. Raises Conflict."""
-        index, entries = self._next_index(now), dict(self.entries)
+        index = self._next_index(now)
+        entries = dict(self.entries)
         for key, value, expected in writes:
             _check_version(key, entries.get(key), expected)
             entries[key] = Entry(key, value, index)
@@ -46,7 +47,8 @@ class Contents:
 
     def delete(self, key: str, expected: int | None, now: Instant) -> Contents:
         """Raises NotFound and Conflict."""
-        index, entries = self._next_index(now), dict(self.entries)
+        index = self._next_index(now)
+        entries = dict(self.entries)
         if key not in entries:
             raise NotFound(f"there is no {key}")
         _check_version(key, entries.pop(key), expected)
@@ -72,7 +74,9 @@ class Contents:
         has no effect after it."""
         if self.migration == "done":
             return self
-        entries, tombstones, newest = dict(self.entries), dict(self.tombstones), 0
+        entries = dict(self.entries)
+        tombstones = dict(self.tombstones)
+        newest = 0
         for key, value, version in changes:
             if version <= (entries[key].version if key in entries else tombstones.get(key, 0)):
                 continue

@@ -27,7 +27,8 @@ class KubernetesKeys:
     def __init__(self, settings: RegistrySettings, clock: Clock) -> None:
         assert settings.kubernetes is not None
         self.namespace, self.cluster = settings.kubernetes
-        self._settings, self._clock = settings, system_clock(clock)
+        self._settings = settings
+        self._clock = system_clock(clock)
         self.shards = {
             part: Shard(
                 self.api,
@@ -41,7 +42,8 @@ class KubernetesKeys:
             for part in group.shards
         }
         self._api: Api | None = None
-        self._connecting, self._connection = asyncio.Lock(), AsyncExitStack()
+        self._connecting = asyncio.Lock()
+        self._connection = AsyncExitStack()
         self._watches: dict[str, asyncio.Task[None]] = {}
         self._followed: dict[str, int] = {}  # by prefix, the index of the last blocking read
         self._changed = asyncio.Event()  # replaced, not cleared, so that every waiter wakes
@@ -56,7 +58,8 @@ class KubernetesKeys:
             return self._api
 
     async def aclose(self) -> None:
-        watches, self._watches = self._watches.values(), {}
+        watches = self._watches.values()
+        self._watches = {}
         for watch in watches:
             watch.cancel()
         await asyncio.gather(*watches, return_exceptions=True)

@@ -57,7 +57,8 @@ def _group_of(key: str) -> Group:
 
 def shard_of(key: str) -> str:
     """The shard that holds `key`."""
-    group, day = _group_of(key), _USAGE_DAY.match(key)
+    group = _group_of(key)
+    day = _USAGE_DAY.match(key)
     number = int(day[1]) - 1 if day else zlib.crc32(key.encode(errors="surrogatepass"))
     return group.shards[number % group.count]
 

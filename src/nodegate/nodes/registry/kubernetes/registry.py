@@ -40,7 +40,8 @@ class KubernetesRegistry(Registry):
         self.keys = keys
         self.shared = RecoveringKeys(KubernetesStore(keys, clock), clock, copy_file)
         self._shard = keys.shards[NODES.name]
-        self._clock, self._file = clock, cache_file
+        self._clock = clock
+        self._file = cache_file
         self._origin = f"{keys.namespace}/{keys.cluster}"
         self._parsed = Memo[str, Node | str]()
         self._saver = Saver(self._save, clock)

@@ -62,8 +62,10 @@ class Shard:
         part: str,
         changed: Callable[[], None],
     ) -> None:
-        self._api, self._changed = api, changed
-        self._name, self._labels = object_name(cluster, part), {CLUSTER_LABEL: cluster}
+        self._api = api
+        self._changed = changed
+        self._name = object_name(cluster, part)
+        self._labels = {CLUSTER_LABEL: cluster}
         self._kind, self._field = ("Secret", "data") if resource == "secrets" else ("ConfigMap", "binaryData")
         self._collection = f"/api/v1/namespaces/{namespace}/{resource}"
         self._path = f"{self._collection}/{self._name}"

@@ -85,7 +85,8 @@ def import_steps(
 
 def _update_step(known: Node, given: NodeDocument, *, update: bool) -> ImportStep:
     """Plan the step for an existing node. Raises BadDocument."""
-    before, wanted = document_of(known), document_of(given.node())
+    before = document_of(known)
+    wanted = document_of(given.node())
     if known.key is not None and given.key == known.secret.value:
         wanted["key"] = known.key  # the same key, given literally
     defaults = {name: field.default for name, field in NodeDocument.model_fields.items()}

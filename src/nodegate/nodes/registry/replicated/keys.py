@@ -157,7 +157,8 @@ class ReplicatedKeys(SqliteStore):
                 "SELECT key, value, version, number FROM keys WHERE number > ? ORDER BY number LIMIT ?",
                 (after, limit),
             )
-            rows, size = [], 0
+            rows = []
+            size = 0
             while size < MAX_CHANGE_BYTES and (row := found.fetchone()) is not None:
                 rows.append(row)
                 size += len(row[1] or b"")
@@ -175,7 +176,8 @@ class ReplicatedKeys(SqliteStore):
         expired = _version_at(self._clock.now() - TOMBSTONE_TTL)
 
         def work(db: sqlite3.Connection) -> tuple[int, list[LostChange]]:
-            applied, lost = 0, []
+            applied = 0
+            lost = []
             for change in changes:
                 if change.value is None and change.version < expired:
                     continue
@@ -282,7 +284,9 @@ def _is_concurrent(change: KeyChange, version: int) -> bool:
 
 
 def _store(db: sqlite3.Connection, change: KeyChange) -> None:
-    key, value, version = change.key, change.value, change.version
+    key = change.key
+    value = change.value
+    version = change.version
     db.execute("INSERT OR REPLACE INTO vectors VALUES (?, ?)", (key, json.dumps(change.seen)))
     # The index is never below a version, because watchers compare their version with it.
     db.execute("UPDATE state SET latest = max(latest + 1, ?)", (version,))

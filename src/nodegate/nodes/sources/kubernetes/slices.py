@@ -34,10 +34,12 @@ def nodes_of(
     invalid EndpointSlice."""
     pods: dict[str, _Pod] = {}
     for one in sorted(slices, key=lambda one: (one.get("addressType") == "IPv6", one["metadata"]["name"])):
-        metadata, ports = one["metadata"], _ports(one)
+        metadata = one["metadata"]
+        ports = _ports(one)
         labels = own_labels(metadata.get("labels") or {})
         for endpoint in one.get("endpoints") or ():
-            target, address = endpoint.get("targetRef") or {}, endpoint["addresses"][0]
+            target = endpoint.get("targetRef") or {}
+            address = endpoint["addresses"][0]
             target = target if target.get("kind") == "Pod" else {}
             name = f"{target.get('name') or address.replace(':', '-').strip('-')}.{metadata.get('namespace', '')}"
             pod = pods.setdefault(target.get("uid") or name, _Pod(name, address))

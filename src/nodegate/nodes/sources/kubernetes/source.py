@@ -38,10 +38,12 @@ class KubernetesSource:
         strings = {name: settings.options.get(name, "") for name in ("select", "kubeconfig", "context")}
         if invalid := [name for name, value in strings.items() if not isinstance(value, str)]:
             raise ValueError(f"`{invalid[0]}` must be a string")
-        self._port, self._kind = checked_port(settings), settings.kind
+        self._port = checked_port(settings)
+        self._kind = settings.kind
         self._path = f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
         self._select = str(strings["select"]) or f"{LABEL_PREFIX}kind"
-        self._kubeconfig, self._context = str(strings["kubeconfig"]), str(strings["context"])
+        self._kubeconfig = str(strings["kubeconfig"])
+        self._context = str(strings["context"])
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
         """Yield the pods after each change. Raises Unavailable and Refused with the API's message."""

@@ -144,14 +144,17 @@ def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
     method = policy.unlisted if name is None else policy.methods[name]
     closed = ("closed-method", "a method that should not be public", "close it; {see}")
     if name is None and policy.default == "deny":
-        rule, key = "method-unknown" if policy.form != "rest" else "path-unknown", "default"
+        rule = "method-unknown" if policy.form != "rest" else "path-unknown"
+        key = "default"
         cause, summary, advice = closed
     elif method.deny:
-        rule, key = "method-denied", f"methods.{name}.deny"
+        rule = "method-denied"
+        key = f"methods.{name}.deny"
         cause, summary, advice = closed
     elif method.class_ in _COSTLY:
         own = method.concurrency is not None
-        rule, key = "queue", f"methods.{name}.concurrency" if own else f"classes.{method.class_}.concurrency"
+        rule = "queue"
+        key = f"methods.{name}.concurrency" if own else f"classes.{method.class_}.concurrency"
         cause, summary, advice = _COSTLY[method.class_]
     else:
         return None

@@ -41,11 +41,13 @@ class Conversation:
 
     def packet(self, side: Side, seq: int, ack: int, flags: int, size: int, data: bytes, now: float) -> None:
         self.last = now
-        is_client, first = side == "client", bool(flags & SYN)
+        is_client = side == "client"
+        first = bool(flags & SYN)
         if first:
             self.started = seq if is_client else self.started
             seq += 1
-        own, acked = self._stream(side, seq, synchronised=first), 0
+        own = self._stream(side, seq, synchronised=first)
+        acked = 0
         if flags & ACK:
             synchronised = self.started is not None if is_client else first
             other = self._stream("server" if is_client else "client", ack, synchronised=synchronised)

@@ -132,7 +132,9 @@ class RequestParser(Parser):
         complete: Callable[[str, bytes, bytes, int, int, float], None],
     ) -> None:
         self.complete = complete
-        self._ack, self._time, self._mark = 0, 0.0, 0
+        self._ack = 0
+        self._time = 0.0
+        self._mark = 0
         super().__init__(synchronised=synchronised, loss=loss)
 
     def _new(self) -> Any:

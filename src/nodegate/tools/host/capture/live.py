@@ -28,8 +28,11 @@ STOP_GRACE_SECONDS = 1.0
 MAX_DRAIN_BATCHES = 200
 """Batches read after stopping: enough to drain the buffer, but bounded under constant traffic."""
 ETH_P_ALL = 3
-SO_ATTACH_FILTER, SO_RCVBUFFORCE, SO_TIMESTAMPNS = 26, 33, 35
-SOL_PACKET, PACKET_STATISTICS = 263, 6
+SO_ATTACH_FILTER = 26
+SO_RCVBUFFORCE = 33
+SO_TIMESTAMPNS = 35
+SOL_PACKET = 263
+PACKET_STATISTICS = 6
 STAMP = struct.Struct("@qq")
 
 Instruction = tuple[int, int, int, int]
@@ -196,8 +199,15 @@ def _open(interface: str, ports: Sequence[int]) -> socket.socket:
     return sock
 
 
-LD_BYTE, LD_HALF, LD_HALF_AT, LDX, LDX_HEADER = 0x30, 0x28, 0x48, 0x01, 0xB1
-RIGHT, JUMP_EQUAL, JUMP_SET, TAKE = 0x74, 0x15, 0x45, 0x06
+LD_BYTE = 0x30
+LD_HALF = 0x28
+LD_HALF_AT = 0x48
+LDX = 0x01
+LDX_HEADER = 0xB1
+RIGHT = 0x74
+JUMP_EQUAL = 0x15
+JUMP_SET = 0x45
+TAKE = 0x06
 ALL = 0xFFFFFFFF
 EXTENSIONS = (0, 43, 44, 51, 60)
 """IPv6 extension headers that may precede TCP."""
@@ -211,7 +221,8 @@ def port_filter(ports: Sequence[int]) -> list[Instruction]:
     """
     if not 0 < len(ports) <= 50:
         raise ValueError("1 to 50 ports")
-    take, drop = (TAKE, 0, 0, ALL), (TAKE, 0, 0, 0)
+    take = (TAKE, 0, 0, ALL)
+    drop = (TAKE, 0, 0, 0)
 
     def take_any(numbers: Sequence[int]) -> list[Instruction]:
         return [step for number in numbers for step in ((JUMP_EQUAL, 0, 1, number), take)]

@@ -11,11 +11,17 @@ from ipaddress import ip_address
 from struct import Struct
 
 ETHERNET = 1
-FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
-IPV4, IPV6 = 0x0800, 0x86DD
+FIN = 0x01
+SYN = 0x02
+RST = 0x04
+ACK = 0x10
+IPV4 = 0x0800
+IPV6 = 0x86DD
 TAGS = frozenset({0x8100, 0x88A8, 0x9100})
 MAX_TAGS = 4
-TCP, FRAGMENT, AUTHENTICATION = 6, 44, 51
+TCP = 6
+FRAGMENT = 44
+AUTHENTICATION = 51
 EXTENSIONS = frozenset({0, 43, FRAGMENT, AUTHENTICATION, 60, 135, 139, 140})
 MAX_EXTENSIONS = 8
 BSD_IPV6 = frozenset({10, 24, 28, 30})
@@ -63,9 +69,11 @@ def _ipv6(data: bytes, position: int) -> Segment | None:
     captured = len(data)
     if captured < position + 60:
         return None
-    size, next_header = _SHORT(data, position + 4)[0], data[position + 6]
+    size = _SHORT(data, position + 4)[0]
+    next_header = data[position + 6]
     end = position + 40 + size if size else captured
-    source, target = data[position + 8 : position + 24], data[position + 24 : position + 40]
+    source = data[position + 8 : position + 24]
+    target = data[position + 24 : position + 40]
     position += 40
     for _ in range(MAX_EXTENSIONS):
         if next_header == TCP:

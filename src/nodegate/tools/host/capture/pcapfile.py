@@ -26,8 +26,12 @@ MAGICS = {
 SECTION = b"\x0a\x0d\x0d\x0a"
 COMPRESSED = {b"\x1f\x8b": "zcat", b"\x28\xb5": "zstdcat", b"BZ": "bzcat", b"\xfd7": "xzcat"}
 BYTE_ORDERS = {b"\x1a\x2b\x3c\x4d": ">", b"\x4d\x3c\x2b\x1a": "<"}
-INTERFACE, OLD_PACKET, SIMPLE_PACKET, PACKET = 1, 2, 3, 6
-IF_TSRESOL, IF_TSOFFSET = 9, 14
+INTERFACE = 1
+OLD_PACKET = 2
+SIMPLE_PACKET = 3
+PACKET = 6
+IF_TSRESOL = 9
+IF_TSOFFSET = 14
 MAX_INTERFACES = 4096
 
 
@@ -56,7 +60,8 @@ class CaptureReader:
                 self._rest = data
                 return []
             self._format = _Pcapng() if data[:4] == SECTION else _Pcap(*MAGICS[data[:4]])
-        frames, used = [], 0
+        frames = []
+        used = 0
         try:
             for frame, end in self._format.read(data):
                 used = end
@@ -103,12 +108,15 @@ class _Pcap:
             self._link = Struct(self._order + "I").unpack_from(data, 20)[0] & 0x0FFFFFFF
             position = 24
             yield None, position
-        unpack, unit, link = Struct(self._order + "IIII").unpack_from, self._unit, self._link
+        unpack = Struct(self._order + "IIII").unpack_from
+        unit = self._unit
+        link = self._link
         while position + 16 <= len(data):
             seconds, fraction, size, _ = unpack(data, position)
             if size > MAX_FRAME:
                 raise _DamageError(f"a packet claims {size:,} bytes")
-            start, position = position + 16, position + 16 + size
+            start = position + 16
+            position = position + 16 + size
             if position > len(data):
                 return
             yield (seconds + fraction * unit, link, data[start:position]), position
@@ -134,11 +142,13 @@ class _Pcapng:
                 order = BYTE_ORDERS.get(data[position + 8 : position + 12])
                 if order is None:
                     raise _DamageError("a section without a byte order")
-                self._order, self._interfaces = order, []
+                self._order = order
+                self._interfaces = []
             kind, size = Struct(self._order + "II").unpack_from(data, position)
             if size < 12 or size % 4 or size > MAX_BLOCK:
                 raise _DamageError(f"a block claims {size:,} bytes")
-            start, position = position + 8, position + size
+            start = position + 8
+            position = position + size
             if position > len(data):
                 return
             yield self._block(kind, data[start : position - 4]), position
@@ -160,7 +170,8 @@ class _Pcapng:
             raise _DamageError("a packet block is too short")
         numbers = "IIIII" if kind == PACKET else "HHIIII"
         values = Struct(self._order + numbers).unpack_from(body)
-        number, (high, low, size) = values[0], values[-4:-1]
+        number = values[0]
+        (high, low, size) = values[-4:-1]
         if number >= len(self._interfaces):
             raise _DamageError(f"a packet of interface {number}, which was not described")
         if size > len(body) - 20:
@@ -173,7 +184,8 @@ class _Pcapng:
         if len(body) < 8 or len(self._interfaces) >= MAX_INTERFACES:
             raise _DamageError("an invalid interface description")
         link, _, snap_length = Struct(self._order + "HHI").unpack_from(body)
-        unit, offset = 1e-6, 0
+        unit = 1e-6
+        offset = 0
         for code, value in self._options(body[8:]):
             if code == IF_TSRESOL and value:
                 power = value[0] & 0x7F

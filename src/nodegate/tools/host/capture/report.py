@@ -100,7 +100,8 @@ def report_of(
 ) -> Report:
     """Build the current report. Requests pending for `after` seconds or longer count as unanswered, and lists have
     `top` entries. `dropped` and `damage` come from the capture source."""
-    stats, now = analysis.book.copy(), analysis.now
+    stats = analysis.book.copy()
+    now = analysis.now
     for request in (request for conversation in analysis.open.values() for request in conversation.waiting()):
         stats.record_pending(request, max(0.0, now - request.began), after)
     unanswered = stats.clients_unanswered

@@ -101,7 +101,9 @@ class Stream:
     def _hold(self, start: int, data: bytes, size: int, ack: int, time: float) -> None:
         overlap = self.next - start
         if overlap > 0:
-            start, data, size = self.next, data[overlap:], size - overlap
+            start = self.next
+            data = data[overlap:]
+            size = size - overlap
         known = self.held.get(start)
         if known is not None and known[1] >= size:
             return

@@ -135,7 +135,8 @@ class CaptureStats:
 
     def record_request(self, request: Request) -> None:
         self.requests += 1
-        client, size = request.client, request.size
+        client = request.client
+        size = request.size
         if client in self.clients or len(self.clients) < MAX_CLIENTS:
             self.clients[client] += 1
         else:

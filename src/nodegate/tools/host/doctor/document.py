@@ -70,7 +70,8 @@ class DoctorDocument(Section):
 
     def expectation(self, *, version: str) -> Expect:
         given = self.expect
-        paths, own = {"certificates", "secrets", "states"}, {"unit", "kind", "ssh_port"}
+        paths = {"certificates", "secrets", "states"}
+        own = {"unit", "kind", "ssh_port"}
         wanted = replace(WANTED, **given.model_dump(exclude=own | paths, exclude_none=True))
         return Expect(
             wanted=wanted,

@@ -93,7 +93,8 @@ Check = Callable[[HostFacts, Expect], CheckResult | None]
 """Evaluates one rule; returns None if it does not apply to the host. Raises Inconclusive."""
 
 
-good, bad = partial(CheckResult, True), partial(CheckResult, False)
+good = partial(CheckResult, True)
+bad = partial(CheckResult, False)
 
 
 def format_list(values: Iterable[object], limit: int = 4) -> str:

@@ -61,7 +61,8 @@ class Firewall:
 
 def kernel_rules(facts: HostFacts) -> Ruleset | None:
     """nft's ruleset, with iptables' tables as iptables itself lists them; None if neither could be read."""
-    native, saved = facts.maybe("nftables"), facts.maybe("iptables")
+    native = facts.maybe("nftables")
+    saved = facts.maybe("iptables")
     if native is None and saved is None:
         return None
     translated = [entry for family, text in (saved or {}).items() for entry in translate(family, text)]

@@ -26,10 +26,12 @@ _IGNORED = {"-m", "--comment", "--limit", "--limit-burst"}
 
 def translate(family: str, text: str) -> Iterator[Json]:
     """Yield the chains and rules of `family` (`ip` or `ip6`)."""
-    table, chains = "", set[str]()
+    table = ""
+    chains = set[str]()
     for line in text.splitlines():
         if line.startswith("*"):
-            table, chains = line[1:], set()
+            table = line[1:]
+            chains = set()
         elif line.startswith(":"):
             name, policy = line[1:].split()[:2]
             chains.add(name)

@@ -101,7 +101,8 @@ def selinux_mode(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     state = facts.get("selinux")
     if state is None:
         return None
-    now, at_boot = state["mode"], state["at_boot"]
+    now = state["mode"]
+    at_boot = state["at_boot"]
     text = now if now == at_boot else f"{now} now, {at_boot} in /etc/selinux/config"
     return CheckResult(now == at_boot == "enforcing", text)
 
@@ -113,7 +114,8 @@ def reboot_pending(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 def disk_space(facts: HostFacts, expect: Expect) -> CheckResult:
     """Free bytes and inodes of every file system."""
-    minimum, disks = expect.wanted.disk_free, facts.get("disks")
+    minimum = expect.wanted.disk_free
+    disks = facts.get("disks")
     full = []
     for item in disks:
         if item["free"] < minimum:

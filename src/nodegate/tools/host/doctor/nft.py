@@ -149,7 +149,9 @@ class Ruleset:
         return {Step.NEXT}
 
     def _vmap(self, key: Key, value: Mapping[str, Any], packet: Packet, depth: int) -> set[End]:
-        actual, data, sets = _value(value["key"], packet), value["data"], self.sets.get(key[:2], {})
+        actual = _value(value["key"], packet)
+        data = value["data"]
+        sets = self.sets.get(key[:2], {})
         ends: set[End] = set()
         for wanted, verdict in sets.get(data.removeprefix("@"), []) if isinstance(data, str) else data["set"]:
             found = None if actual is None else _is_in(actual, wanted, sets)
@@ -199,7 +201,8 @@ def _value(left: Any, packet: Packet) -> str | int | None:
     """The packet's value of a field; None for unsupported fields."""
     if not isinstance(left, dict):
         return None
-    payload, meta = left.get("payload", {}), left.get("meta", {}).get("key")
+    payload = left.get("payload", {})
+    meta = left.get("meta", {}).get("key")
     field = payload.get("field")
     if field == "dport" and packet.protocol == TCP:
         return packet.port

@@ -80,7 +80,8 @@ def _closed(facts: HostFacts, port: int) -> CheckResult:
     A successful connection from the operator's own address proves nothing if the rules drop public sources.
     A failed connection is stronger evidence than the rules.
     """
-    external, published = external_state(facts, port), is_published(kernel_rules(facts), port)
+    external = external_state(facts, port)
+    published = is_published(kernel_rules(facts), port)
     if not listens(facts, port) and external != "open" and not published:
         return good(f"port {port} has no listener beyond loopback")
     try:
@@ -189,7 +190,8 @@ def ssh_keys(facts: HostFacts, expect: Expect) -> CheckResult:
 
 def ssh_port(facts: HostFacts, expect: Expect) -> CheckResult:
     """Check the daemon's actual ports, not the configured ones."""
-    ports, wanted = _ports(facts), expect.ssh_port
+    ports = _ports(facts)
+    wanted = expect.ssh_port
     if wanted is None:
         return bad("listens on 22") if 22 in ports else good(f"port {_format_ports(ports)}")
     if ports == [wanted]:
@@ -221,7 +223,8 @@ def selinux_ssh_port(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def ssh_tries(facts: HostFacts, expect: Expect) -> CheckResult:
-    max_tries, grace = int(_option(facts, "maxauthtries")), int(_option(facts, "logingracetime"))
+    max_tries = int(_option(facts, "maxauthtries"))
+    grace = int(_option(facts, "logingracetime"))
     passed = max_tries <= expect.wanted.ssh_max_auth_tries and 0 < grace <= expect.wanted.ssh_login_grace_time
     return CheckResult(passed, f"MaxAuthTries {max_tries}, LoginGraceTime {grace}")
 

@@ -53,7 +53,8 @@ def _ports(rule: list[Mapping[str, Any]]) -> Iterator[Published]:
     address = "" if address.startswith("@") else address
     if address and ip_address(address).is_loopback:
         return
-    ports, protocol = fields.get("dport"), fields.get("l4proto")
+    ports = fields.get("dport")
+    protocol = fields.get("l4proto")
     for item in ports.get("set", [ports]) if isinstance(ports, dict) else [ports]:
         first, last = item.get("range", (None, None)) if isinstance(item, dict) else (item, item)
         if isinstance(first, int) and isinstance(last, int):

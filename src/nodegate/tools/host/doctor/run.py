@@ -54,7 +54,8 @@ async def audit(
 ) -> tuple[Audit, ...]:
     """Audit the hosts and return the results in order. `prober` tests them from outside (None: this machine, for
     remote hosts). Certificates are checked against `now`."""
-    limit, clock = asyncio.Semaphore(MAX_CONCURRENT_HOSTS), asyncio.get_running_loop().time
+    limit = asyncio.Semaphore(MAX_CONCURRENT_HOSTS)
+    clock = asyncio.get_running_loop().time
     started = clock()
 
     async def one(host: Host) -> tuple[Values | NodegateError, float]:

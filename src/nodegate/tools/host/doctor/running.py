@@ -53,7 +53,8 @@ def gateway_runs(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 def gateway_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
     """The gateway responds locally and, if probed, from outside (a mapped port responds only from outside).
     The firewall is checked by `firewall_clients_open`."""
-    probe, port = facts.get("answers")["gateway"], expect.wanted.client_port
+    probe = facts.get("answers")["gateway"]
+    port = expect.wanted.client_port
     if probe is None and not facts.get("units")["gateway"]:
         return None
     outside = (facts.maybe("outside") or {}).get("answers", {}).get(str(port))
@@ -125,7 +126,8 @@ def node_privileges(facts: HostFacts, _expect: Expect) -> CheckResult:
 
 
 def node_sandbox(facts: HostFacts, expect: Expect) -> CheckResult:
-    level, maximum = float(facts.get("node_exposure")), expect.wanted.sandbox_exposure
+    level = float(facts.get("node_exposure"))
+    maximum = expect.wanted.sandbox_exposure
     return CheckResult(level <= maximum, f"exposure {level:.1f} of 10, at most {maximum:.1f}")
 
 
@@ -140,7 +142,8 @@ def _restarts(name: str, restart: str, expect: Expect) -> CheckResult:
 
 def node_fd_limit(facts: HostFacts, expect: Expect) -> CheckResult:
     """The running process's limit."""
-    limit, wanted = facts.get("node_descriptors")["limit"], expect.wanted.fd_limit
+    limit = facts.get("node_descriptors")["limit"]
+    wanted = expect.wanted.fd_limit
     return (
         good("unlimited")
         if limit is None
@@ -212,7 +215,8 @@ def vrrp_address(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 
 def haproxy_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
-    version, wanted = facts.get("versions")["haproxy"], expect.wanted.haproxy_version
+    version = facts.get("versions")["haproxy"]
+    wanted = expect.wanted.haproxy_version
     if version is None:
         return None
     return good(version) if _numbers(version) >= _numbers(wanted) else bad(f"{version}, wanted {wanted}")
@@ -253,7 +257,8 @@ def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
 
 def secret_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     """Files with secrets that the group or others may read."""
-    files, closed = facts.get("secrets")["files"], facts.get("secrets")["closed"]
+    files = facts.get("secrets")["files"]
+    closed = facts.get("secrets")["closed"]
     if loose := _too_permissive(files, expect.wanted.secret_mode):
         return bad(format_list(loose))
     return good(f"{len(files) + len(closed)} files closed") if files or closed else None

@@ -109,7 +109,8 @@ class Firewalld:
         zone = self.zones.get(next(names, self.default))
         if zone is None:
             return FirewallAction.UNKNOWN
-        services, rich = zone["services"].split(), zone["rich rules"]
+        services = zone["services"].split()
+        rich = zone["rich rules"]
         if packet.protocol != TCP:
             named = "vrrp" in [*services, *zone["protocols"].split()] or 'protocol value="vrrp"' in rich
             return FirewallAction.ACCEPT if named or zone["target"] == "ACCEPT" else FirewallAction.DROP

@@ -109,7 +109,8 @@ def _array(
     """Format the array with these entries, in the layout of the `existing` ones."""
     indent = re.search(r"\n([ \t]+)", text)
     if existing:
-        lead, tail = text[array[0] + 1 : existing[0][0]], text[existing[-1][1] : array[1] - 1]
+        lead = text[array[0] + 1 : existing[0][0]]
+        tail = text[existing[-1][1] : array[1] - 1]
     else:
         outer = re.match(r"[ \t]*", text[text.rfind("\n", 0, array[0]) + 1 :])
         tail = f"\n{outer[0]}" if indent and outer else ""
@@ -187,7 +188,8 @@ def _find_setting(
     if section not in {None, SECTION}:
         message = f"neighbours are set in [{section}], and IRI reads [{SECTION}]: move them"
         raise BadDocument.at(name, message, line=number + 1)
-    line, start = lines[number], indices[number]
+    line = lines[number]
+    start = indices[number]
     value = next((found for form in _VALUES if (found := form.match(line, start))), None)
     if value is None or line.endswith("\\"):
         message = "the neighbours must be on this one line, in one pair of quotes or none"
@@ -214,7 +216,8 @@ def _added(name: str, lines: list[str], edit: Edit, key: str, *, plain: bool) ->
 
 def _not_a_setting(lines: Sequence[str]) -> int | None:
     """The index of the first line that is not a setting, continuation, comment or section header."""
-    quote, continued = "", False
+    quote = ""
+    continued = False
     for number, line in enumerate(lines):
         if not (quote or continued or _SETTING.match(line) or _SECTION.fullmatch(line)):
             return number

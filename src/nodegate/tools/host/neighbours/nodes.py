@@ -210,7 +210,9 @@ class Iri(Node):
     def _neighbour(self, found: Any) -> Neighbour:
         if not isinstance(found, dict) or not (_text(found, "address") or _text(found, "domain")):
             raise Malformed(f"{self.url} lists a neighbour without an address")
-        address, domain, connected = _text(found, "address"), _text(found, "domain"), found.get("connected")
+        address = _text(found, "address")
+        domain = _text(found, "domain")
+        connected = found.get("connected")
         _, colon, port = address.rpartition(":")
         name = f"{bracketed(domain)}:{port}" if domain and colon else address or domain
         return Neighbour(

@@ -92,7 +92,8 @@ def observed(
         tracks = {}
     found = []
     for one in neighbours:
-        sample, old = (at, one.counters), tracks.get(one.uri)
+        sample = (at, one.counters)
+        old = tracks.get(one.uri)
         if old is None:
             found.append(Track(neighbour=one, samples=(sample,)))
             continue

@@ -54,7 +54,8 @@ def validate_iri_uri(text: str) -> str:
     example = "write tcp://HOST:PORT, such as tcp://node.example.net:15600"
     try:
         parts = urlsplit(text)
-        port, host = parts.port, parts.hostname
+        port = parts.port
+        host = parts.hostname
     except ValueError as error:
         raise ValueError(f"{text!r} is not a neighbour: {error}; {example}") from error
     if parts.scheme not in SCHEMES or not host or not port or parts.path or parts.query or parts.username:
@@ -85,7 +86,8 @@ def validate_uris(kind: NodeKind, uris: Sequence[str], *, to_add: bool) -> tuple
     check: Callable[[str], str] = validate_iri_uri
     if kind is NodeKind.HORNET:
         check = validate_peer_address if to_add else peer_identity
-    good, faults = [], []
+    good = []
+    faults = []
     for uri in uris:
         try:
             good.append(check(uri))

@@ -105,7 +105,8 @@ class Watch:
     async def _remove(self) -> tuple[tuple[str, ...], str]:
         """Remove dead neighbours from the node and the file. Returns their URIs and any error message."""
         dead = tracks.removable(self.rows, grace=self._options.grace, keep=self._options.keep)
-        file, pending = self._options.file, None
+        file = self._options.file
+        pending = None
         uris = tuple(row.neighbour.uri for row in dead if row.neighbour.resolved)
         if not uris:
             return (), ""

@@ -135,11 +135,13 @@ def _record_success(host: HostReport, event: Mapping[str, Any]) -> None:
 def _record_failure(host: HostReport, event: Mapping[str, Any]) -> None:
     if not host.kept:
         host.changes = [change for change in host.changes if not any(name in change for name in UNDONE)]
-    task, message = str(event["task"]), str(event["message"])
+    task = str(event["task"])
+    message = str(event["message"])
     if event["event"] == "unreachable":
         host.outcome, host.message = HostOutcome.UNREACHABLE, _explained(message)
     elif task == REFUSAL_TASK:
-        host.outcome, host.message = HostOutcome.REFUSED, message
+        host.outcome = HostOutcome.REFUSED
+        host.message = message
     else:
         host.outcome = HostOutcome.FAILED
         host.message = message if task == ROLLBACK_TASK else f"{task}: {_explained(message)}"

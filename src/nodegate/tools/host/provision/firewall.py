@@ -55,7 +55,8 @@ def _vrrp_peers(fleet: Fleet, host: Host) -> tuple[str, ...]:
 def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Opening]:
     parts = fleet.parts(host)
     openings: list[Opening] = []
-    node, others = fleet.node, _gateways(fleet, host)
+    node = fleet.node
+    others = _gateways(fleet, host)
     if node is not None and "node" in parts:
         openings += node.peer_ports
         if node.api_from:

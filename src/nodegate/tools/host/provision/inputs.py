@@ -62,7 +62,9 @@ class Inputs:
 def read_inputs(source: FleetFile, folder: Path) -> Inputs:
     """Load all inputs. `folder` receives generated files and must outlive the upload. Raises BadDocument with every
     missing or invalid file, and Unavailable like `own_wheel`."""
-    fleet, gateway, consul = source.fleet, source.fleet.gateway, source.fleet.consul
+    fleet = source.fleet
+    gateway = source.fleet.gateway
+    consul = source.fleet.consul
     faults: list[Fault] = []
 
     def read(key: KeyPath, name: str | None, parse: Callable[[Path], T]) -> T | None:
@@ -155,7 +157,8 @@ def _public_keys(path: Path) -> list[str]:
 
 
 def _addresses(path: Path) -> list[IPv4Address | IPv6Address]:
-    found, faults = set(), []
+    found = set()
+    faults = []
     for number, line in enumerate(read_text(path, errors="replace").splitlines(), start=1):
         text = line.partition("#")[0].strip()
         if not text:

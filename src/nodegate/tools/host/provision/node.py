@@ -21,7 +21,9 @@ class Build:
     """Accumulates the role variables of one host."""
 
     def __init__(self, source: FleetFile, inputs: Inputs, host: Host) -> None:
-        self.source, self.inputs, self.host = source, inputs, host
+        self.source = source
+        self.inputs = inputs
+        self.host = host
         packages = [*PACKAGES, *(["unattended-upgrades"] if source.fleet.system.upgrades else [])]
         self.variables: dict[str, Any] = {
             "nodehost_packages": packages,
@@ -87,7 +89,8 @@ JAVA_NEEDS = {"JDK_JAVA_OPTIONS": "--add-opens=java.base/java.lang=ALL-UNNAMED"}
 def add_node(build: Build) -> None:
     node = build.fleet.node
     assert node is not None
-    name, data = node.name, data_path(node)
+    name = node.name
+    data = data_path(node)
     build.add("users", name=name, home=data, comment=f"{name} node")
     build.directory(data, owner=name, mode="0700")
     build.directory(f"/var/log/{name}", owner=name, mode="0750")

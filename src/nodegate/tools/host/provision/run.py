@@ -48,7 +48,8 @@ def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None
     `watch` is called on every progress event. Raises BadDocument for invalid input files, NotFound if `limit` names
     an unknown host, and Unavailable if Ansible is missing or fails to run. Host failures appear in the reports.
     """
-    program, hosts = playbook_program(), chosen(source, options.limit)
+    program = playbook_program()
+    hosts = chosen(source, options.limit)
     progress = Progress(tuple(host.name for host in hosts))
     with tempfile.TemporaryDirectory(prefix="ng-wheel-") as folder:
         inputs = read_inputs(source, Path(folder))
@@ -58,7 +59,8 @@ def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None
             report = progress.hosts[host.name]
             report.login = login_command(source, host)
             if isinstance(login, str):
-                report.outcome, report.message = HostOutcome.UNREACHABLE, f"SSH does not respond: {login}"
+                report.outcome = HostOutcome.UNREACHABLE
+                report.message = f"SSH does not respond: {login}"
             else:
                 report.moving = login.port != (host.ssh_port or source.fleet.ssh.port)
                 reached[host.name] = {**variables[host.name], **_connection(host, login)}
@@ -128,7 +130,8 @@ def _play(
     watch: WATCH,
 ) -> None:
     with _workspace() as workdir:
-        listing, config = workdir / "inventory.yml", workdir / "ansible.cfg"
+        listing = workdir / "inventory.yml"
+        config = workdir / "ansible.cfg"
         listing.write_text(_yaml({"all": {"hosts": hosts}}))
         config.write_text(_configuration(source, workdir))
         command = [program, "-i", str(listing), str(ROLE / "site.yml")]

@@ -55,7 +55,9 @@ def host_variables(source: FleetFile, inputs: Inputs, host: Host) -> dict[str, A
 
 def _needs(fleet: Fleet, host: Host) -> dict[str, Any]:
     """What the host must have already, because provisioning does not install it. Programs are by their setting."""
-    parts, programs, interfaces = fleet.parts(host), {}, []
+    parts = fleet.parts(host)
+    programs = {}
+    interfaces = []
     if (node := fleet.node) and "node" in parts:
         if node.kind == "iri" and not node.java_package:
             programs["node.java"] = node.java
@@ -71,7 +73,8 @@ def _needs(fleet: Fleet, host: Host) -> dict[str, Any]:
 
 
 def _add_gateway(build: Build) -> None:
-    gateway, settings = build.fleet.gateway, build.inputs.settings
+    gateway = build.fleet.gateway
+    settings = build.inputs.settings
     assert gateway is not None
     assert settings is not None
     build.add("users", name="nodegate", home="/var/lib/nodegate", comment="nodegate")
@@ -115,7 +118,8 @@ def _add_gateway(build: Build) -> None:
 
 
 def _add_keepalived(build: Build) -> None:
-    table, settings = build.fleet.keepalived, build.inputs.settings
+    table = build.fleet.keepalived
+    settings = build.inputs.settings
     assert table is not None
     assert settings is not None
     if settings.gateway.health is None:

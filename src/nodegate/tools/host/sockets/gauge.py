@@ -211,7 +211,9 @@ def families(readings: Iterable[Reading]) -> Iterable[Metric]:
         for name, text in METRICS.items()
     )
     for reading in readings:
-        port, counts, process = str(reading.port), reading.sockets, reading.process
+        port = str(reading.port)
+        counts = reading.sockets
+        process = reading.process
         for state in STATES:
             sockets.add_metric((port, state), getattr(counts, state))
         values = (counts.backlog, process.files, process.files_limit, int(counts.listening > 0))

@@ -20,7 +20,8 @@ from nodegate.common.errors import NotFound, Refused, Unavailable
 SOCK_DIAG_BY_FAMILY = 20
 NETLINK_SOCK_DIAG = 4
 NLM_F_REQUEST_DUMP = 0x301
-NLMSG_ERROR, NLMSG_DONE = 2, 3
+NLMSG_ERROR = 2
+NLMSG_DONE = 3
 NLM_F_DUMP_INTR = 0x10
 INET_DIAG_INFO = 2
 CLONE_NEWNET = 0x40000000
@@ -133,7 +134,8 @@ class InetDiag:
                 data = self._socket.recv(BUFFER_BYTES)
             except OSError as error:
                 raise Unavailable(f"the kernel's inet_diag does not respond: {error.strerror}") from error
-            offset, end = 0, len(data)
+            offset = 0
+            end = len(data)
             data += bytes(_MESSAGE.size)  # the last message is a short one
             while offset < end:
                 length, kind, flags, state, waiting, backlog_limit, uid, inode = _MESSAGE.unpack_from(
@@ -155,7 +157,8 @@ class InetDiag:
 
 def _owed(data: bytes, offset: int, length: int, waiting: int) -> int:
     """Compute `Socket.owed` from the tcp_info of the message at `offset`; -1 if that is missing or too short."""
-    end, offset = offset + length, offset + _MESSAGE.size
+    end = offset + length
+    offset = offset + _MESSAGE.size
     attribute = _ATTRIBUTE.unpack_from
     while offset < end:
         size, kind = attribute(data, offset)

@@ -97,7 +97,8 @@ class _Form:
         found = self._found
         if found is None:
             return
-        name, pool = str(self._name.value or ""), str(self._pool.value or "")
+        name = str(self._name.value or "")
+        pool = str(self._pool.value or "")
         if await self._frame.run(add_node, found, name=name, pool=pool):
             self._address.set_value("")
             self._show(None, f"{name or default_id(found.url)} is added. You can add another.")

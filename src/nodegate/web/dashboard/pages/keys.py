@@ -223,7 +223,8 @@ async def _ask_settings(frame: Frame, row: KeyRow | None) -> None:
                     button("Revoke", partial(dialog.submit, "revoke"))
             save = button("Add" if row is None else "Save", partial(dialog.submit, "save"), main=True)
         check()
-    choice, settings = await dialog, parse_form(texts(), is_new=row is None)
+    choice = await dialog
+    settings = parse_form(texts(), is_new=row is None)
     if choice == "save" and isinstance(settings, NewKey):
         await _issue(frame, lambda keys: keys.add(settings.name, settings.settings()))
     elif choice == "save" and row is not None and not isinstance(settings, str):

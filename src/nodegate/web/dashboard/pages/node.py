@@ -134,7 +134,8 @@ async def _change(frame: Frame, node_id: str) -> None:
 
 
 def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
-    observed, age = detail.observed, height_age(dict(detail), now)
+    observed = detail.observed
+    age = height_age(dict(detail), now)
     probe = "none yet"
     if observed is not None:
         outcome = observed.failure or "responded"

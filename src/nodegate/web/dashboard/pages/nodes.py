@@ -26,7 +26,8 @@ SPARKLINE_POINTS = 60
 
 
 def _columns(frame: Frame) -> tuple[Column, ...]:
-    clock, history = frame.context.clock, frame.context.history
+    clock = frame.context.clock
+    history = frame.context.history
 
     def line(name: str, row: Mapping[str, Any]) -> tuple[str, str]:
         # In whole half minutes, the history's own step, so that the line is not sent again at each update.

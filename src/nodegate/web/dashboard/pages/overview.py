@@ -176,7 +176,8 @@ def _cache_figure(frame: Frame) -> None:
         bar = ui.element("span")
 
     def show(data: LiveData) -> None:
-        share, hits = hit_rate(data.caches.pools), sum(cache.hits for cache in data.caches.pools)
+        share = hit_rate(data.caches.pools)
+        hits = sum(cache.hits for cache in data.caches.pools)
         figure.set_text(percent(share))
         caption.set_text("no cacheable calls yet" if share is None else f"{plural(hits, 'call')} saved")
         bar.style(f"width: {share or 0:.0%}")

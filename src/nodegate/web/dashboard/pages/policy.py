@@ -88,7 +88,9 @@ async def build(frame: Frame) -> None:
     _tables(frame, kind, form)
     _trial(frame, kind)
     # If the URL describes a refusal, propose the change that would allow that request.
-    rule, client, method = query.get("rule"), query.get("client", ""), query.get("method")
+    rule = query.get("rule")
+    client = query.get("client", "")
+    method = query.get("method")
     if form is not None and rule is not None:
         values = remedy(policies.loaded(kind).policy, rule, method=method, client=client)
         if values is not None:
@@ -280,7 +282,8 @@ MAX_DIFFERENCES = 40
 
 class PolicyChange:
     def __init__(self, frame: Frame, kind: str) -> None:
-        self._frame, self._kind = frame, kind
+        self._frame = frame
+        self._kind = kind
         self._previewed = ""
         with card("Edit the policy") as box:
             box.props('id="change"')

@@ -44,7 +44,8 @@ async def build(frame: Frame) -> None:
     data = await frame.hub.latest()
     known = False
     if query:
-        nodes, methods = _nodes(frame, data, query), _methods(frame, query)
+        nodes = _nodes(frame, data, query)
+        methods = _methods(frame, query)
         clients = _clients(frame, data, query)
         known = bool(nodes) or methods or clients
         if not known and await _request(frame, query, alone=nodes is None):
@@ -68,7 +69,8 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
                 note(f"{error}.")
         return False
     line = found.line
-    rule, client = found.rule, str((line.get("key") and f"key:{line['key']}") or line["client"])
+    rule = found.rule
+    client = str((line.get("key") and f"key:{line['key']}") or line["client"])
     with card("Outcome of this request"):
         with ui.element("div").classes("row-of"):
             verdict = str(line["verdict"])

@@ -39,10 +39,12 @@ _NOTATIONS = {
 
 def parse_cells(entry: Mapping[str, object]) -> tuple[dict[str, object], dict[str, str]]:
     """Return the entry with its booleans and numbers parsed, and an error message for each invalid one, by name."""
-    cells, errors = dict(entry), {}
+    cells = dict(entry)
+    errors = {}
     has_currency = any(normalise_name(name) == "currency" and value for name, value in entry.items())
     for label, value in entry.items():
-        name, text = normalise_name(label), str(value).strip()
+        name = normalise_name(label)
+        text = str(value).strip()
         if not text or not isinstance(value, str | int | float):
             continue
         try:

@@ -60,7 +60,8 @@ def fields_of(
     secure = any(_is_true(given.pop(name, "")) for name in ("ssl", "tls", "scheme", "protocol"))
     if isinstance(url := fields.get("url"), str):
         fields["url"] = url_of(url, secure=secure)
-    disabled, enabled = given.pop("disabled", False), given.pop("enabled", True)
+    disabled = given.pop("disabled", False)
+    enabled = given.pop("enabled", True)
     if disabled is True or enabled is False:
         fields["intent"] = Intent.DRAIN.value
     return fields, tuple(labels[name] for name, value in given.items() if value != "")
@@ -70,7 +71,8 @@ def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, o
     """Split a chain's entry into one per URL; also return the values that are not complete HTTP URLs."""
     if isinstance(entry, str):
         return [entry], []
-    urls, names = ("url", *_ALIASES["url"]), ("id", *_ALIASES["id"])
+    urls = ("url", *_ALIASES["url"])
+    names = ("id", *_ALIASES["id"])
     name = next(
         (name for name, value in entry.items() if normalise_name(name) in urls and _is_list(value)), None
     )

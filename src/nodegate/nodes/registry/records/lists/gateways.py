@@ -62,13 +62,15 @@ def read_upstreams(data: Mapping[str, Any], line_of: Callable[[KeyPath], int | N
 
 def _with_key(fields: dict[str, Any]) -> dict[str, Any]:
     """Move the first secret, an environment variable or a credential in a header, to the node's `key`."""
-    url, headers = str(fields.get("url", "")), {str(n): str(v) for n, v in _table(fields, "headers").items()}
+    url = str(fields.get("url", ""))
+    headers = {str(n): str(v) for n, v in _table(fields, "headers").items()}
     variable = _VARIABLE.search(" ".join([*url.split("/", 3)[3:], *headers.values()]))
     secret = next(
         (value.split()[-1] for name, value in headers.items() if is_secret_header(name, value)), None
     )
     if variable is not None:
-        secret, key = variable[0], ENV_KEY_PREFIX + (variable[1] or variable[2])
+        secret = variable[0]
+        key = ENV_KEY_PREFIX + (variable[1] or variable[2])
     elif secret is not None:
         key = secret
     else:
@@ -110,7 +112,8 @@ def _tables(data: Mapping[str, Any], *path: str) -> Iterator[tuple[KeyPath, dict
 def _erpc(data: Mapping[str, Any]) -> Iterator[_Upstream]:
     for project_path, project in _tables(data, "projects"):
         for path, rest in _tables(project, "upstreams"):
-            evm, rpc = _table(rest.pop("evm", None)), _table(rest.pop("jsonRpc", None))
+            evm = _table(rest.pop("evm", None))
+            rpc = _table(rest.pop("jsonRpc", None))
             rest.pop("type", None)
             tags = _list(rest, "tags")
             if tags == [_ERPC_FALLBACK_TAG]:  # it is imported, so it must not be reported as ignored

@@ -166,7 +166,8 @@ def read_table(text: str, file: str) -> Listing:
         raise BadDocument.at(
             file, "there is no header: name the columns in the first line, such as url,kind,weight", line=1
         )
-    names, entries = None, []
+    names = None
+    entries = []
     for number, cells in rows:
         if number == header:
             names = cells
@@ -270,7 +271,8 @@ def _haproxy(text: str, file: str) -> Listing:
             shared += words
         elif first != "server":
             defaults = shared if section == "defaults" else defaults
-            section, shared = first, [] if first == "defaults" else list(defaults)
+            section = first
+            shared = [] if first == "defaults" else list(defaults)
         elif len(words) > 1 and section not in {"peers", "ring"}:
             value, more = _server(words[1], [*shared, *words[2:]])
             ignored |= dict.fromkeys(more)

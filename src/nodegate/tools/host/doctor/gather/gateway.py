@@ -119,7 +119,8 @@ def secrets(params: Mapping[str, Any]) -> dict[str, Any]:
         patterns += [f"{state}/{name}" for name in _STATE_SECRETS]
     with suppress(Unknown):
         patterns += node_unit(params)["environment_files"]
-    found, closed = [], []
+    found = []
+    closed = []
     for path in _matching(patterns):
         try:
             mode = path.stat().st_mode

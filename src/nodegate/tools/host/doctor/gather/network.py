@@ -14,7 +14,9 @@ from typing import Any
 
 from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, need_root, read, run
 
-LISTEN, CLOSE_WAIT, ESTABLISHED = "0A", "08", "01"
+LISTEN = "0A"
+CLOSE_WAIT = "08"
+ESTABLISHED = "01"
 _FIREWALLS = {"nftables": ("nftables.service",), "ufw": ("ufw.service",), "firewalld": ("firewalld.service",),
               "iptables": ("netfilter-persistent.service", "iptables.service")}  # fmt: skip
 _RULE_FILES = {"nftables": ("/etc/sysconfig/nftables.conf", "/etc/nftables.conf"),

@@ -23,7 +23,8 @@ def main(params: Mapping[str, Any]) -> None:
 
 def probe_target(params: Mapping[str, Any]) -> dict[str, Any]:
     """Return `{"ports": {port: state}, "answers": [[status, base64 body] or an error message, …]}`."""
-    target, ports = params["target"], params.get("ports", ())
+    target = params["target"]
+    ports = params.get("ports", ())
     with ThreadPoolExecutor(max_workers=8) as pool:
         states = dict(zip(map(str, ports), pool.map(lambda port: _state(target, port), ports)))  # noqa: B905  # Python 3.9
     responses = [send_request(target, params["port"], request) for request in params.get("questions", ())]

@@ -85,7 +85,8 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
         return str(result.task.get_name()).rpartition(" : ")[2]
 
     def _lines(self, result: Any) -> None:
-        host, task = result.host.get_name(), self._task_name(result)
+        host = result.host.get_name()
+        task = self._task_name(result)
         for line in result.result.get("stdout", "").splitlines():
             done = json.loads(line)
             self._emit(event="ok", host=host, task=task, changed=True, item=done["item"], message="")

@@ -111,7 +111,8 @@ def ufw_merged(text: str, rules: str) -> str:
 
 def ufw_rules(wanted: Item, version: int) -> Iterator[str]:
     """The rules of one IP version, as ufw itself writes them."""
-    anywhere, chain = ANYWHERE[version], "ufw6-user-input" if version == 6 else "ufw-user-input"
+    anywhere = ANYWHERE[version]
+    chain = "ufw6-user-input" if version == 6 else "ufw-user-input"
 
     def rule(action: str, protocol: str, port: int, source: str) -> str:
         match = ("" if protocol == "any" else f" -p {protocol}") + (f" --dport {port}" if port else "")
@@ -198,7 +199,8 @@ def firewalld_files(wanted: Item) -> dict[str, str]:
                 "ipset", ' type="hash:ip"', [f'<option name="family" value="{family}"/>', *entries]
             )
     for name in served_zones():
-        path, service = f"/etc/firewalld/zones/{name}.xml", f'<service name="{NAME}"/>'
+        path = f"/etc/firewalld/zones/{name}.xml"
+        service = f'<service name="{NAME}"/>'
         text = text_of(path) or text_of(f"/usr/lib/firewalld/zones/{name}.xml")
         text = re.sub(r"(<zone\b[^>]*)/>", r"\1>\n</zone>", text)
         contents[path] = text if service in text else text.replace("</zone>", f"  {service}\n</zone>")

@@ -21,7 +21,8 @@ def merge(wanted: Item, before: Record) -> set[str]:
     item = next((item for item in wanted["files"] if rule and item["path"] == rule["file"]), None)
     if item is None:
         return set()
-    text, now = text_of(rule["file"]), listed(rule["file"])
+    text = text_of(rule["file"])
+    now = listed(rule["file"])
     former = set() if item["keep"] else set(before["neighbours"]) - set(rule["wanted"])
     after = [
         name for name in dict.fromkeys([*now, *listed(rule["beside"]), *rule["wanted"]]) if name not in former

@@ -4,7 +4,8 @@ import json
 import os
 import sys
 
-path, identities = sys.argv[1], sys.argv[2:]
+path = sys.argv[1]
+identities = sys.argv[2:]
 if os.path.exists(path):
     with open(path, encoding="utf-8") as file:
         document = json.load(file)

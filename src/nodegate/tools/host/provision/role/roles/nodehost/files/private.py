@@ -15,7 +15,8 @@ def notes(items: list[Item]) -> dict[str, str]:
     """Change summaries by path; none for new or binary files."""
     found = {}
     for item in items:
-        before, after = text_of(item["path"]), item.get("content") or item.get("text")
+        before = text_of(item["path"])
+        after = item.get("content") or item.get("text")
         private = int(item["mode"], 8) & 0o077 == 0
         if private and before and after and before != after:
             found[item["path"]] = difference(before, after)
@@ -23,8 +24,10 @@ def notes(items: list[Item]) -> dict[str, str]:
 
 
 def difference(before: str, after: str) -> str:
-    old, new = Counter(before.splitlines()), Counter(after.splitlines())
-    added, removed = new - old, old - new
+    old = Counter(before.splitlines())
+    new = Counter(after.splitlines())
+    added = new - old
+    removed = old - new
     names = sorted({match[1] for line in added + removed if (match := NAME.match(line))})
     counts = f"{_lines(sum(added.values()))} added, {_lines(sum(removed.values()))} removed"
     return f"{counts}: {', '.join(names)}" if names else counts

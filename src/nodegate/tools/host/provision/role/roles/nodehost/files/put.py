@@ -45,7 +45,8 @@ def write(item: Item, text: str) -> None:
 
 def put(item: Item, wanted: Item) -> Item | None:
     """Create the directory or write the file. Returns the fields to report, or None if nothing changed."""
-    path, text = item["path"], {}
+    path = item["path"]
+    text = {}
     if "content" in item:
         text = {"content": wanted["texts"].get(path, item["content"])}
     if not differs({**item, "keep": False, **text}):
@@ -55,7 +56,8 @@ def put(item: Item, wanted: Item) -> Item | None:
             os.makedirs(path, exist_ok=True)
             own(path, item)
         return {}
-    before, after = text_of(path), text["content"]
+    before = text_of(path)
+    after = text["content"]
     if not wanted.get("check"):
         write(item, after)
     if not wanted["diff"] or (item["mode"] in {"0600", "0400"} and not item.get("public")):
@@ -66,7 +68,8 @@ def put(item: Item, wanted: Item) -> Item | None:
 def main() -> None:
     wanted = json.load(sys.stdin)
     for item in wanted["items"]:
-        name, note = item["path"], wanted["notes"].get(item["path"])
+        name = item["path"]
+        note = wanted["notes"].get(item["path"])
         try:
             done = put(item, wanted)
         except (OSError, LookupError, subprocess.CalledProcessError) as error:

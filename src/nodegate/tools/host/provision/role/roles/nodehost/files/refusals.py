@@ -170,7 +170,8 @@ def foreign_drops(chains: str) -> list[str]:
 
 def login_refusals(wanted: Item) -> Iterator[str]:
     """Check that the operator can still log in once passwords and root login are disabled."""
-    admin, own = wanted["admin"], wanted["own_key"]
+    admin = wanted["admin"]
+    own = wanted["own_key"]
     given = [without_comment(key) for key in wanted["admin_keys"]]
     keys = given or keys_of(admin)  # a key list is exhaustive: other keys are removed
     if user(admin) is None and not given:

@@ -85,7 +85,8 @@ def waits(login: str, home: str) -> bool:
     """True if the home exists and its user is missing, or it is still locked down by `dismiss.sh`."""
     if not os.path.isdir(at(home)):
         return False
-    entry, facts = user(login), os.stat(at(home))
+    entry = user(login)
+    facts = os.stat(at(home))
     if entry is None:
         return True
     return entry.pw_uid != 0 and (facts.st_uid, facts.st_mode & 0o7777) == (0, 0o700)
@@ -105,7 +106,8 @@ def guard_needed(wanted: Item, firewall: str, guarded: list[Item]) -> bool:
 
 def differences(wanted: Item) -> Item:
     """The role's pending work as lists of names; `steps` names the non-empty ones."""
-    before, edited = read(), wanted["neighbours"].get("file")
+    before = read()
+    edited = wanted["neighbours"].get("file")
     unread = merge(wanted, before)
     files = [item for item in wanted["files"] if item["path"] != wanted["sudo_file"] or sudo_file(wanted)]
     files = [item for item in files if not needless(item)]
@@ -119,7 +121,8 @@ def differences(wanted: Item) -> Item:
     present = keys_of(wanted["admin"])
     pip = wanted["pip"]
     gone = outdated(wanted, ours)
-    firewall, packages = in_charge(), missing_packages(wanted["packages"])
+    firewall = in_charge()
+    packages = missing_packages(wanted["packages"])
     guarded = guarded_files(wanted, firewall)
     found = {
         "packages": packages,
