@@ -207,7 +207,11 @@ def _registry_of(config: Path | None) -> RegistrySettings:
 
 def _store_name(registry: RegistrySettings) -> str:
     """The external store of the cluster's keys; empty if they are in the state directory."""
-    return "Kubernetes" if registry.kubernetes else "Consul" if registry.consul_urls else ""
+    if registry.kubernetes:
+        return "Kubernetes"
+    if registry.consul_urls:
+        return "Consul"
+    return ""
 
 
 async def _read_keys(registry: RegistrySettings, prefix: str) -> dict[str, bytes]:

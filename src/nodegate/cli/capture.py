@@ -220,7 +220,9 @@ def _requests_listing(singles: Sequence[RequestRow]) -> Listing:
 
 
 def _time(seconds: float | None) -> str | None:
-    return f"{seconds:.1f} s" if seconds is not None and seconds >= 1 else latency(seconds and seconds * 1000)
+    if seconds is not None and seconds >= 1:
+        return f"{seconds:.1f} s"
+    return latency(seconds and seconds * 1000)
 
 
 def _bytes(total: int, count: int) -> str:

@@ -271,7 +271,9 @@ def _format_report(report: CheckReport) -> str:
     if not report.reasons:
         return f"{label} - {facts}"
     reasons = "; ".join(report.reasons)
-    return f"{label} - {reasons} ({facts})" if facts else f"{label} - {report.node.url}: {reasons}"
+    if facts:
+        return f"{label} - {reasons} ({facts})"
+    return f"{label} - {report.node.url}: {reasons}"
 
 
 def _format_value(read: InspectedValue) -> str:
@@ -301,7 +303,9 @@ def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
 def _line(text: str) -> str:
     """Format one line for a monitoring system: no control characters, and no `|` (Nagios performance data)."""
     clean = "".join(character if character.isprintable() else " " for character in text).replace("|", "/")
-    return clean if len(clean) <= MAX_LINE_CHARS else f"{clean[: MAX_LINE_CHARS - 1]}…"
+    if len(clean) <= MAX_LINE_CHARS:
+        return clean
+    return f"{clean[: MAX_LINE_CHARS - 1]}…"
 
 
 def _document(report: CheckReport) -> dict[str, Any]:

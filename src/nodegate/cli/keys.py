@@ -186,11 +186,15 @@ def list_keys(*, options: JsonOptions) -> None:
 
 
 def _secret(row: views.KeyRow) -> str:
-    return "in a policy" if row.source == "policy" else f"…{row.ends_with}"
+    if row.source == "policy":
+        return "in a policy"
+    return f"…{row.ends_with}"
 
 
 def _expires(row: views.KeyRow) -> str | None:
-    return f"{row.expires_at:%Y-%m-%d %H:%M} UTC" if row.expires_at else None
+    if not row.expires_at:
+        return None
+    return f"{row.expires_at:%Y-%m-%d %H:%M} UTC"
 
 
 @keys.command("show")

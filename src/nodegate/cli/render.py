@@ -338,4 +338,6 @@ def _key(file: Path | None) -> str:
     except UnusableFile as error:
         raise error.of(file) from error
     found = [line for line in lines if line and not line.startswith("#")]
-    return found[0].removeprefix("encrypt").lstrip(" =").strip('"') if len(found) == 1 else ""
+    if len(found) == 1:
+        return found[0].removeprefix("encrypt").lstrip(" =").strip('"')
+    return ""

@@ -17,7 +17,9 @@ _IPV6_HOST_PORT = re.compile(r"\[(?P<host>[^\]]*)\]:(?P<port>[0-9]+)")
 
 
 def bracketed(host: str) -> str:
-    return f"[{host}]" if ":" in host and not host.startswith("[") else host
+    if ":" in host and not host.startswith("["):
+        return f"[{host}]"
+    return host
 
 
 def host_port(host: str, port: int) -> str:
@@ -111,4 +113,6 @@ def url_path(url: str) -> str:
 
 def with_query(path: str, query: str) -> str:
     """Add `query` to a request target that may have one already."""
-    return f"{path}{'&' if '?' in path else '?'}{query}" if query else path
+    if not query:
+        return path
+    return f"{path}{'&' if '?' in path else '?'}{query}"

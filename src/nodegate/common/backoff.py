@@ -40,7 +40,9 @@ def retry_after(header: str, now: float) -> float:
             delay = parsedate_to_datetime(header).timestamp() - now
         except ValueError:
             return 0.0
-    return min(max(delay, 0.0), MAX_RETRY_AFTER) if math.isfinite(delay) else 0.0
+    if not math.isfinite(delay):
+        return 0.0
+    return min(max(delay, 0.0), MAX_RETRY_AFTER)
 
 
 class Backoff:

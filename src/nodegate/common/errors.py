@@ -83,7 +83,9 @@ class Fault:
 
     def __str__(self) -> str:
         location = f"{self.file}:{self.line}" if self.line is not None else self.file
-        return f"{location}: {self.key}: {self.message}" if self.key else f"{location}: {self.message}"
+        if self.key:
+            return f"{location}: {self.key}: {self.message}"
+        return f"{location}: {self.message}"
 
 
 class BadDocument(NodegateError, code=422, exit_code=3):

@@ -31,7 +31,9 @@ def kind_folder(config: Path | None, environ: Mapping[str, str]) -> Path | None:
     """The folder of the kind files that belong to the nodegate.toml at `config`. It need not exist."""
     if named := environ.get(FOLDER_VARIABLE):
         return Path(named).expanduser().absolute()
-    return None if config is None else config.expanduser().absolute().parent / FOLDER
+    if config is None:
+        return None
+    return config.expanduser().absolute().parent / FOLDER
 
 
 def kind_paths(folder: Path | None) -> dict[str, Path]:

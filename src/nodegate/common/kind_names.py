@@ -40,7 +40,9 @@ def load(group: str, name: str) -> Any:
 
 
 def package_name(point: EntryPoint) -> str:
-    return point.dist.name if point.dist is not None else point.value.partition(":")[0]
+    if point.dist is not None:
+        return point.dist.name
+    return point.value.partition(":")[0]
 
 
 def package_of(kind: str) -> str:
@@ -57,7 +59,9 @@ def installed_kinds() -> set[str]:
 def installed_name(typed: str) -> str:
     """Match a kind case-insensitively: `IRI` → `iri`. An unknown name is returned unchanged."""
     known = installed_kinds()
-    return typed if typed in known else next((kind for kind in known if kind.lower() == typed.lower()), typed)
+    if typed in known:
+        return typed
+    return next((kind for kind in known if kind.lower() == typed.lower()), typed)
 
 
 def unknown_kind_message(typed: str, known: Iterable[str], of: str = "node") -> str:

@@ -44,7 +44,9 @@ def placeholders_in(template: Any) -> set[str]:
         template = list(template.values())
     if isinstance(template, list | tuple):
         return {name for each in template for name in placeholders_in(each)}
-    return set(PLACEHOLDER.findall(template)) if isinstance(template, str) else set()
+    if isinstance(template, str):
+        return set(PLACEHOLDER.findall(template))
+    return set()
 
 
 def dig(value: Any, path: str) -> Any:

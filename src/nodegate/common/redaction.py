@@ -113,9 +113,9 @@ def _shown(before: str, argument: str) -> str:
     if before in _SECRET_OPTIONS:
         return argument if argument.startswith((ENV_KEY_PREFIX, "file:")) else "…"
     # A URL may lack its scheme; a leading slash or dot marks a file path.
-    return (
-        argument if "/" not in argument or argument.startswith(("/", ".", "~")) else without_secrets(argument)
-    )
+    if "/" not in argument or argument.startswith(("/", ".", "~")):
+        return argument
+    return without_secrets(argument)
 
 
 def subprocess_environ(environ: Mapping[str, str], keys: Iterable[str | None] = ()) -> dict[str, str]:

@@ -214,7 +214,9 @@ def _class(glob: str, body: str, any_one: str) -> str:
     else:
         inside = re.escape(letters)
     # A caret that is not first means itself, and re.escape has dealt with it anyway.
-    return f"[{inside}]" if letters == body else f"[^{inside}{'' if any_one == ANY else '/!'}]"
+    if letters == body:
+        return f"[{inside}]"
+    return f"[^{inside}{'' if any_one == ANY else '/!'}]"
 
 
 AnyRoute = Route | PlacedRoute
@@ -258,7 +260,9 @@ def host_matches(pattern: str, host: str, rules: MatchOptions) -> bool:
     if not pattern:
         return True
     wanted = normal_host(pattern, tls=rules.tls)
-    return _compiled(wanted).fullmatch(host) is not None if is_glob_host(wanted, rules) else wanted == host
+    if is_glob_host(wanted, rules):
+        return _compiled(wanted).fullmatch(host) is not None
+    return wanted == host
 
 
 @lru_cache(maxsize=4096)

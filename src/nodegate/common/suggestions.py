@@ -48,4 +48,6 @@ def suggest_address(typed: str, usual: str) -> str:
     host, _, port = usual.rpartition(":")
     if re.fullmatch(r":?[0-9]+", address):
         return f"{host}:{address.removeprefix(':')}"
-    return address if re.search(r":[0-9]+$", address) else f"{address}:{port}"
+    if re.search(r":[0-9]+$", address):
+        return address
+    return f"{address}:{port}"

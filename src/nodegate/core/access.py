@@ -52,7 +52,9 @@ PASSWORD_ROLES = (Role.OPERATOR, Role.VIEWER)
 
 def api_right(path: str) -> Right:
     """The permission that an admin API path requires. Only metrics have their own token; the rest is for operators."""
-    return Right.METRICS if path in {"/metrics", "/metrics/haproxy"} else Right.CHANGE
+    if path in {"/metrics", "/metrics/haproxy"}:
+        return Right.METRICS
+    return Right.CHANGE
 
 
 # Owners can undo their own decisions. An operator's decision about a node holds until an operator undoes it:

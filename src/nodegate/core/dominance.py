@@ -31,7 +31,9 @@ def dominant_client(clients: Collection[str], current: str | None) -> str | None
     ((address, count),) = Counter(clients).most_common(1)
     share = LEAVE_SHARE if address == current else ENTER_SHARE
     is_private = is_within(address, (*PRIVATE_NETWORKS, *LOOPBACK))
-    return address if is_private and count >= share * len(clients) else None
+    if is_private and count >= share * len(clients):
+        return address
+    return None
 
 
 def is_within(address: str, networks: Iterable[str]) -> bool:

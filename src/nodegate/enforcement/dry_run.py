@@ -102,7 +102,9 @@ class DryRunResult:
     def _details(self) -> dict[str, Any]:
         if not self.allowed:
             return {name: getattr(self, name) for name in ("rule", "status", "reason", "method")}
-        return {"outcome": self.outcome.name.lower()} if self.facts is None else self.facts.document()
+        if self.facts is None:
+            return {"outcome": self.outcome.name.lower()}
+        return self.facts.document()
 
 
 def validate_request(policy: Policy, request: GuardRequest) -> DryRunResult:

@@ -352,7 +352,9 @@ def _segment(segment: Segment) -> dict[str, Any]:
 
 
 def _atoms(pattern: str | None) -> list[Any] | None:
-    return None if pattern is None else [_atom(atom) for atom in parse_pattern(pattern)]
+    if pattern is None:
+        return None
+    return [_atom(atom) for atom in parse_pattern(pattern)]
 
 
 def _atom(atom: Atom) -> list[Any]:

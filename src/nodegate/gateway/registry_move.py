@@ -123,7 +123,9 @@ def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) 
 
 def _meaning(key: str, value: bytes | None) -> object:
     """The value without its author and time; None for the shipped policy, as for no value."""
-    return read_record(PolicyRecord, key, value).toml if value and key.startswith(POLICIES) else value
+    if value and key.startswith(POLICIES):
+        return read_record(PolicyRecord, key, value).toml
+    return value
 
 
 async def move(

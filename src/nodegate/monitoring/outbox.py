@@ -146,7 +146,9 @@ class Outbox(ABC, Generic[M]):
         self._failures = 0 if partly else self._failures + 1
         self.fails(why)
         await self.postpone(message, why[:1000], Instant(self._clock.now() + _backoff(message.tries + 1)))
-        return None if partly else max(_backoff(self._failures), retry_after)
+        if partly:
+            return None
+        return max(_backoff(self._failures), retry_after)
 
     def works(self) -> None:
         self._failures = 0

@@ -56,7 +56,9 @@ class _ResponseMembers(msgspec.Struct, gc=False):
 
     @property
     def successful_result(self) -> Raw | None:
-        return self.result if self.error == NULL and self.result != NULL else None
+        if self.error == NULL and self.result != NULL:
+            return self.result
+        return None
 
 
 class _Id(msgspec.Struct, gc=False):
@@ -134,7 +136,9 @@ def parse_responses(body: Buffer, ids: Sequence[str]) -> list[Response] | None:
         for text in texts:
             members = _RESPONSE.decode(text)
             by_id[str(members.id, "utf-8")] = Response(text, members.successful_result)
-        return [by_id.pop(call_id) for call_id in ids] if len(texts) == len(ids) else None
+        if len(texts) == len(ids):
+            return [by_id.pop(call_id) for call_id in ids]
+        return None
     except (ValueError, RecursionError, KeyError):
         return None
 

@@ -145,7 +145,9 @@ class Server:
         self._gateway.accept(headers)
         if HEIGHTS in headers or _is_recheck(request):
             return None
-        return self._streams() if GRPC in headers or "upgrade" in headers else None
+        if GRPC in headers or "upgrade" in headers:
+            return self._streams()
+        return None
 
     async def _handle_stream(self, request: web.BaseRequest) -> web.StreamResponse:
         if GRPC not in request.headers:

@@ -39,7 +39,9 @@ def _option_metavar(option: Any) -> str:
         return "|".join(str(_plain(choice)) for choice in described.choices)
     word = str(max(option.opts, key=len)).rpartition("-")[2].upper()
     value_type = get_args(described.annotation)[0] if described.is_list else described.annotation
-    return word if word == "PORT" else METAVARS_BY_TYPE.get(value_type, word)
+    if word == "PORT":
+        return word
+    return METAVARS_BY_TYPE.get(value_type, word)
 
 
 def write_help(command: Any, context: Any, formatter: Any) -> None:

@@ -35,7 +35,9 @@ class Screen(Console):
 
 def console() -> Console:
     """Console for standard output. Only a terminal wraps lines, so that `grep` sees whole rows."""
-    return Screen(highlight=False) if sys.stdout.isatty() else Screen(highlight=False, width=4096)
+    if sys.stdout.isatty():
+        return Screen(highlight=False)
+    return Screen(highlight=False, width=4096)
 
 
 def note(text: str) -> None:
@@ -53,7 +55,9 @@ def json_text(document: BaseModel | Mapping[str, Any], *, indent: int | None = N
     data = document if isinstance(document, Mapping) else document.model_dump(mode="json")
     text = json.dumps(data, ensure_ascii=False, indent=indent)
     hidden = {char for char in set(text) if not char.isprintable() and char != "\n"}
-    return text.translate({ord(char): json.dumps(char)[1:-1] for char in hidden}) if hidden else text
+    if not hidden:
+        return text
+    return text.translate({ord(char): json.dumps(char)[1:-1] for char in hidden})
 
 
 def clean(text: str) -> str:
@@ -117,7 +121,9 @@ def latency(milliseconds: float | None) -> str | None:
     """Format milliseconds, with one decimal below 100."""
     if milliseconds is None:
         return None
-    return f"{milliseconds:.1f} ms" if milliseconds < 100 else f"{milliseconds:.0f} ms"
+    if milliseconds < 100:
+        return f"{milliseconds:.1f} ms"
+    return f"{milliseconds:.0f} ms"
 
 
 def ask(question: str, kind: Any, default: str | None = None) -> Any:
@@ -231,4 +237,6 @@ def show(listing: Listing) -> None:
 
 def _plain(value: object) -> str:
     """Format a value on one line, without control characters."""
-    return NONE if value is None else clean(str(value)).replace("\n", " ") or NONE
+    if value is None:
+        return NONE
+    return clean(str(value)).replace("\n", " ") or NONE

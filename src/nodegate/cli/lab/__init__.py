@@ -316,7 +316,9 @@ def _format_fault(document: dict[str, Any] | None) -> str:
     if document is None:
         return ""
     parameters = ", ".join(f"{key}={value}" for key, value in document.items() if key != "fault")
-    return f"{document['fault']} ({parameters})" if parameters else str(document["fault"])
+    if parameters:
+        return f"{document['fault']} ({parameters})"
+    return str(document["fault"])
 
 
 def _table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, below: str = "") -> None:

@@ -104,7 +104,9 @@ def _print_summary(campaign: Campaign) -> None:
 
 def _format_latency(report: LoadReport) -> str:
     latency = "none" if report.p99 is None else f"{report.p99 * 1000:.1f} ms"
-    return f"{latency}, {report.failures} lost" if report.failed else latency
+    if not report.failed:
+        return latency
+    return f"{latency}, {report.failures} lost"
 
 
 def format_outcome(report: AttackReport) -> str:

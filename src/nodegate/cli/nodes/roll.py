@@ -190,7 +190,9 @@ class _Roll:
 
 
 def _recovery(node: NodeRow) -> str:
-    return "waits for new probes" if node.status is Status.UP and not node.reasons else status(node)
+    if node.status is Status.UP and not node.reasons:
+        return "waits for new probes"
+    return status(node)
 
 
 def _run_command(command: str, node: NodeRow) -> None:

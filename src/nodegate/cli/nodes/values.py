@@ -75,7 +75,9 @@ def format_value(name: str, value: object) -> str:
         return format_labels(value)
     if name == "headers" and isinstance(value, dict):
         return ", ".join(value)
-    return "as given" if name == "key" and not is_reference(str(value)) else str(value)
+    if name == "key" and not is_reference(str(value)):
+        return "as given"
+    return str(value)
 
 
 def _scalar(text: str) -> str | int | float | bool:

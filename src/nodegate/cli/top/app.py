@@ -302,7 +302,9 @@ class Top(App[None]):
     def _selected_key(self, pane: Pane) -> str | None:
         on_screen = self._on_screen.get(pane.id)
         index = self._table(pane.id).cursor_row
-        return on_screen.keys[index] if on_screen is not None and 0 <= index < len(on_screen.keys) else None
+        if on_screen is not None and 0 <= index < len(on_screen.keys):
+            return on_screen.keys[index]
+        return None
 
     def _close_filter(self) -> None:
         self.query_one("#filter", Input).display = False

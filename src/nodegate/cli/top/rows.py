@@ -147,7 +147,9 @@ def _wrapped(cell: Text, width: int) -> Text:
 def detail(pane: Pane, data: TopData, key: str | None) -> str:
     """The detail text of the row `key`; empty if the row is gone or has none."""
     row = next((row for row in pane.rows(data) if pane.key(row) == key), None)
-    return "" if row is None or pane.detail is None else clean(pane.detail(row)).replace("\n", " ")
+    if row is None or pane.detail is None:
+        return ""
+    return clean(pane.detail(row)).replace("\n", " ")
 
 
 def head(data: TopData, url: str) -> Text:
@@ -180,7 +182,9 @@ def head(data: TopData, url: str) -> Text:
 
 def _websockets(status: StatusDocument) -> str:
     open_ = status.subscriptions.open if status.subscriptions is not None else None
-    return f"  {open_.websockets:,} WebSockets" if open_ is not None and open_.websockets else ""
+    if open_ is not None and open_.websockets:
+        return f"  {open_.websockets:,} WebSockets"
+    return ""
 
 
 def _plain(text: str | None, style: str = "") -> Text:

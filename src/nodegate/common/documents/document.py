@@ -198,7 +198,9 @@ def _names_at(model: type[BaseModel], key: KeyPath) -> list[str]:
         else:  # an element of a list or of a mapping: its type is the last argument
             arguments = [argument for argument in get_args(here) if argument is not Ellipsis]
             here = arguments[-1] if arguments else None
-    return list(here.model_fields) if isinstance(here, type) and issubclass(here, BaseModel) else []
+    if isinstance(here, type) and issubclass(here, BaseModel):
+        return list(here.model_fields)
+    return []
 
 
 def _unwrap_optional(annotation: object) -> object:

@@ -30,7 +30,9 @@ def parse_bloom(text: object) -> int | None:
 
 def parse_entry(text: object) -> bytes | None:
     """The bytes of an address or topic; None for anything else."""
-    return bytes.fromhex(text[2:]) if isinstance(text, str) and _ENTRY.fullmatch(text) else None
+    if isinstance(text, str) and _ENTRY.fullmatch(text):
+        return bytes.fromhex(text[2:])
+    return None
 
 
 def entries_of(logs: Iterable[object]) -> frozenset[bytes]:

@@ -108,7 +108,9 @@ def checked_url(text: str) -> str:
     if not written.startswith(url_host) or not re.fullmatch(r"(:[0-9]*)?", written[len(url_host) :]):
         raise ValueError(f"{shown!r} is not a URL such as http://192.0.2.1:14265")
     url = f"{parts.scheme}://{url_host}{'' if port is None else f':{port}'}{parts.path}".rstrip("/")
-    return url.removesuffix("/ws") if url.endswith("/v1/chain/evm/ws") else url
+    if not url.endswith("/v1/chain/evm/ws"):
+        return url
+    return url.removesuffix("/ws")
 
 
 def checked_node_url(text: str) -> str:

@@ -79,7 +79,9 @@ def extract_key(fields: Any) -> Any:
 def options_without_key(options: Mapping[str, Scalar], key: str | None) -> Mapping[str, Scalar]:
     """Replace a literal key in the WebSocket URL by `{key}`."""
     url = options.get(WEBSOCKET_URL)
-    return {**options, WEBSOCKET_URL: url.replace(key, KEY)} if key and isinstance(url, str) else options
+    if key and isinstance(url, str):
+        return {**options, WEBSOCKET_URL: url.replace(key, KEY)}
+    return options
 
 
 def _split_key(url: SplitResult) -> tuple[str, str]:
@@ -206,7 +208,9 @@ def provider_value(name: str, text: object) -> object:
         return text
     if name == "methods":
         return text.replace(",", " ").split()
-    return int(text) if re.fullmatch(r"[0-9]{1,15}", text) and name != "currency" else text
+    if re.fullmatch(r"[0-9]{1,15}", text) and name != "currency":
+        return int(text)
+    return text
 
 
 class NodeSettings(Section):

@@ -54,7 +54,9 @@ def _checked_registry_url(text: str) -> str:
 
 def _as_list(value: object) -> object:
     """Accept a string as a list: one address, or several separated by commas, as in a variable."""
-    return [part.strip() for part in value.split(",") if part.strip()] if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    return [part.strip() for part in value.split(",") if part.strip()]
 
 
 def _gateways(urls: tuple[str, ...]) -> tuple[str, ...]:

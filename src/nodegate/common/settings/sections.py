@@ -160,7 +160,9 @@ class CertificateSettings(Section):
 
     @property
     def files(self) -> tuple[Path, ...]:
-        return (self.certificate, self.key) if self.key else (self.certificate,)
+        if self.key:
+            return (self.certificate, self.key)
+        return (self.certificate,)
 
 
 class GatewaySettings(Section):
@@ -254,7 +256,9 @@ class GatewaySettings(Section):
     @property
     def https_addresses(self) -> tuple[str, ...]:
         """The client addresses that use TLS."""
-        return (self.tls_listen or self.listen) if self.tls_certificate else ()
+        if not self.tls_certificate:
+            return ()
+        return self.tls_listen or self.listen
 
     @property
     def all_certificates(self) -> tuple[CertificateSettings, ...]:

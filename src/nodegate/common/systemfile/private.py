@@ -61,7 +61,9 @@ def locked(directory: Path) -> Iterator[None]:
 def owner_for(path: Path) -> tuple[int, int] | None:
     """The directory's owner when running as root, so that files written with sudo belong to the service; else None."""
     folder = path.parent.stat()
-    return (folder.st_uid, folder.st_gid) if os.geteuid() == 0 else None
+    if os.geteuid() == 0:
+        return (folder.st_uid, folder.st_gid)
+    return None
 
 
 def set_aside(path: Path) -> Path:

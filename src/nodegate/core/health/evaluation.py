@@ -215,7 +215,9 @@ def restore_since(judgement: FleetHealth, saved: Mapping[str, tuple[Status, Inst
 
 
 def _since(old: NodeHealth | None, status: Status, at: Instant) -> Instant:
-    return old.since if old is not None and old.status is status else at
+    if old is not None and old.status is status:
+        return old.since
+    return at
 
 
 def _count(
@@ -252,7 +254,9 @@ def _contradicted(old: NodeHealth, target: Status, failures: int, settings: Heal
     if target is Status.DOWN:
         return _Count(old.status, failures, failures)
     streak = 1 if old.failures else old.streak + 1
-    return _Count(target, 0, 0) if streak >= settings.rise else _Count(old.status, streak, 0)
+    if streak >= settings.rise:
+        return _Count(target, 0, 0)
+    return _Count(old.status, streak, 0)
 
 
 def _reasons(

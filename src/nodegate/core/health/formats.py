@@ -27,7 +27,9 @@ def format_heights(count: int, unit: str) -> str:
 
 def format_seconds(value: float) -> str:
     """`0.25` → `0.25 s`, `95.2` → `95 s`."""
-    return f"{value:,.0f} s" if abs(value) >= 10 else f"{value:.2f}".rstrip("0").rstrip(".") + " s"
+    if abs(value) >= 10:
+        return f"{value:,.0f} s"
+    return f"{value:.2f}".rstrip("0").rstrip(".") + " s"
 
 
 def quoted(text: str, *, max_chars: int = _MAX_CHARS) -> str:
@@ -38,12 +40,16 @@ def quoted(text: str, *, max_chars: int = _MAX_CHARS) -> str:
 def format_chain(chain: str, names: Mapping[str, str] | None = None) -> str:
     """A chain's identity, quoted so that it is valid in TOML, and its name if `names` has one: `'10' (OP Mainnet)`."""
     text = quoted(chain, max_chars=MAX_CHAIN_CHARS)
-    return f"{text} ({names[chain]})" if names and chain in names else text
+    if names and chain in names:
+        return f"{text} ({names[chain]})"
+    return text
 
 
 def short(text: str) -> str:
     """Truncate a string from a node to one short line, without quotes."""
-    return text if len(text) <= _MAX_CHARS and text.isprintable() else plain(text[:_MAX_CHARS])
+    if len(text) <= _MAX_CHARS and text.isprintable():
+        return text
+    return plain(text[:_MAX_CHARS])
 
 
 def plain(text: str) -> str:

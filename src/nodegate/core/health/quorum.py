@@ -136,7 +136,9 @@ class Quorum:
     @property
     def step(self) -> Seconds | None:
         """The block time (seconds per height); None until it can be trusted."""
-        return self.view.step if self.view.advances >= self.min_advances else None
+        if self.view.advances >= self.min_advances:
+            return self.view.step
+        return None
 
     def drift(self, span: float) -> int:
         """Heights by which two readings taken `span` seconds apart may differ."""
@@ -146,7 +148,9 @@ class Quorum:
         """Seconds that a height may stay unchanged; None while unknown."""
         if self.criteria.max_stall is not None:
             return Seconds(self.criteria.max_stall)
-        return None if self.step is None else Seconds(max(self.criteria.min_stall, steps * self.step))
+        if self.step is None:
+            return None
+        return Seconds(max(self.criteria.min_stall, steps * self.step))
 
 
 def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum:
@@ -221,7 +225,9 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
         if not behind.head_time - BLOCK_TIMESTAMP_TOLERANCE <= ahead.head_time <= ahead.at + MAX_CLOCK_SKEW:
             return None
         span = Seconds(max(0.0, ahead.at - behind.head_time) + BLOCK_TIMESTAMP_TOLERANCE)
-    return ahead if ahead.height - behind.height <= quorum.drift(span) else None
+    if ahead.height - behind.height <= quorum.drift(span):
+        return ahead
+    return None
 
 
 def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:

@@ -104,7 +104,9 @@ _SETTABLE = PoolSettings.model_fields.keys() & {each.name for each in fields(Cri
 
 
 def plausible_height(height: int | None) -> int | None:
-    return height if height is not None and 0 <= height <= MAX_HEIGHT else None
+    if height is not None and 0 <= height <= MAX_HEIGHT:
+        return height
+    return None
 
 
 class RuleInput(NamedTuple):
@@ -181,11 +183,9 @@ def _peers(facts: RuleInput) -> Finding | None:
         return None
     if peers is None:
         return _unreported("peers", "its peer count", "min_peers")
-    return (
-        None
-        if peers >= minimum
-        else down("peers", f"peer count {format_number(peers)} (minimum {format_number(minimum)})")
-    )
+    if peers >= minimum:
+        return None
+    return down("peers", f"peer count {format_number(peers)} (minimum {format_number(minimum)})")
 
 
 def _version(facts: RuleInput) -> Finding | None:
@@ -262,7 +262,9 @@ def _pow(facts: RuleInput) -> Finding | None:
         return None
     if facts.reading.features is None:
         return _unreported("pow", "whether it offers proof of work", "require_pow")
-    return None if POW_FEATURE in facts.reading.features else down("pow", "does not offer proof of work")
+    if POW_FEATURE in facts.reading.features:
+        return None
+    return down("pow", "does not offer proof of work")
 
 
 def _latency(facts: RuleInput) -> Finding | None:

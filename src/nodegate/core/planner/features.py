@@ -254,7 +254,9 @@ def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFact
     if observation is None or not isinstance(observation.outcome, Reading):
         return (lane, node.id) in facts.running.servers
     features = observation.outcome.features
-    return not config.feature_only if features is None else config.feature in features
+    if features is None:
+        return not config.feature_only
+    return config.feature in features
 
 
 PEER_ID = "peer_id"

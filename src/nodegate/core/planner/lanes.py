@@ -74,7 +74,9 @@ def _with_weights(outcome: Routing, facts: ReconcileFacts) -> Routing:
         if node.transactions_only
         and (server := outcome.servers.get(key := (backend_name(node.pool), node.id)))
     }
-    return replace(outcome, servers={**outcome.servers, **servers}) if servers else outcome
+    if not servers:
+        return outcome
+    return replace(outcome, servers={**outcome.servers, **servers})
 
 
 def websocket_endpoint(node: Node, facts: ReconcileFacts) -> tuple[str, int] | None:

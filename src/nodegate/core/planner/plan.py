@@ -180,7 +180,9 @@ def _server(
     if health.status is Status.DOWN:
         if 0 < health.failures < pool.fall:
             return known and pool.hosts.kept(node, known)
-        return _with_state(current, ServerState.MAINT) if current is not None else None
+        if current is None:
+            return None
+        return _with_state(current, ServerState.MAINT)
     if health.standing is Standing.REPLACED and current is not None:
         return current
     return _serving(node, health, current, pool)
@@ -250,4 +252,6 @@ def _retire(current: Server) -> Server | None:
 
 
 def _with_state(current: Server, state: ServerState) -> Server:
-    return current if current.state is state else replace(current, state=state)
+    if current.state is state:
+        return current
+    return replace(current, state=state)

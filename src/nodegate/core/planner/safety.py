@@ -267,7 +267,9 @@ def _badness(server: Server, health: NodeHealth) -> tuple[int, int, bool, str]:
 
 
 def _key(change: Change) -> Key:
-    return (change.server.backend, change.server.name) if change.server is not None else ("", "")
+    if change.server is not None:
+        return (change.server.backend, change.server.name)
+    return ("", "")
 
 
 def _sets_state(change: Change) -> bool:
@@ -310,7 +312,9 @@ def _cause(server: Server, node: Node | None, health_by_node: Mapping[str, NodeH
     if health is None:
         return "not evaluated yet"
     reasons = "; ".join(health.reasons[:2])
-    return f"{health.status}: {reasons}" if reasons else str(health.status)
+    if reasons:
+        return f"{health.status}: {reasons}"
+    return str(health.status)
 
 
 def _empty_pool_warning(change: Change, server: Server, node: Node | None, emptied: frozenset[str]) -> str:

@@ -158,7 +158,9 @@ def _arguments(old: Method, new: Method) -> Iterable[Entry]:
 
 def _describe_argument(path: str, rule: Any) -> str:
     text = describe_arg(f"argument {path}", rule)
-    return f"{text} (required)" if rule.required else text.replace(" must be given", " may be given")
+    if rule.required:
+        return f"{text} (required)"
+    return text.replace(" must be given", " may be given")
 
 
 def _errors(old: Sequence[ErrorRule], new: Sequence[ErrorRule]) -> Iterable[Entry]:

@@ -55,7 +55,9 @@ def _describe(policy: Policy, rule: str, method: str | None) -> str | None:
     if key.startswith(("head.max_", "body.max_")):
         return text.replace("{}", str(attrgetter(key)(policy)))
     about = method if rule.startswith(("method-", "key-", "batch-", "arg-", "range-")) else None
-    return None if "{}" in text and about is None else text.replace("{}", about or "")
+    if "{}" in text and about is None:
+        return None
+    return text.replace("{}", about or "")
 
 
 def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: str | None) -> Limit:

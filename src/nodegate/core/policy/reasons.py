@@ -133,7 +133,9 @@ RULES: Mapping[str, Rule] = {
 
 
 def status_of(rule: str, form: Form) -> int:
-    return 200 if form == "jsonrpc" and RULES[rule].of_call else RULES[rule].status
+    if form == "jsonrpc" and RULES[rule].of_call:
+        return 200
+    return RULES[rule].status
 
 
 def refusal_message(rule: str, about: str = "") -> str:

@@ -223,7 +223,9 @@ class Price(Section):
 
 
 def _parse_price(value: Any) -> Any:
-    return {"base": value} if isinstance(value, int) and not isinstance(value, bool) else value
+    if isinstance(value, int) and not isinstance(value, bool):
+        return {"base": value}
+    return value
 
 
 Quorum = Annotated[int, Field(ge=1, le=5)]
@@ -399,13 +401,17 @@ class Method(Section):
         """The arguments that `lookup` names."""
         if isinstance(self.lookup, bool):
             return ()
-        return (self.lookup,) if isinstance(self.lookup, str) else self.lookup
+        if isinstance(self.lookup, str):
+            return (self.lookup,)
+        return self.lookup
 
     @property
     def batchable(self) -> bool:
         if self.subscription or self.feature_only:
             return False
-        return not (self.rate.bounded or self.rate_overall.bounded) if self.batch is None else self.batch
+        if self.batch is None:
+            return not (self.rate.bounded or self.rate_overall.bounded)
+        return self.batch
 
 
 class ClassLimits(Section):
@@ -740,7 +746,9 @@ class Policy(Section):
         """A method's cache TTL in seconds; 0 if the call has side effects, or only some clients may see the response."""
         limited = [key.methods for key in self.keys.values() if key.methods is not None]
         is_private = self.client.key_required and not all(self.is_named(name, each) for each in limited)
-        return method.cache if self.is_read(method) and not is_private else 0
+        if self.is_read(method) and not is_private:
+            return method.cache
+        return 0
 
     def persisted(self, method: Method) -> str | None:
         """A method's `persist`, if that has an effect: it is an idempotent read from one node."""
@@ -774,4 +782,8 @@ class Policy(Section):
         """The concurrency limit per node of the method's lane; None: the node's maxconn."""
         shared = self.classes.get(method.class_)
         own = method.concurrency
-        return own if own is not None else shared.concurrency if shared is not None else None
+        if own is not None:
+            return own
+        if shared is None:
+            return None
+        return shared.concurrency

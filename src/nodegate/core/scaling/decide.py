@@ -190,7 +190,9 @@ def _stoppable(situation: _Situation) -> list[Member]:
     """The managed nodes of which one could be stopped now. Never the last healthy one: the minimum size is 1."""
     running = {own.id for own in situation.ledger.own.values() if own.phase is Phase.RUNNING}
     candidates = [member for member in situation.healthy if member.id in running]
-    return candidates if len(situation.healthy) > situation.enough else []
+    if len(situation.healthy) > situation.enough:
+        return candidates
+    return []
 
 
 def _seconds_until_action(situation: _Situation) -> float:
@@ -215,7 +217,9 @@ _RULES: tuple[Callable[[_Situation], ScalingDecision | None], ...] = (
 def with_surplus_noted(facts: ScalingFacts, ledger: Ledger) -> Ledger:
     if not _stoppable(_situation(facts, ledger)):
         return ledger if ledger.surplus_since is None else replace(ledger, surplus_since=None)
-    return ledger if ledger.surplus_since is not None else replace(ledger, surplus_since=facts.now)
+    if ledger.surplus_since is not None:
+        return ledger
+    return replace(ledger, surplus_since=facts.now)
 
 
 RATE_WINDOW = Seconds(30.0)

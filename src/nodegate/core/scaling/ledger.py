@@ -70,7 +70,9 @@ def _settled(own: ManagedNode, member: Member | None, now: Instant, timeout: Sec
 def _phase(own: ManagedNode, member: Member | None, now: Instant, timeout: Seconds) -> Phase:
     if member is None:
         lost = own.missing_since is not None and now - own.missing_since >= timeout
-        return Phase.GONE if own.phase is Phase.DRAINING or lost else own.phase
+        if own.phase is Phase.DRAINING or lost:
+            return Phase.GONE
+        return own.phase
     if member.intent is not Intent.REMOVE:
         return Phase.RUNNING
     if own.phase is Phase.GONE:

@@ -47,7 +47,9 @@ class KeyRow(KeySettings):
     @property
     def status(self) -> str:
         """The state, or `exhausted` for an active key whose quota is used up."""
-        return "exhausted" if self.state == "active" and (self.quota_used or 0) >= 1 else self.state
+        if self.state == "active" and (self.quota_used or 0) >= 1:
+            return "exhausted"
+        return self.state
 
 
 class KeysDocument(_View):
@@ -119,4 +121,6 @@ _CONVERTED = re.compile(
 
 
 def _cell(value: object) -> object:
-    return f"'{value}" if isinstance(value, str) and _CONVERTED.fullmatch(value) else value
+    if isinstance(value, str) and _CONVERTED.fullmatch(value):
+        return f"'{value}"
+    return value

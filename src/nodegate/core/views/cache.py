@@ -45,7 +45,9 @@ class PoolCacheRow(View):
 
     @property
     def hit_rate(self) -> str:
-        return f"{self.hits / (self.hits + self.misses):.1%}" if self.hits + self.misses else ""
+        if self.hits + self.misses:
+            return f"{self.hits / (self.hits + self.misses):.1%}"
+        return ""
 
     @property
     def money(self) -> str:
@@ -114,7 +116,9 @@ class CachePurged(View):
 
 
 def format_size(size: int) -> str:
-    return f"{size / 2**20:,.1f} MiB" if size >= 2**20 else f"{size / 2**10:,.1f} KiB"
+    if size >= 2**20:
+        return f"{size / 2**20:,.1f} MiB"
+    return f"{size / 2**10:,.1f} KiB"
 
 
 def summary(

@@ -77,7 +77,9 @@ def usage_fields(node: Node, usage: Mapping[str, Usage], now: Instant) -> dict[s
 
 def cost(calls: int, price: Decimal | None) -> str | None:
     """The exact cost of `calls` at a `price` per 1,000,000; None without a price."""
-    return None if price is None else f"{(price * calls / 1_000_000).normalize():f}"
+    if price is None:
+        return None
+    return f"{(price * calls / 1_000_000).normalize():f}"
 
 
 def _methods(node: Node, snapshot: Snapshot, by_method: Mapping[str, Usage]) -> tuple[MethodCosts, ...]:

@@ -51,7 +51,9 @@ def money(amount: str | None, currency: str) -> str:
     exact = Decimal(amount)
     small = 0 < exact < Decimal("0.1")
     shown = f"{exact:.2g}" if small else f"{exact:,.2f}"
-    return f"{Decimal(shown):f} {currency}".rstrip() if small else f"{shown} {currency}".rstrip()
+    if small:
+        return f"{Decimal(shown):f} {currency}".rstrip()
+    return f"{shown} {currency}".rstrip()
 
 
 def milliseconds(seconds: Seconds) -> float:

@@ -287,7 +287,9 @@ def _without_archive(reading: Reading) -> Reading:
 
 
 def _features(reading: Reading) -> tuple[str, ...] | None:
-    return None if reading.features is None else tuple(readable(word) for word in reading.features)
+    if reading.features is None:
+        return None
+    return tuple(readable(word) for word in reading.features)
 
 
 class ImportRow(View):

@@ -62,7 +62,9 @@ Account = tuple[str, str]
 
 def account_of(line: AccessLine) -> str:
     """The account that a request is charged to."""
-    return f"{KEY_PREFIX}{line.key}" if line.key is not None else normalise_client(line.client)
+    if line.key is not None:
+        return f"{KEY_PREFIX}{line.key}"
+    return normalise_client(line.client)
 
 
 def normalise_client(client: str) -> str:

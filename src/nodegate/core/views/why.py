@@ -193,9 +193,9 @@ def _times(line: AccessLine) -> tuple[Stretch, ...]:
     times = [Stretch(name=name, ms=value) for name, value in known if value is not None]
     rest = (line.total_ms or 0) - sum(stretch.ms for stretch in times)
     silent = line.connect_ms is not None and line.response_ms is None  # the node never began to respond
-    return (
-        (*times, Stretch(name="node" if silent else "rest", ms=rest)) if times and rest > 0 else tuple(times)
-    )
+    if times and rest > 0:
+        return (*times, Stretch(name="node" if silent else "rest", ms=rest))
+    return tuple(times)
 
 
 def _advice(line: AccessLine, remedy: str | None) -> list[str]:

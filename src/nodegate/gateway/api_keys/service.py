@@ -131,7 +131,9 @@ class ApiKeyService:
 
     def enforced_version(self, name: str) -> str:
         record = self._published.get(name)
-        return "" if record is None else f"{record.revision}/{record.hash[:8]}/{record.revoked_at}"
+        if record is None:
+            return ""
+        return f"{record.revision}/{record.hash[:8]}/{record.revoked_at}"
 
     async def usage(
         self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
@@ -170,7 +172,9 @@ class ApiKeyService:
             record = self._require(name, old)
             settings = KeySettings(**{**dict(record.settings), **changes})
             self._check_pools([pool for pool in settings.pools if pool not in record.settings.pools])
-            return record if settings == record.settings else record.changed(settings=settings)
+            if settings == record.settings:
+                return record
+            return record.changed(settings=settings)
 
         return await self._change(name, "changed", apply)
 
@@ -186,7 +190,9 @@ class ApiKeyService:
     async def revoke(self, name: str) -> KeyRow:
         def apply(old: KeyRecord | None) -> KeyRecord:
             record = self._require(name, old)
-            return record if record.revoked_at is not None else record.changed(revoked_at=self._clock.now())
+            if record.revoked_at is not None:
+                return record
+            return record.changed(revoked_at=self._clock.now())
 
         return await self._change(name, "revoked", apply)
 

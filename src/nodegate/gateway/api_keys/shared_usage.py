@@ -90,7 +90,9 @@ class SharedUsage:
                         self._known[key] = await self._shared.put(key, value, version=version), calls
 
     def _first_day(self, today: date) -> date:
-        return first_retained_day(today) if self._days is None else today - timedelta(self._days - 1)
+        if self._days is None:
+            return first_retained_day(today)
+        return today - timedelta(self._days - 1)
 
     async def _copy(self, day: date, source: str, entry: Entry) -> None:
         counts = await asyncio.to_thread(decode, entry.value)
@@ -108,4 +110,6 @@ def decode(value: bytes) -> list[UsageCount]:
         _, counts = _VALUE.validate_json(zlib.decompressobj().decompress(value, MAX_PART_BYTES))
     except (zlib.error, ValidationError):
         return []
-    return counts if all(0 <= number < 2**50 for count in counts for number in count[2:]) else []
+    if all(0 <= number < 2**50 for count in counts for number in count[2:]):
+        return counts
+    return []

@@ -218,7 +218,9 @@ def parse_record(key: str, value: bytes | None) -> KeyRecord | None:
 
 
 def _newest(own: KeyRecord | None, stored: KeyRecord | None) -> KeyRecord | None:
-    return own if own is not None and (stored is None or own.supersedes(stored)) else stored
+    if own is not None and (stored is None or own.supersedes(stored)):
+        return own
+    return stored
 
 
 def _action(old: KeyRecord | None, new: KeyRecord) -> str:

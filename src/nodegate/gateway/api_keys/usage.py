@@ -86,7 +86,9 @@ class UsageStore(SqliteStore):
                 for key in {*now, *before}
             }
 
-        return await self.transact(work, write=False) if self._path.exists() else {}
+        if not self._path.exists():
+            return {}
+        return await self.transact(work, write=False)
 
     async def rows(
         self, since: date, until: date, key: str | None, by: Sequence[Dimension]

@@ -86,9 +86,9 @@ class SharedBans:
     @property
     def warning(self) -> str | None:
         count = len(self._saved)
-        return (
-            f"{count} bans are not in the registry yet; they are written when it is back" if count else None
-        )
+        if not count:
+            return None
+        return f"{count} bans are not in the registry yet; they are written when it is back"
 
     @property
     def faults(self) -> tuple[str, ...]:

@@ -233,7 +233,9 @@ class Cluster:
         """Why this gateway may be on the minority side of a partition, or ""."""
         if self._replica is not None and not self._holder:
             return self._replica.isolation
-        return "the cluster's store is unreachable, or has no quorum" if self._usage.fault else ""
+        if self._usage.fault:
+            return "the cluster's store is unreachable, or has no quorum"
+        return ""
 
     async def secret(self) -> bytes:
         """The cluster secret. Raises like `shared_secret`."""
@@ -259,7 +261,9 @@ class Cluster:
             return rendezvous_rank(task, living, self.me)
         if holder == self.me:
             return 0
-        return 1 + rendezvous_rank(task, living - {holder}, self.me) if holder in living else PARTITIONED_RANK
+        if holder in living:
+            return 1 + rendezvous_rank(task, living - {holder}, self.me)
+        return PARTITIONED_RANK
 
     @property
     def _holder(self) -> str:
@@ -474,4 +478,6 @@ class Cluster:
 
     def _health(self) -> str:
         snapshot = self.context.snapshot()
-        return snapshot.haproxy_error or "" if snapshot.ready else "the first reconciliation has not finished"
+        if not snapshot.ready:
+            return "the first reconciliation has not finished"
+        return snapshot.haproxy_error or ""

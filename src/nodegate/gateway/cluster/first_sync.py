@@ -44,11 +44,9 @@ class FirstSync:
 
     @property
     def fault(self) -> str | None:
-        return (
-            None
-            if self.done
-            else f"this gateway serves no clients without the cluster's state: {self._error}"
-        )
+        if self.done:
+            return None
+        return f"this gateway serves no clients without the cluster's state: {self._error}"
 
     async def attempt(self, fetch: Fetch) -> None:
         """Try once, unless it is done."""

@@ -71,7 +71,9 @@ class Lease:
     @property
     def holder(self) -> str:
         """The current holder; empty if unknown or expired."""
-        return self._seen.holder if asyncio.get_running_loop().time() - self._seen.at < LEASE_DURATION else ""
+        if asyncio.get_running_loop().time() - self._seen.at < LEASE_DURATION:
+            return self._seen.holder
+        return ""
 
     async def follow(self) -> None:
         while True:

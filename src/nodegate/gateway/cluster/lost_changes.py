@@ -27,7 +27,9 @@ _SHOWN_FIELDS = ("intent", "weight", "tier", "pool")
 def subject_of(key: str) -> str | None:
     """The thing that an operator changes by this key, such as "node eu-1"; None for the gateways' own records."""
     group, _, name = key.removeprefix("nodegate/").partition("/")
-    return f"{_NOUNS[group]} {unquote(name)}" if group in _NOUNS else None
+    if group in _NOUNS:
+        return f"{_NOUNS[group]} {unquote(name)}"
+    return None
 
 
 def describe(change: LostChange) -> str | None:

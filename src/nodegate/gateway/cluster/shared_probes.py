@@ -106,7 +106,9 @@ class SharedProbes:
     def parse_cursor(self, cursor: str) -> int:
         """A cursor's sequence number; 0 if the cursor predates this gateway's restart."""
         epoch, _, number = cursor.partition(":")
-        return int(number) if epoch == self._epoch and number.isdecimal() else 0
+        if epoch == self._epoch and number.isdecimal():
+            return int(number)
+        return 0
 
     def report(self, cursor: str, now: Instant, not_up: Mapping[str, str] | None) -> ProbeReport:
         """All unexpired results since the cursor."""

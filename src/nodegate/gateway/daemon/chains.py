@@ -112,7 +112,9 @@ class ChainMemory:
 
     def document(self) -> bytes | None:
         """All records as JSON; None without any."""
-        return _Document(version=1, pools=self._records).model_dump_json().encode() if self._records else None
+        if not self._records:
+            return None
+        return _Document(version=1, pools=self._records).model_dump_json().encode()
 
     async def save(self) -> None:
         """Write the file if it is out of date. A failure is reported in `faults`, and the next call retries."""

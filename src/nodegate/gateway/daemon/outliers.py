@@ -253,6 +253,8 @@ def canary_sender(settings: Settings) -> Send:
         target = replace(subject.target, pinned=node.address or address)
         async with Exchanger(max_bytes=settings.probe.max_bytes) as exchanger:
             result = await exchanger.send(target, request, Deadline.within(settings.probe.timeout))
-        return result.outcome if isinstance(result.outcome, Answer) else None
+        if not isinstance(result.outcome, Answer):
+            return None
+        return result.outcome
 
     return send

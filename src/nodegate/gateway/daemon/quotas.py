@@ -110,7 +110,9 @@ class Quotas:
     def _load(self) -> UsageLedger:
         try:
             text = read_private(self._file)
-            return UsageLedger() if text is None else read_usage(text, file=str(self._file))
+            if text is None:
+                return UsageLedger()
+            return read_usage(text, file=str(self._file))
         except (BadDocument, Unavailable) as error:
             log.error("previous provider usage is unknown: %s", error)
             if isinstance(error, BadDocument):

@@ -130,7 +130,9 @@ def blocked_reason(snapshot: Snapshot) -> str:
         return f"the registry cannot be read ({snapshot.registry_error})"
     if snapshot.haproxy_error is not None:
         return f"HAProxy is unreachable ({snapshot.haproxy_error})"
-    return "" if snapshot.ready else "the first round of probes is not over"
+    if snapshot.ready:
+        return ""
+    return "the first round of probes is not over"
 
 
 log = logging.getLogger("nodegate.daemon")

@@ -120,7 +120,9 @@ def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool
 
 def _is_provider(node: Node, policy: Policy) -> bool:
     """Where all nodes require a password, having one does not make a node somebody else's."""
-    return node.provider is not None if policy.head.basic_auth else node.is_provider
+    if policy.head.basic_auth:
+        return node.provider is not None
+    return node.is_provider
 
 
 def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFacts) -> Source | None:

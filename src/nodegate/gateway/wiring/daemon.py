@@ -315,7 +315,9 @@ class Daemon:
         known = self.sourced.last_read or (
             self.inner.cached() if isinstance(self.inner, ConsulRegistry | KubernetesRegistry) else None
         )
-        return None if known is None else self.registry.with_keys(self.sourced.merge_into(known))
+        if known is None:
+            return None
+        return self.registry.with_keys(self.sourced.merge_into(known))
 
     def _status_of(self, node: Node) -> Status:
         """See `StatusOf`."""
@@ -325,7 +327,9 @@ class Daemon:
         known = self._known_nodes[1].get(node.id)
         if known is None or known.url != node.url:
             return Status.UNKNOWN
-        return status_of(snapshot, node.id) if known.intent is Intent.SERVE and known.weight else Status.DOWN
+        if known.intent is Intent.SERVE and known.weight:
+            return status_of(snapshot, node.id)
+        return Status.DOWN
 
     # Lifecycle
 

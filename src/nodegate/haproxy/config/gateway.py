@@ -44,7 +44,9 @@ class GatewaySpec:
         """The pool that gets every request, regardless of host and path; empty if there is none."""
         name = self.pools[0]
         alone = len(self.pools) == 1 and self.services is None
-        return name if alone and routes_of(name, self.settings.pool(name)) == ("/",) else ""
+        if alone and routes_of(name, self.settings.pool(name)) == ("/",):
+            return name
+        return ""
 
     def traffic_of(self, pool: str) -> Traffic:
         return self.traffic.get(pool, Traffic())
@@ -134,9 +136,13 @@ class GatewaySpec:
 
     @property
     def client_network(self) -> Var:
-        return Var.CLIENT_NETWORK if self.proxied else Var.SESS_CLIENT_NETWORK
+        if self.proxied:
+            return Var.CLIENT_NETWORK
+        return Var.SESS_CLIENT_NETWORK
 
     @property
     def trusted_proxies(self) -> tuple[str, ...]:
         """The networks trusted to report the scheme and request id; none without service routes."""
-        return self.settings.fabio.trusted_proxies if self.services is not None else ()
+        if self.services is None:
+            return ()
+        return self.settings.fabio.trusted_proxies

@@ -66,7 +66,9 @@ def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -
         runs = running.get(key_of(server))
         if runs is not None and (runs.host is None) != (server.host is None):
             return replace(server, host=runs.host)
-        return replace(server, host=None) if runs is None and server.backend in unnamed else server
+        if runs is None and server.backend in unnamed:
+            return replace(server, host=None)
+        return server
 
     changes = tuple(
         change if change.server is None else replace(change, server=named(change.server))

@@ -271,7 +271,9 @@ class HaproxyDriver:
     def _tolerating_old_guard(self) -> AbstractContextManager[None]:
         """After a rejected reload, HAProxy may still run an earlier release's guard, which refuses newer commands. That must
         neither hide the reason for the rejection, nor end the reconciliation."""
-        return nullcontext() if self._rejected is None else suppress(Refused)
+        if self._rejected is None:
+            return nullcontext()
+        return suppress(Refused)
 
     @property
     def needs_relay(self) -> bool:

@@ -70,4 +70,6 @@ def by_node(text: bytes, servers: Collection[Server]) -> bytes:
         for server in servers
         if server.host is not None
     }
-    return _SERVER.sub(lambda match: ids.get(match[0], match[0]), text) if ids else text
+    if not ids:
+        return text
+    return _SERVER.sub(lambda match: ids.get(match[0], match[0]), text)

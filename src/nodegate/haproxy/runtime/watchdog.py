@@ -128,7 +128,9 @@ class Watched:
         if after and after == before and not any(thread.runnable for thread in after.values()):
             return Liveness.FROZEN
         max_ticks = max((thread.user - self._since[task].user for task, thread in after.items()), default=0)
-        return Liveness.SPINNING if max_ticks >= MAX_SPIN_SECONDS * _TICKS else Liveness.LATE
+        if max_ticks >= MAX_SPIN_SECONDS * _TICKS:
+            return Liveness.SPINNING
+        return Liveness.LATE
 
     def _sample(self) -> Threads:
         now = threads_of(self.pid)

@@ -169,7 +169,9 @@ def without_ended(alerts: Alerts, others: PeerAlerts, channels: Channels) -> Ale
         ends = [others.resolved.get(mark(alert.key, name)) for name in _own(alert, channels)]
         return bool(ends) and all(at is not None and at > alert.told_at for at in ends)
 
-    return {key: alert for key, alert in alerts.items() if not is_over(alert)} if others.resolved else alerts
+    if not others.resolved:
+        return alerts
+    return {key: alert for key, alert in alerts.items() if not is_over(alert)}
 
 
 def assign_notifiers(
@@ -197,10 +199,14 @@ def _assign_notifier(alert: Alert, others: PeerAlerts, channels: Sequence[str], 
         if alert.told_by not in others.notified:  # that peer is gone: we send the resolution
             return replace(alert, told_by="")
         # Resolved for that peer. If it still fires here, it must be notified again.
-        return None if alert.ended_at is not None else replace(alert, told_by="", told_at=None)
+        if alert.ended_at is not None:
+            return None
+        return replace(alert, told_by="", told_at=None)
     if alert.told_by or (alert.fired_at is not None and (alert.told_at is None or notifier < others.me)):
         ended = alert.ended_at is not None
-        return None if ended else replace(alert, told_by=notifier, told_at=alert.told_at or now, elsewhere=())
+        if ended:
+            return None
+        return replace(alert, told_by=notifier, told_at=alert.told_at or now, elsewhere=())
     return alert
 
 

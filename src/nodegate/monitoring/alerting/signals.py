@@ -122,7 +122,9 @@ def _lag(state: _NodeState) -> Measured:
 
 def _neighbours(state: _NodeState) -> Measured:
     peers = state.verdict.peers
-    return None if peers is None else (peers, f"has {plural(peers, 'neighbour')}")
+    if peers is None:
+        return None
+    return (peers, f"has {plural(peers, 'neighbour')}")
 
 
 def _stall(state: _NodeState) -> Measured:
@@ -137,7 +139,9 @@ def _stall(state: _NodeState) -> Measured:
 
 def _no_height(state: _NodeState) -> Measured:
     is_missing = state.reading is not None and state.reading.height is None
-    return (1.0, "responds without reporting its height") if is_missing else None
+    if not is_missing:
+        return None
+    return (1.0, "responds without reporting its height")
 
 
 def _quota(state: _NodeState) -> Measured:

@@ -98,7 +98,9 @@ def helo_name(host: str, port: int) -> str:
     with socket.socket(family, kind, protocol) as sock:
         sock.connect(sockaddr)  # sends nothing: it only asks the kernel for the route
         address = str(sock.getsockname()[0])
-    return f"[IPv6:{address}]" if family == socket.AF_INET6 else f"[{address}]"
+    if family == socket.AF_INET6:
+        return f"[IPv6:{address}]"
+    return f"[{address}]"
 
 
 def is_permanent(code: int, output: str) -> bool:
@@ -128,7 +130,9 @@ def _smtp_error(
     """The error for a reply, with the recipient redacted: not everyone who sees the error may see the address."""
     reply = re.sub(re.escape(to), "the recipient", on_one_line(output), flags=re.IGNORECASE)
     message = f"mail server {settings.server} said {code} {reply[:300]}"
-    return Refused(message) if about_mail and is_permanent(code, output) else Unavailable(message)
+    if about_mail and is_permanent(code, output):
+        return Refused(message)
+    return Unavailable(message)
 
 
 def _password(settings: MailSettings, environ: Mapping[str, str]) -> str | None:

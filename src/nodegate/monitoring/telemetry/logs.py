@@ -119,7 +119,9 @@ def _quoted(value: object) -> str:
     if isinstance(value, str) and _PLAIN.fullmatch(value):
         return value
     text = json.dumps(value, default=str, ensure_ascii=False)
-    return text if text.isprintable() else json.dumps(value, default=str)
+    if text.isprintable():
+        return text
+    return json.dumps(value, default=str)
 
 
 def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Status, NodeHealth]]:

@@ -320,7 +320,9 @@ def encode_body(value: object) -> bytes | None:
     """Encode a request body: bytes and strings unchanged, anything else as JSON."""
     if value is None or isinstance(value, bytes):
         return value
-    return value.encode() if isinstance(value, str) else json.dumps(value).encode()
+    if isinstance(value, str):
+        return value.encode()
+    return json.dumps(value).encode()
 
 
 NO_LEADER_ERRORS = ("No cluster leader", "No known Consul servers", "failed to get conn")

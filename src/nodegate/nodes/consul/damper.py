@@ -220,7 +220,9 @@ class Damper:
     def due(self) -> tuple[Instant, ...]:
         """The times at which held entries may expire."""
         times = [*self._restarts.until.values()]
-        return (*times, self._held.next_expiry) if self._held.next_expiry is not None else tuple(times)
+        if self._held.next_expiry is not None:
+            return (*times, self._held.next_expiry)
+        return tuple(times)
 
     def reset(self, lost: Set[CatalogKey] = frozenset()) -> None:
         """Drop all held instances except `lost`, which an earlier run recorded as lost."""

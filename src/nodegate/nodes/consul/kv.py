@@ -92,7 +92,9 @@ class KeyValues:
         results, found = await self._execute(
             operation, lambda found: found is not None and (found.flags, found.value) == (flags, value)
         )
-        return found.version if found is not None else int(results[0]["KV"]["ModifyIndex"])
+        if found is not None:
+            return found.version
+        return int(results[0]["KV"]["ModifyIndex"])
 
     async def delete(self, key: str, *, version: int | None = None) -> None:
         """Delete the key if its version is `version` (None: any). Raises NotFound or Conflict, and deletes nothing."""

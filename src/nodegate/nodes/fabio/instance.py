@@ -318,7 +318,9 @@ def parse_scalar(text: str) -> Scalar:
     """Parse a meta value as an option: a boolean, an integer, or else the string itself."""
     if text in {"true", "false"}:
         return text == "true"
-    return int(text) if re.fullmatch(r"-?(0|[1-9][0-9]{0,15})", text) else text
+    if not re.fullmatch(r"-?(0|[1-9][0-9]{0,15})", text):
+        return text
+    return int(text)
 
 
 def as_name(text: str) -> str:

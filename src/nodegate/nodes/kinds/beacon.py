@@ -104,6 +104,8 @@ def _request(path: str, *, further: bool = False) -> Question:
 def _optional_data(response: Answer) -> Mapping[str, Any]:
     """The `data` of an optional response; empty if it is unavailable."""
     try:
-        return part(parse_object(response.body), "data") if response.status == 200 else {}
+        if response.status == 200:
+            return part(parse_object(response.body), "data")
+        return {}
     except Malformed:
         return {}

@@ -109,7 +109,9 @@ def _continue(search: _Search) -> Conversation[bool]:
 def _header_at(slot: int) -> Conversation[_Header | None]:
     """Some clients return an earlier block for a slot without one. That counts as none."""
     header = yield from _header(str(slot))
-    return header if header is not None and header.slot == slot else None
+    if header is not None and header.slot == slot:
+        return header
+    return None
 
 
 def _header(block: str) -> Conversation[_Header | None]:

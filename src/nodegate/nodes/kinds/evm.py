@@ -230,7 +230,9 @@ def _supports_batches(node: Node) -> bool:
 
 def _calls(node: Node) -> tuple[Call, ...]:
     with_peers = is_on(node, "peers", default=not _is_wasp(node))
-    return _CALLS if with_peers else tuple(call for call in _CALLS if call is not _PEERS)
+    if with_peers:
+        return _CALLS
+    return tuple(call for call in _CALLS if call is not _PEERS)
 
 
 def _parse_client_version(name: Any) -> tuple[str | None, str | None]:

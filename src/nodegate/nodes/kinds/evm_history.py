@@ -152,7 +152,9 @@ def _first_of(parts: Mapping[str, Any], height: int, *names: str) -> int | None:
 def _window(part: Mapping[str, Any]) -> int | None:
     """The retention window in blocks; None if the node does not prune, or not by block count."""
     strategy = part.get("deleteStrategy")
-    return optional_quantity(strategy.get("retentionBlocks")) if isinstance(strategy, dict) else None
+    if not isinstance(strategy, dict):
+        return None
+    return optional_quantity(strategy.get("retentionBlocks"))
 
 
 def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
@@ -167,7 +169,9 @@ def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
 def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
     """The enabled features; None while any is unknown."""
     names = (ARCHIVE, DEBUG, TRACE)
-    return tuple(name for name in names if options[name] is True) if options.keys() >= set(names) else None
+    if options.keys() >= set(names):
+        return tuple(name for name in names if options[name] is True)
+    return None
 
 
 def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None:
@@ -225,4 +229,6 @@ def _has_state(reply: Reply) -> bool:
 def _number_of(reply: Reply | None) -> int | None:
     """The number of the returned block; None if there is none."""
     block = None if reply is None else reply.result
-    return optional_quantity(block.get("number")) if isinstance(block, dict) else None
+    if not isinstance(block, dict):
+        return None
+    return optional_quantity(block.get("number"))

@@ -115,7 +115,9 @@ def optional_quantity(value: Any) -> int | None:
     """`quantity`, or None if invalid. The specification requires hexadecimal strings without leading zeros. Nodes and
     providers also send leading zeros, plain numbers and decimal strings; all are unambiguous."""
     number = _parse_integer(value)
-    return number if number is not None and 0 <= number <= MAX_QUANTITY else None
+    if number is not None and 0 <= number <= MAX_QUANTITY:
+        return number
+    return None
 
 
 def optional_hash(value: Any) -> str | None:
@@ -129,7 +131,9 @@ def _parse_integer(value: Any) -> int | None:
     if isinstance(value, str):
         if (match := _HEXADECIMAL.fullmatch(value)) is not None:
             return int(match.group(1), 16)
-        return int(value) if _DECIMAL.fullmatch(value) is not None else None
+        if _DECIMAL.fullmatch(value) is None:
+            return None
+        return int(value)
     if isinstance(value, float):
         # JSON has no integer type: some servers write 1.9e7.
         return int(value) if value.is_integer() and abs(value) <= 2**53 else None

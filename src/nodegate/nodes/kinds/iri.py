@@ -155,7 +155,9 @@ def _info(response: Answer) -> Mapping[str, Any]:
 def _snapshot(info: Mapping[str, Any]) -> int | None:
     """The milestone of the node's initial snapshot: a local one or, in old releases, the global one."""
     local = fields.optional_integer(info, "lastSnapshottedMilestoneIndex")
-    return fields.optional_integer(info, "milestoneStartIndex") if local is None else local
+    if local is None:
+        return fields.optional_integer(info, "milestoneStartIndex")
+    return local
 
 
 def _is_open(response: Answer) -> bool | None:

@@ -150,17 +150,17 @@ def _number(checkpoint: Mapping[str, Any], name: str) -> int:
 
 
 def _text(value: Any) -> str | None:
-    return (
-        value
-        if isinstance(value, str) and 0 < len(value) <= MAX_STRING_LENGTH and value.isprintable()
-        else None
-    )
+    if isinstance(value, str) and 0 < len(value) <= MAX_STRING_LENGTH and value.isprintable():
+        return value
+    return None
 
 
 def _version(document: Any) -> str | None:
     """The version in an OpenRPC document, which is that of the node's software."""
     about = document.get("info") if isinstance(document, dict) else None
-    return _text(about.get("version")) if isinstance(about, dict) else None
+    if not isinstance(about, dict):
+        return None
+    return _text(about.get("version"))
 
 
 def _pruned(newest: Answer, features: tuple[str, ...] | None) -> int | None:
@@ -180,4 +180,8 @@ def _features(node: Node, oldest: Reply | None) -> tuple[str, ...] | None:
         found = isinstance(oldest.result, dict)
     else:
         found = None
-    return None if found is None else (HISTORY,) if found else ()
+    if found is None:
+        return None
+    if not found:
+        return ()
+    return (HISTORY,)

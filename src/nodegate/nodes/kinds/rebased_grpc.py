@@ -100,7 +100,9 @@ def _message(response: Answer) -> bytes:
 
 def _first(message: int | bytes | None) -> int | bytes | None:
     """The first field of a message in a field."""
-    return protobuf.fields(message).get(1) if isinstance(message, bytes) else None
+    if not isinstance(message, bytes):
+        return None
+    return protobuf.fields(message).get(1)
 
 
 def _number(value: int | bytes | None, name: str) -> int:
@@ -111,10 +113,14 @@ def _number(value: int | bytes | None, name: str) -> int:
 
 def _identifier(digest: int | bytes | None) -> str | None:
     """The network as the JSON-RPC names it: by the first bytes of the first checkpoint's digest."""
-    return digest[:4].hex() if isinstance(digest, bytes) and len(digest) >= 4 else None
+    if isinstance(digest, bytes) and len(digest) >= 4:
+        return digest[:4].hex()
+    return None
 
 
 def _text(value: int | bytes | None) -> str:
     """A printable string, else ""."""
     text = value.decode(errors="replace") if isinstance(value, bytes) else ""
-    return text if len(text) <= MAX_STRING_LENGTH and text.isprintable() else ""
+    if len(text) <= MAX_STRING_LENGTH and text.isprintable():
+        return text
+    return ""

@@ -129,7 +129,9 @@ class Subject:
     def with_learned_options(self, now: Instant) -> Node:
         """The node with its learned options; the record's own options take precedence."""
         learned = self._learned if now < self._until else {}
-        return replace(self.node, options={**learned, **self.node.options}) if learned else self.node
+        if learned:
+            return replace(self.node, options={**learned, **self.node.options})
+        return self.node
 
 
 def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:

@@ -115,7 +115,9 @@ class DockerSource:
             return {"id": name, "fault": str(error)}
         ports = {Port(one["PrivatePort"]) for one in container.get("Ports") or () if one["Type"] == "tcp"}
         node = node_at(name, address, ports, labels, port=self._port, kind=self._kind)
-        return {**node, "intent": "drain"} if container["Id"] in self._stopping else node
+        if container["Id"] in self._stopping:
+            return {**node, "intent": "drain"}
+        return node
 
     async def _wait_for_event(self, events: aiohttp.ClientResponse) -> bool:
         """Wait for an event or the relist interval. False if the stream has ended: proxies close idle connections."""

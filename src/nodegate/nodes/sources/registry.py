@@ -146,9 +146,9 @@ class SourcedRegistry(Registry):
         )
         try:
             await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-            return (
-                waiting[0].result() + self._changes if waiting[0].done() else after - changes + self._changes
-            )
+            if waiting[0].done():
+                return waiting[0].result() + self._changes
+            return after - changes + self._changes
         finally:
             for task in waiting:
                 task.cancel()
@@ -196,9 +196,9 @@ class SourcedRegistry(Registry):
                 raise Refused(
                     f"node {node.id!r} is not {_LISTED_BY[node.source]} any more: add it as a new node"
                 )
-            return (
-                replace(node, version=record.version) if record and is_overlay and not node.version else node
-            )
+            if record and is_overlay and not node.version:
+                return replace(node, version=record.version)
+            return node
         overlay = _make_overlay(node, listed)
         if record is not None and not is_overlay:
             raise Conflict(_shadowed_message(record, listed))

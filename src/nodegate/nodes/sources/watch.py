@@ -336,4 +336,6 @@ def _describe_error(error: Exception) -> str:
     if isinstance(error, BadDocument) and len(error.faults) > 1:
         return f"{error.faults[0]} (and {len(error.faults) - 1} more)"
     text = " ".join(str(error).split())
-    return text if text and isinstance(error, NodegateError | OSError) else f"{type(error).__name__}: {text}"
+    if text and isinstance(error, NodegateError | OSError):
+        return text
+    return f"{type(error).__name__}: {text}"

@@ -46,7 +46,9 @@ class Port:
     name: str = ""
 
     def __str__(self) -> str:
-        return f"{self.name} ({self.number})" if self.name else str(self.number)
+        if self.name:
+            return f"{self.name} ({self.number})"
+        return str(self.number)
 
 
 def checked_port(settings: SourceSettings) -> str:

@@ -130,7 +130,9 @@ def _final_block_under(rules: MethodRules, params: Any, path: str, finalized: in
     if not rules.is_decimal:
         return final_block(_block_argument(params, path), finalized - rules.depth)
     block = parse_decimal_block(_argument(params, path))
-    return None if isinstance(block, int) and block + rules.depth > finalized else block
+    if isinstance(block, int) and block + rules.depth > finalized:
+        return None
+    return block
 
 
 def has_distinct_ids(calls: Sequence[Call]) -> bool:
@@ -198,7 +200,9 @@ def decimal_height_of(result: Buffer | Raw, block: int | str, fields: str | None
     if found is None:
         return Finding.UNUSABLE
     height = int(found[1])
-    return height if isinstance(block, str) or height == block else Finding.UNUSABLE
+    if isinstance(block, str) or height == block:
+        return height
+    return Finding.UNUSABLE
 
 
 @cache

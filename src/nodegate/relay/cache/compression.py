@@ -47,7 +47,9 @@ class Compressed(NamedTuple):
             content = _codecs.decompressor.decompress(self.frame)
         except zstandard.ZstdError:
             return None
-        return memoryview(content)[len(self.key) :] if content.startswith(self.key.encode()) else None
+        if not content.startswith(self.key.encode()):
+            return None
+        return memoryview(content)[len(self.key) :]
 
 
 def compress(key: str, value: bytes) -> bytes:

@@ -44,7 +44,9 @@ class Envelopes:
     def result_start(self, pool: str, call: Call) -> bytes | None:
         """Like `jsonrpc.result_start`. None until a node has responded to a call with this version."""
         members = self._members.get((pool, _is_version_2(call)))
-        return None if members is None else b'{%b"id":%b,"result":' % (members, call.id.encode())
+        if members is None:
+            return None
+        return b'{%b"id":%b,"result":' % (members, call.id.encode())
 
 
 def _is_version_2(call: Call) -> bool:

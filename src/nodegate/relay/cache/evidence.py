@@ -161,7 +161,9 @@ def transaction_count(result: Buffer | Raw) -> int | None:
         # Some chains have no transaction trie, and put zeros in its place.
         has_no_trie = not block.transactions_root.removeprefix("0x").strip("0")
         is_empty = has_no_trie or block.transactions_root == _EMPTY_TRIE
-        return 0 if is_empty and not optional_quantity(block.gas_used) else None
+        if is_empty and not optional_quantity(block.gas_used):
+            return 0
+        return None
     for index, transaction in enumerate(block.transactions):
         if isinstance(transaction, str):
             continue

@@ -149,7 +149,9 @@ class StateFile:
                 self._version = version
         except (OSError, ValueError):
             return None
-        return self._state if time.time() - status.st_mtime < max_age else None
+        if time.time() - status.st_mtime < max_age:
+            return self._state
+        return None
 
     def write(self, state: CacheState) -> None:
         """Publish `state`. Needs no disk space if it is unchanged. Raises OSError, after withdrawing the old state."""

@@ -121,7 +121,9 @@ class Upstream:
     @property
     def status(self) -> bytes | None:
         """The gRPC status, if the response ended without any message."""
-        return None if self._has_messages else dict(self.trailers).get(b"grpc-status", b"2")
+        if self._has_messages:
+            return None
+        return dict(self.trailers).get(b"grpc-status", b"2")
 
     async def advance(self) -> None:
         self.part = bytearray()
@@ -264,9 +266,9 @@ class GrpcProxy:
             second = self._upstream(request, stack)
             headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
             await second.start(request.path_qs, headers, body)
-            return (
-                second if second.status in _SUCCESS and self._count_missing(second) < missing_count else first
-            )
+            if second.status in _SUCCESS and self._count_missing(second) < missing_count:
+                return second
+            return first
 
     def _upstream(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
         upstream = stack.enter_context(

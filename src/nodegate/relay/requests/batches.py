@@ -133,7 +133,9 @@ class Batches:
             return decision
         if not needs_decision or not decision.allowed or decision.route is not Route.NODE:
             return None
-        return decision.uncached().without_cost() if is_charged else decision.uncached()
+        if is_charged:
+            return decision.uncached().without_cost()
+        return decision.uncached()
 
     def _respond(
         self, sender: Sender, decision: Decision | None, text: bytes

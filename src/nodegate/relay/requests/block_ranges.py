@@ -159,7 +159,9 @@ async def _fetch_parts(
 
 async def _last_block(sender: Sender, decision: Decision, requested: Range) -> BlockRef | None:
     """The last block of a range. None for `pending`, or if a node has no block at that height."""
-    return None if requested.end == PENDING else await fetch_block(sender, decision, requested.end)
+    if requested.end == PENDING:
+        return None
+    return await fetch_block(sender, decision, requested.end)
 
 
 def _settled_block(heights: Heights) -> int:

@@ -245,7 +245,9 @@ def _path_block(path: str, method: str, access: CacheAccess) -> int | str | None
     position = access.cache.state.methods.get(method, "")
     segments = path.removeprefix("/").split("/")
     is_present = position.isdecimal() and int(position) < len(segments)
-    return final_block(segments[int(position)], access.finalized) if is_present else None
+    if not is_present:
+        return None
+    return final_block(segments[int(position)], access.finalized)
 
 
 def _is_final(response: HttpResponse, block: int | str) -> bool:

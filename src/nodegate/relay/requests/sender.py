@@ -70,7 +70,9 @@ def is_retryable(status: int, rule: str) -> bool:
 
 def avoiding(tried: str) -> dict[str, str]:
     """The headers that send a request to another node than those in `TRIED`, if a response had that header."""
-    return {TRIED: tried, PICK: f"{random.randrange(1000)} 0"} if tried else {}
+    if not tried:
+        return {}
+    return {TRIED: tried, PICK: f"{random.randrange(1000)} 0"}
 
 
 def policy_of(request: Request) -> str:
@@ -282,4 +284,6 @@ def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
 
 
 def attempts_for(decision: Decision | None) -> int:
-    return MAX_ATTEMPTS if decision and decision.allowed and decision.allowed.idempotent else 1
+    if decision and decision.allowed and decision.allowed.idempotent:
+        return MAX_ATTEMPTS
+    return 1

@@ -124,7 +124,9 @@ class BlockLogs:
 
     async def _logs(self, criteria: dict[str, str], node: int | str) -> list[Log] | None:
         result = _result_of(await self._reads.request("eth_getLogs", [criteria], node))
-        return list(filter(is_log, result)) if isinstance(result, list) else None
+        if not isinstance(result, list):
+            return None
+        return list(filter(is_log, result))
 
     async def _receipts(self, block: Block, node: int | str) -> tuple[bool, list[Log] | None]:
         """Whether a node offers the block's receipts, and their logs if it has all of them already."""

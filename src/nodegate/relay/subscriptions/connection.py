@@ -134,7 +134,9 @@ class Connection:
                 return None
             if message.type not in {WSMsgType.TEXT, WSMsgType.BINARY}:
                 return None
-            return message.data.encode() if isinstance(message.data, str) else bytes(message.data)
+            if isinstance(message.data, str):
+                return message.data.encode()
+            return bytes(message.data)
 
     async def _start(self, gateway: Client, body: bytes) -> None:
         """Start a call once the client reads and there is memory for it, or refuse it. Meanwhile no further message is taken."""

@@ -162,7 +162,9 @@ class Topic:
 
     @property
     def params(self) -> list[object]:
-        return [self.name, True] if self.full else [self.name, *json.loads(self.arguments)]
+        if self.full:
+            return [self.name, True]
+        return [self.name, *json.loads(self.arguments)]
 
 
 UPSTREAM_TOPICS = frozenset({Topic(PENDING), Topic(PENDING, full=True), Topic(SYNCING)})

@@ -59,7 +59,9 @@ COMMAND_ENV = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:
 
 def own_program() -> Path:
     beside = Path(sys.executable).with_name("nodegate")
-    return beside if beside.exists() else Path(shutil.which("nodegate") or beside)
+    if beside.exists():
+        return beside
+    return Path(shutil.which("nodegate") or beside)
 
 
 def closed_to(user: str, path: Path) -> Path | None:

@@ -145,7 +145,9 @@ def node_unit(named: str | None) -> str | None:
         found = running.units(running.resolved(Expect(unit=named).script_params()))["node"]
     except Unknown:  # no systemd
         return None
-    return found["unit"] if found is not None and found["there"] else None
+    if found is not None and found["there"]:
+        return found["unit"]
+    return None
 
 
 def unit_settings(unit: str) -> str:
@@ -176,7 +178,9 @@ def journal(node: str | None) -> Iterator[Item]:
 
 
 def _describe_error(error: OSError) -> str:
-    return "a link: not followed" if error.errno == errno.ELOOP else error.strerror or str(error)
+    if error.errno == errno.ELOOP:
+        return "a link: not followed"
+    return error.strerror or str(error)
 
 
 def redact_items(

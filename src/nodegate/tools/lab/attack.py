@@ -203,7 +203,9 @@ async def _old_reference(target: Target) -> str:
             hashes = found["hashes"][:500]
             trytes = (await _call(target, command="getTrytes", hashes=hashes))["trytes"]
             attached = [value_of(transaction.field(each, "timestamp")) for each in trytes]
-            return min(zip(attached, hashes, strict=True))[1] if hashes else OLD_REFERENCE
+            if not hashes:
+                return OLD_REFERENCE
+            return min(zip(attached, hashes, strict=True))[1]
     except (KeyError, TypeError, ValueError, Malformed):
         return OLD_REFERENCE
     except (OSError, EOFError) as error:

@@ -88,7 +88,9 @@ class AttackReport:
     @property
     def got_through(self) -> int:
         """Forbidden requests that a node processed: successes, plus timeouts, since refusals are immediate."""
-        return self.sent.succeeded + self.sent.timed_out if self.attack.forbidden else 0
+        if not self.attack.forbidden:
+            return 0
+        return self.sent.succeeded + self.sent.timed_out
 
     @property
     def harmed(self) -> tuple[str, ...]:

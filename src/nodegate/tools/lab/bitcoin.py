@@ -54,7 +54,9 @@ class BitcoinNode(ChainNode):
 
     def encode(self, reply: Reply, duration: Seconds) -> bytes:
         body = super().encode(reply, duration)
-        return body + b"\n" if isinstance(reply.document, dict | list) else body
+        if not isinstance(reply.document, dict | list):
+            return body
+        return body + b"\n"
 
     def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply]:
         if request.target != "/":
@@ -132,7 +134,9 @@ def _named(method: str, names: tuple[str, ...], params: list[Any] | dict[str, An
         raise rpc_rejection(-8, f"Unknown named parameter {unknown[0]}")
     if len(params) > len(names) or (names and not params):
         raise rpc_rejection(-1, " ".join((method, *names)))
-    return params if isinstance(params, dict) else dict(zip(names, params, strict=False))
+    if isinstance(params, dict):
+        return params
+    return dict(zip(names, params, strict=False))
 
 
 def _hash_argument(value: object, name: str) -> str:
@@ -210,7 +214,9 @@ def _block_hash(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
 
 def _block_header(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
     header = _header(node, _find_block(node, arguments.get("blockhash"), now, name="hash"), now)
-    return _raw(header["hash"], 80) if arguments.get("verbose") is False else header
+    if arguments.get("verbose") is False:
+        return _raw(header["hash"], 80)
+    return header
 
 
 def _block(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:

@@ -58,7 +58,9 @@ class Chain:
     def hash_at(self, height: int, seen: Instant) -> str:
         """The block's hash after the reorgs up to the time `seen`."""
         since = next((at for at, first in reversed(self._reorgs) if at <= seen and first <= height), None)
-        return self.hash_of(height) if since is None else _hash(f"{self.seed}/reorg/{since}/{height}")
+        if since is None:
+            return self.hash_of(height)
+        return _hash(f"{self.seed}/reorg/{since}/{height}")
 
 
 def _hash(text: str) -> str:
@@ -89,7 +91,9 @@ class ChainNode(ABC):
 
     def fault_blocks(self, name: FaultName) -> int:
         """The fault's block count, or 0 if the node does not have this fault."""
-        return self.fault.milestones if self.fault is not None and self.has_fault(name) else 0
+        if self.fault is not None and self.has_fault(name):
+            return self.fault.milestones
+        return 0
 
     @abstractmethod
     def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work | Handover]:
@@ -125,7 +129,9 @@ class ChainNode(ABC):
 
     def time_of(self, height: int, now: Instant) -> int:
         """A block's Unix timestamp. A lying node reports the current time, as a careful liar would."""
-        return int(now) if self.has_fault(FaultName.LIE) else self.chain.time_of(height)
+        if self.has_fault(FaultName.LIE):
+            return int(now)
+        return self.chain.time_of(height)
 
     def encode(self, reply: Reply, duration: Seconds) -> bytes:
         """Encode the response body; `duration` is the processing time."""

@@ -49,7 +49,9 @@ class CometNode(ChainNode):
 
     @property
     def chain_id(self) -> str:
-        return OTHER_CHAIN_ID if self.has_fault(FaultName.WRONG_CHAIN) else CHAIN_ID
+        if self.has_fault(FaultName.WRONG_CHAIN):
+            return OTHER_CHAIN_ID
+        return CHAIN_ID
 
     def earliest(self, now: Instant) -> int:
         kept = self.fault_blocks(FaultName.PRUNED)
@@ -220,7 +222,9 @@ def _height_by_hash(node: CometNode, arguments: Arguments, now: Instant) -> int 
 
 def _block_by_hash(node: CometNode, arguments: Arguments, now: Instant) -> Any:
     height = _height_by_hash(node, arguments, now)
-    return {"block_id": {"hash": ""}, "block": None} if height is None else node.block(height, now)
+    if height is None:
+        return {"block_id": {"hash": ""}, "block": None}
+    return node.block(height, now)
 
 
 def _header_by_hash(node: CometNode, arguments: Arguments, now: Instant) -> Any:

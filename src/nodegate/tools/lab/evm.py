@@ -90,7 +90,9 @@ class EvmNode(ChainNode):
 
     @property
     def chain_id(self) -> int:
-        return OTHER_CHAIN_ID if self.has_fault(FaultName.WRONG_CHAIN) else CHAIN_ID
+        if self.has_fault(FaultName.WRONG_CHAIN):
+            return OTHER_CHAIN_ID
+        return CHAIN_ID
 
     def header_and_logs(self, height: int, now: Instant) -> tuple[dict[str, Any], list[dict[str, Any]]]:
         block = _block(self, height, now)
@@ -129,7 +131,9 @@ class EvmNode(ChainNode):
 
     def _counter_name(self, data: object) -> str:
         method = data.get("method") if isinstance(data, dict) else None
-        return method if isinstance(method, str) and method in METHODS else "unknown"
+        if isinstance(method, str) and method in METHODS:
+            return method
+        return "unknown"
 
     def _call(self, data: object, now: Instant) -> dict[str, Any]:
         if not isinstance(data, dict) or not isinstance(data.get("method"), str):
@@ -197,7 +201,9 @@ def _block_by_hash(node: EvmNode, params: list[Any], now: Instant) -> Result:
     if not isinstance(wanted, str):
         raise rpc_rejection(-32602, "missing value for required argument 0")
     found = _height_by_hash(node, wanted, now)
-    return None if found is None else _block(node, found, now, full=params[1:2] == [True])
+    if found is None:
+        return None
+    return _block(node, found, now, full=params[1:2] == [True])
 
 
 def _height_by_hash(node: EvmNode, wanted: str, now: Instant) -> int | None:
@@ -224,7 +230,9 @@ def _logs(node: EvmNode, params: list[Any], now: Instant) -> Result:
         )
     heights = range(max(first, node.chain.first), min(last, node.height(now)) + 1)
     logs = (log for height in heights for log in logs_of(height, node.hash_of(height, now)))
-    return [] if node.has_fault(FaultName.NO_LOGS) else [log for log in logs if criteria.matches(log)]
+    if node.has_fault(FaultName.NO_LOGS):
+        return []
+    return [log for log in logs if criteria.matches(log)]
 
 
 def _transaction(log: Mapping[str, Any]) -> dict[str, Any]:

@@ -45,7 +45,9 @@ def _syncing(**more: Any) -> Callable[[ResponseFields, int], ResponseFields]:
 
     def answer(normal: ResponseFields, height: int) -> ResponseFields:
         at_head = {"startingBlock": "0x0", "currentBlock": hex(height), "highestBlock": hex(height)}
-        return normal if normal.get("result") else {"result": at_head | more}
+        if normal.get("result"):
+            return normal
+        return {"result": at_head | more}
 
     return answer
 

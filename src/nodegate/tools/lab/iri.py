@@ -136,7 +136,9 @@ class IriNode(ChainNode):
         return self.tangle.get(name)
 
     def snapshot(self, now: Instant) -> int:
-        return self.height(now) if self.has_fault(FaultName.SNAPSHOT) else self.tangle.snapshot
+        if self.has_fault(FaultName.SNAPSHOT):
+            return self.height(now)
+        return self.tangle.snapshot
 
     def synchronised(self, now: Instant) -> bool:
         """IRI's own rule: a solid milestone after the snapshot and, since 1.8.1, at most one behind the latest."""
@@ -147,7 +149,9 @@ class IriNode(ChainNode):
     @property
     def coordinator(self) -> str:
         wrong = self.has_fault(FaultName.WRONG_CHAIN)
-        return fake_trytes(f"{self.tangle.seed}/another network") if wrong else self.tangle.coordinator
+        if wrong:
+            return fake_trytes(f"{self.tangle.seed}/another network")
+        return self.tangle.coordinator
 
     def neighbor_height(self, uri: str, now: Instant) -> int:
         """Milestones received from a neighbour since it was added."""

@@ -228,7 +228,9 @@ def _get_transactions_to_approve(node: IriNode, params: Params) -> Work:
         return age is not None and 0 < age < node.height(now) - min(depth, iri.MAX_DEPTH)
 
     def hold(now: Instant) -> Seconds:
-        return node.profile.stall if node.profile.stall and is_old(now) else node.profile.walk
+        if node.profile.stall and is_old(now):
+            return node.profile.stall
+        return node.profile.walk
 
     def run(now: Instant) -> Reply:
         legacy = node.profile.release.legacy

@@ -100,7 +100,9 @@ class LoadReport:
         """The latency at quantile `share` (0 to 1); None without data."""
         ordered = sorted(self.latencies)
         counts = list(accumulate(self.latencies[each] for each in ordered))
-        return Seconds(ordered[bisect_left(counts, max(1, share * counts[-1]))]) if counts else None
+        if not counts:
+            return None
+        return Seconds(ordered[bisect_left(counts, max(1, share * counts[-1]))])
 
     def milliseconds(self, share: float, digits: int = 3) -> float | None:
         """`percentile` in milliseconds, rounded."""
@@ -351,7 +353,9 @@ def loopback(host: str) -> str:
 
 def _source(target: str, number: int) -> str | None:
     """The source address of client `number`. On Linux all of 127.0.0.0/8 is local; IPv6 has only one loopback."""
-    return f"127.0.{number // 250}.{number % 250 + 1}" if "." in target else None
+    if "." in target:
+        return f"127.0.{number // 250}.{number % 250 + 1}"
+    return None
 
 
 def heads(options: LoadOptions, target: Target) -> list[tuple[bytes, bytes]]:

@@ -202,7 +202,9 @@ def _get_checkpoints(node: RebasedNode, params: Params, now: Instant) -> Any:
 def _coins(node: RebasedNode, params: Params, now: Instant, kind: object = documents.COIN) -> list[Coin]:
     """The coins of the address in the first parameter, if they are of this kind."""
     found = node.ledger.coins(_address(_param(params, 0, object)), lambda executed: node.knows(executed, now))
-    return found if str(kind or documents.COIN).endswith("::iota::IOTA") else []
+    if str(kind or documents.COIN).endswith("::iota::IOTA"):
+        return found
+    return []
 
 
 def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], Any]) -> Document:
@@ -264,11 +266,9 @@ def _multi_get(
 
 def _known(node: RebasedNode, digest: Any, now: Instant) -> Executed | None:
     executed = node.ledger.executed.get(digest) if isinstance(digest, str) else None
-    return (
-        executed
-        if executed is not None and node.knows(executed, now) and executed.checkpoint >= node.lowest(now)
-        else None
-    )
+    if executed is not None and node.knows(executed, now) and executed.checkpoint >= node.lowest(now):
+        return executed
+    return None
 
 
 def _transaction(node: RebasedNode, digest: Any, options: Mapping[str, Any], now: Instant) -> Any:

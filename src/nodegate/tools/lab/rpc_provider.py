@@ -156,7 +156,9 @@ class LabProvider(LoopbackServer):
     def _check_sni(self, socket: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> int | None:
         """Abort a TLS handshake for another host name."""
         del socket, context
-        return None if self.terms.host in {"", name} else ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
+        if self.terms.host in {"", name}:
+            return None
+        return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
 
     async def _handle(self, request: web.BaseRequest) -> web.Response:
         body = await request.read()

@@ -104,7 +104,9 @@ class StardustNode(ChainNode):
     @property
     def plugins(self) -> tuple[str, ...]:
         """The routes of its plug-ins, without the `/api/` prefix."""
-        return () if self.has_fault(FaultName.UNPLUGGED) else (INDEXER, *self.programs)
+        if self.has_fault(FaultName.UNPLUGGED):
+            return ()
+        return (INDEXER, *self.programs)
 
     def pruning_index(self, now: Instant) -> int:
         kept = self.fault_blocks(FaultName.PRUNED)

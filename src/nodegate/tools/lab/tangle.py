@@ -132,7 +132,9 @@ class Tangle(Chain):
         """Index of the milestone that confirmed a reference: 0 if unconfirmed, None if unknown, very old if pruned."""
         if name == OLD_REFERENCE or name in self._pruned:
             return 1
-        return self.confirmed.get(name, 0) if name in self._transactions else None
+        if name in self._transactions:
+            return self.confirmed.get(name, 0)
+        return None
 
     def find(self, kind: str, values: Iterable[str]) -> set[str]:
         """Hashes of the transactions whose `kind` (`bundle`, `address`, `tag`, `approvee`) is one of `values`."""
@@ -179,7 +181,9 @@ class Tangle(Chain):
             if tx is None or (tx.bundle, tx.current_index) != (tail.bundle, index):
                 return []
             found.append(tx)
-        return found if tail.current_index == 0 and sum(part.value for part in found) == 0 else []
+        if tail.current_index == 0 and sum(part.value for part in found) == 0:
+            return found
+        return []
 
     def is_consistent(self, names: Iterable[str]) -> bool:
         """True if confirming `names` and their past cone leaves all bundles complete and balances non-negative."""

@@ -160,7 +160,11 @@ def _missing_credentials(names: list[str]) -> Refused:
 def _short_message(error: Exception) -> str:
     first, library, rest = str(error).partition(": HTTP")
     cause = re.search(r"\[Errno -?\d+\] ([^'\")]+)", rest)
-    return f"{first} ({cause[1]})" if library and cause else first if library else str(error)
+    if library and cause:
+        return f"{first} ({cause[1]})"
+    if library:
+        return first
+    return str(error)
 
 
 DEPLOYED_STATES = ("active", "deploy done")

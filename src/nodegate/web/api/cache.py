@@ -94,4 +94,6 @@ async def _head(context: GatewayContext) -> dict[str, tuple[int, int, int, int]]
 
 
 async def _persistent(context: GatewayContext) -> PersistentFigures | None:
-    return None if context.persistent_cache is None else await context.persistent_cache.figures()
+    if context.persistent_cache is None:
+        return None
+    return await context.persistent_cache.figures()

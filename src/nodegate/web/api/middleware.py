@@ -100,7 +100,9 @@ class AdminMiddleware:
 
     def _role(self, authorization: str) -> Role | None:
         scheme, _, token = authorization.partition(" ")
-        return self._role_of(token.strip()) if scheme.lower() == "bearer" else None
+        if scheme.lower() == "bearer":
+            return self._role_of(token.strip())
+        return None
 
     def _is_own_host(self, host: str) -> bool:
         """Prevent DNS rebinding: reject a name that an attacker points at the loopback. On a listener that other

@@ -105,7 +105,9 @@ class DashboardAuth:
         session = self._session(request)
         if path == LOGIN:
             self.load()  # while somebody types the password
-            return self._form(request, nonce) if session is None else RedirectResponse(HOME, 303)
+            if session is None:
+                return self._form(request, nonce)
+            return RedirectResponse(HOME, 303)
         if path == PREFIX:
             return RedirectResponse(HOME, 303)
         if session is None:

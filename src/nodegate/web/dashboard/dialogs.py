@@ -197,7 +197,9 @@ def _changes(row: Mapping[str, Any], intent: Any, weight: Any, tier: Any) -> dic
     numbers: dict[str, object] = {
         name: int(value) for name, value in wanted.items() if value not in {None, row[name]}
     }
-    return numbers if intent == row["intent"] else {"intent": intent, **numbers}
+    if intent == row["intent"]:
+        return numbers
+    return {"intent": intent, **numbers}
 
 
 def _out_of_range(name: str, value: object, allowed: range) -> str:

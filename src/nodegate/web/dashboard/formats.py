@@ -32,12 +32,18 @@ def rate(value: float | None) -> str:
     """A rate per second, with a decimal below 100."""
     if value is None:
         return "-"
-    return f"{value:,.0f}" if value >= 100 or value == 0 else f"{value:.1f}"
+    if value >= 100 or value == 0:
+        return f"{value:,.0f}"
+    return f"{value:.1f}"
 
 
 def ms(seconds: float | None) -> str:
     """Seconds as milliseconds."""
-    return "-" if seconds is None else f"{seconds * 1000:,.1f} ms" if seconds < 1 else f"{seconds:,.2f} s"
+    if seconds is None:
+        return "-"
+    if seconds < 1:
+        return f"{seconds * 1000:,.1f} ms"
+    return f"{seconds:,.2f} s"
 
 
 def number(value: int | None) -> str:
@@ -62,9 +68,9 @@ def state(row: Mapping[str, Any]) -> str:
     if intent is Intent.SERVE:
         if row["standby"] and status is Status.UP:
             return "standby"
-        return (
-            f"{status.value}, kept in service" if row["serving"] and status is Status.DOWN else status.value
-        )
+        if row["serving"] and status is Status.DOWN:
+            return f"{status.value}, kept in service"
+        return status.value
     word = "draining" if intent is Intent.DRAIN else "leaving"
     return word if status is Status.UP else f"{word}, {status.value}"
 
@@ -143,7 +149,9 @@ class Zone:
             moment = (
                 datetime.fromisoformat(at) if isinstance(at, str) else datetime.fromtimestamp(at or 0, UTC)
             )
-            return "-" if at is None else moment.astimezone(self.info).strftime(form)
+            if at is None:
+                return "-"
+            return moment.astimezone(self.info).strftime(form)
         except (ValueError, OverflowError, OSError):
             return "-"
 

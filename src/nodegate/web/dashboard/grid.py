@@ -232,7 +232,9 @@ class Grid:
         for column in self._columns.values():
             fields |= column.cells(row, self._zone)
         act = self._act(row) if self._act is not None else None
-        return fields if act is None else fields | {"act": act.text, "act_label": act.label}
+        if act is None:
+            return fields
+        return fields | {"act": act.text, "act_label": act.label}
 
     def _first(self, rows: list[Any], count: int) -> list[Any]:
         """The first rows in the chosen order. Of 10,000 nodes only those that are shown are sorted, at each update."""
@@ -297,7 +299,9 @@ class Grid:
         """The sort order in the URL: a column's name, prefixed with `-` for descending."""
         requested = self._query.get(f"{self._name}-sort", "")
         column = self._columns.get(requested.removeprefix("-"))
-        return None if column is None or column.key is None else (column.name, requested.startswith("-"))
+        if column is None or column.key is None:
+            return None
+        return (column.name, requested.startswith("-"))
 
     def _set_url_param(self, name: str, value: str) -> None:
         self._table.props["kept"] = {**self._table.props["kept"], name: value}

@@ -121,4 +121,6 @@ class Throttle:
 
 def _wait(times: Sequence[float], limit: int, now: float) -> float:
     """Seconds until the oldest of the latest `limit` failures leaves the window."""
-    return max(0.0, times[-limit] + WINDOW - now) if len(times) >= limit else 0.0
+    if len(times) >= limit:
+        return max(0.0, times[-limit] + WINDOW - now)
+    return 0.0

@@ -43,7 +43,9 @@ def group_of(row: Row) -> str:
     """One of `GROUPS`. A node that is drained or being removed counts as draining, whatever its health."""
     if row["intent"] is not Intent.SERVE:
         return "draining"
-    return "standby" if row["standby"] and row["status"] is Status.UP else str(row["status"].value)
+    if row["standby"] and row["status"] is Status.UP:
+        return "standby"
+    return str(row["status"].value)
 
 
 def has_many_errors(row: Row) -> bool:
@@ -87,7 +89,9 @@ def hit_rate(caches: Iterable[PoolCacheRow]) -> float | None:
     """The share of lookups in these caches that were hits; None without lookups."""
     counts = [(cache.hits, cache.hits + cache.misses) for cache in caches]
     lookups = sum(total for _, total in counts)
-    return sum(hits for hits, _ in counts) / lookups if lookups else None
+    if not lookups:
+        return None
+    return sum(hits for hits, _ in counts) / lookups
 
 
 _EVENT_OF_SIGNAL = {

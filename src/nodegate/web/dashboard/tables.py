@@ -75,7 +75,9 @@ def event_key(event: Event) -> str:
 
 def alert_caption(event: Event) -> str:
     """Names the alert that was merged into the event, if any."""
-    return f"triggered the alert {event.data['alert']}" if "alert" in event.data else ""
+    if "alert" in event.data:
+        return f"triggered the alert {event.data['alert']}"
+    return ""
 
 
 def allow_link(frame: Frame, kind: str, rule: str | None, method: str | None, client: str) -> None:

@@ -78,7 +78,9 @@ def forbidden(address: str, allowed: Sequence[str] = ()) -> str | None:
             return f"{address} is {description}, and cannot be reached over the internet"
     if isinstance(ip, IPv6Address) and ip not in _GLOBAL_V6:
         return f"{address} is not a public address"
-    return None if ip.is_global else f"{address} is not a public address"
+    if ip.is_global:
+        return None
+    return f"{address} is not a public address"
 
 
 def _with_port(typed: str, kind: str) -> str:

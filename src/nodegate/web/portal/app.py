@@ -196,7 +196,9 @@ class Portal:
 
 
 def _client_of(request: Request) -> str:
-    return request.client.host if request.client is not None else "127.0.0.1"
+    if request.client is None:
+        return "127.0.0.1"
+    return request.client.host
 
 
 def _owner(request: Request) -> Actor:

@@ -47,7 +47,9 @@ async def _public_node(parts: PortalParts, name: str, snapshot: Snapshot) -> Nod
 
 
 def _status(node: Node, snapshot: Snapshot) -> str:
-    return "paused" if node.intent is not Intent.SERVE else status_of(snapshot, node.id).value
+    if node.intent is not Intent.SERVE:
+        return "paused"
+    return status_of(snapshot, node.id).value
 
 
 # Backgrounds on which white text has a contrast of at least 4.5.

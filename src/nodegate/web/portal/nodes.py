@@ -50,7 +50,9 @@ class Nodes:
 
         async def write(node: Node, inventory: Inventory) -> Node:
             revised = revise(node)
-            return node if revised == node else await self.registry.put(revised)
+            if revised == node:
+                return node
+            return await self.registry.put(revised)
 
         return await write_with_retry(self.registry, node_id, write)
 
@@ -73,7 +75,9 @@ class Nodes:
         near = (
             node for node in nodes if node.address and limit_key_of(node.address) == registration.counted_as
         )
-        return "an operator has drained a node at this address" if any(map(stopped_by_operator, near)) else ""
+        if any(map(stopped_by_operator, near)):
+            return "an operator has drained a node at this address"
+        return ""
 
     async def is_foreign(self, registration: Registration) -> bool:
         """True if a node that the portal did not add has the registration's host and port."""

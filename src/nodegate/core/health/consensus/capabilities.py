@@ -38,7 +38,9 @@ DECLARED_LIMIT = "first_receipt"
 
 
 def max_steps(node: Node) -> int:
-    return MAX_STEPS if metered_interval(node) is None else MAX_METERED_STEPS
+    if metered_interval(node) is None:
+        return MAX_STEPS
+    return MAX_METERED_STEPS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -195,4 +195,6 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
         is_same = old.height in failures and expected[old.height] == old.expected
     else:  # some kinds show a fork at another height each time
         is_same = fresh.mismatch.check is Check.FORK
-    return replace(fresh, since=old.since, head=old.head) if is_same else fresh
+    if not is_same:
+        return fresh
+    return replace(fresh, since=old.since, head=old.head)

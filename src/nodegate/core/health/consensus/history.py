@@ -72,7 +72,9 @@ class History:
 
 
 def _later(old: BlockRef | None, new: BlockRef | None) -> BlockRef | None:
-    return new if old is None or (new is not None and new.height >= old.height) else old
+    if old is None or (new is not None and new.height >= old.height):
+        return new
+    return old
 
 
 def _new(origin: tuple[BlockRef, ...], *parts: str) -> History:

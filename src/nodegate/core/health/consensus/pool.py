@@ -188,7 +188,9 @@ class PoolState:
             return set()
         if self._rechecks_data:
             return {each.block.height for each in (self.spot.activity, self.spot.state, self.indexed) if each}
-        return {self.spot.activity.block.height} if any(_activity(self.spot.activity)) else set()
+        if any(_activity(self.spot.activity)):
+            return {self.spot.activity.block.height}
+        return set()
 
     @property
     def _rechecks_data(self) -> bool:

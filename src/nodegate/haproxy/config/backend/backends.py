@@ -52,7 +52,9 @@ def pool_ca_bundle(settings: Settings, pool: str, paths: Paths) -> CaBundle | No
     """The CA bundle that verifies the nodes of `pool`, None if there is none."""
     own = settings.pool(pool).tls_ca
     path = own or paths.ca_bundle
-    return None if path is None else CaBundle(file=str(path), private=own is not None)
+    if path is None:
+        return None
+    return CaBundle(file=str(path), private=own is not None)
 
 
 def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
@@ -291,11 +293,9 @@ def _forwards_host(pool: PoolSettings, traffic: Traffic) -> bool:
 def _request_id(gateway: GatewaySettings, lane: str) -> tuple[Words, ...]:
     """Forward the frontend's request id. History retries use their own frontend and have no id."""
     header = gateway.request_id_header
-    return (
-        (words("http-request", "set-header", header, "%[unique-id]"),)
-        if header and lane != HISTORY_LANE
-        else ()
-    )
+    if header and lane != HISTORY_LANE:
+        return (words("http-request", "set-header", header, "%[unique-id]"),)
+    return ()
 
 
 def _forwarding(gateway: GatewaySpec, pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:

@@ -51,7 +51,9 @@ def has_aliases(gateway: GatewaySettings) -> bool:
 def node_entries(backend: str, name: str, node_id: str, key: str | None) -> dict[str, str]:
     """The map's entries for the server `name`. With `key` the node has an alias."""
     entries = dict.fromkeys(node_keys(backend, name), node_id)
-    return entries if key is None else {**entries, f"{node_keys(backend, name)[0]}@": alias(node_id, key)}
+    if key is None:
+        return entries
+    return {**entries, f"{node_keys(backend, name)[0]}@": alias(node_id, key)}
 
 
 def alias_sample(pool: str) -> str:

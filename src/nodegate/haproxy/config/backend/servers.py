@@ -82,7 +82,9 @@ def server_line(server: Server, transport: Transport) -> Words:
 def target_address(server: Server, transport: Transport) -> str:
     """The address to which HAProxy sends the server's requests. Raises Unsafe as `address_of`."""
     address = address_of(server)
-    return f"unix@{transport.providers}" if server.rewritten else address
+    if not server.rewritten:
+        return address
+    return f"unix@{transport.providers}"
 
 
 def address_of(server: Server) -> str:

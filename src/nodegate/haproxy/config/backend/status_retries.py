@@ -30,4 +30,6 @@ def rules(lane: LaneConfig | None) -> tuple[Words, ...]:
 def retries(configured: int, lane: LaneConfig | None) -> int:
     """The lane's retries, given the pool's; 0 stays 0."""
     searches = lane is not None and 0 < len(lane.methods) == len(lane.retry_statuses)
-    return max(configured, MIN_RETRIES) if configured and searches else configured
+    if configured and searches:
+        return max(configured, MIN_RETRIES)
+    return configured

@@ -81,7 +81,9 @@ def is_enabled(gateway: GatewaySpec) -> bool:
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    return (_hit_backend(gateway), _fill_backend(gateway)) if is_enabled(gateway) else ()
+    if not is_enabled(gateway):
+        return ()
+    return (_hit_backend(gateway), _fill_backend(gateway))
 
 
 def _hit_backend(gateway: GatewaySpec) -> Backend:
@@ -164,7 +166,9 @@ def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
 
 def fill_admission_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """The second trip skips the lookup, and what the first one has counted: methods, rate limits and API keys."""
-    return (words("http-request", "allow", "if", *if_found(Var.FILL)),) if is_enabled(gateway) else ()
+    if not is_enabled(gateway):
+        return ()
+    return (words("http-request", "allow", "if", *if_found(Var.FILL)),)
 
 
 def _track_leader() -> Words:

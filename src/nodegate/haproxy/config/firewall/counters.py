@@ -84,7 +84,9 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
     shared = {BANS, *(RATE_LIMIT_TABLES if sharing.limits else ())}
 
     def peer_words(name: str) -> Words:
-        return () if name in PER_PROCESS_TABLES else table_words(sharing, shared=name in shared)
+        if name in PER_PROCESS_TABLES:
+            return ()
+        return table_words(sharing, shared=name in shared)
 
     return tuple(
         Backend(name=name, lines=(stick_table(*columns, *peer_words(name)),))

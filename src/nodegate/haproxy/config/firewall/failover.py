@@ -99,7 +99,9 @@ def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:
     delay = words("tcp-response", "inspect-delay", INSPECT_DELAY)
     if not slow:
         return (delay,)
-    return (*slow[:-1], words(".else"), delay, slow[-1]) if slow[-1] == (".endif",) else tuple(slow)
+    if slow[-1] == (".endif",):
+        return (*slow[:-1], words(".else"), delay, slow[-1])
+    return tuple(slow)
 
 
 def header_lines() -> tuple[Words, ...]:

@@ -98,4 +98,6 @@ def trust_of(nodes: Iterable[Node], judgement: FleetHealth) -> dict[str, Trust]:
 
 def _chain_id(chain: str) -> int:
     """Other kinds of node have names for their chains. The guard reads 63 bits."""
-    return int(chain) if chain.isascii() and chain.isdigit() and len(chain) < 19 else 0
+    if chain.isascii() and chain.isdigit() and len(chain) < 19:
+        return int(chain)
+    return 0

@@ -113,7 +113,9 @@ class GuardedPools:
         if pool in self.plain:
             return {ONCE_LANE: LaneConfig(concurrency=None, queue_timeout=None, once=True)}
         policy = self.of(pool)
-        return {} if policy is None or pool in self.crowded else policy.lanes
+        if policy is None or pool in self.crowded:
+            return {}
+        return policy.lanes
 
     @property
     def lanes_by_pool(self) -> Lanes:

@@ -55,7 +55,9 @@ class Sharing:
     @property
     def peer_suffixes(self) -> tuple[str, ...]:
         """The key suffixes of the other gateways, if limits are shared."""
-        return tuple(key_suffix(other.name) for other in self.others) if self.listen and self.limits else ()
+        if self.listen and self.limits:
+            return tuple(key_suffix(other.name) for other in self.others)
+        return ()
 
     @property
     def own_suffix(self) -> str:
@@ -84,7 +86,9 @@ def sections(sharing: Sharing, socket: Path) -> tuple[Peers, ...]:
         name=SUCCESSOR,
         lines=(words("bind", socket, "mode", "600"), words("server", sharing.me or STANDALONE_NAME)),
     )
-    return (successor, _gateways(sharing)) if sharing.listen else (successor,)
+    if sharing.listen:
+        return (successor, _gateways(sharing))
+    return (successor,)
 
 
 def _gateways(sharing: Sharing) -> Peers:
@@ -112,7 +116,9 @@ def table_words(sharing: Sharing, *, shared: bool) -> Words:
 
 
 def own_key(sample: str, sharing: Sharing) -> str:
-    return f"{sample},concat({sharing.own_suffix})" if sharing.own_suffix else sample
+    if not sharing.own_suffix:
+        return sample
+    return f"{sample},concat({sharing.own_suffix})"
 
 
 def spent_elsewhere(sample: str, counter: str, sharing: Sharing, *when: str) -> Iterable[Words]:

@@ -35,7 +35,9 @@ class Mark(StrEnum):
 def ipv4_lookalikes(listed: Iterable[str]) -> dict[str, str]:
     """Entries that keep IPv6 addresses from matching IPv4 networks. If no IPv6 network matches, HAProxy retries with
     the embedded IPv4 address, also for 6to4 (RFC 3056) and IPv4-compatible addresses (RFC 4291)."""
-    return dict.fromkeys(("2002::/16", "::/96"), "open") if any("." in network for network in listed) else {}
+    if not any("." in network for network in listed):
+        return {}
+    return dict.fromkeys(("2002::/16", "::/96"), "open")
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:

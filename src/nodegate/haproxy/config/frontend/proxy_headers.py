@@ -25,7 +25,9 @@ _PROTO = "^([^,]*[; ])?proto=[^a-z]?([a-z]+).*$"
 
 def id_format(gateway: GatewaySpec) -> str:
     """The request id's format. With trusted proxies it comes from a variable, so unparsable requests have no id."""
-    return f"%[var({Var.REQUEST_ID},-)]" if gateway.trusted_proxies else REQUEST_ID
+    if not gateway.trusted_proxies:
+        return REQUEST_ID
+    return f"%[var({Var.REQUEST_ID},-)]"
 
 
 def id_lines(gateway: GatewaySpec) -> tuple[Words, ...]:

@@ -65,7 +65,9 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
     """The stick tables. With policies, the successor process gets calls and cooldowns, and other gateways the cooldowns."""
 
     def peer_words(*, shared: bool) -> Words:
-        return table_words(gateway.guarded.sharing, shared=shared) if gateway.policies else ()
+        if not gateway.policies:
+            return ()
+        return table_words(gateway.guarded.sharing, shared=shared)
 
     calls = stick_table(112, "10k", "24h", "gpc(2),gpc_rate(1,1s)", *peer_words(shared=False))
     cooldowns = stick_table(64, "10k", "2h", "gpt0", *peer_words(shared=True))

@@ -218,7 +218,9 @@ def _found_in(sample: str) -> Words:
 
 def _cased(path: str, services: Services) -> str:
     """The sample `path`, lowercased if routes match case-insensitively."""
-    return f"{path},lower" if services.rules.matcher == "iprefix" else path
+    if services.rules.matcher == "iprefix":
+        return f"{path},lower"
+    return path
 
 
 def _restore_slashes(services: Services) -> list[Words]:

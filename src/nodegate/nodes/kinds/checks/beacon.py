@@ -46,4 +46,6 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
 def _block(document: Any) -> BlockRef | None:
     slot = optional_quantity(dig(document, "data", "header", "message", "slot"))
     root = optional_hash(dig(document, "data", "root"))
-    return None if slot is None or root is None else BlockRef(height=slot, hash=root)
+    if slot is None or root is None:
+        return None
+    return BlockRef(height=slot, hash=root)

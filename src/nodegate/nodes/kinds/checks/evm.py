@@ -103,13 +103,17 @@ def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
     """The balance at the block and at the head, between two calls that show where the head is."""
     at_block = balance_call(sample.account, hex(sample.block.height))
     calls = (_HEAD, at_block, balance_call(sample.account, "latest"), _HEAD)
-    return calls if all(is_offered(node, call) for call in calls) else ()
+    if all(is_offered(node, call) for call in calls):
+        return calls
+    return ()
 
 
 def _receipt_calls(node: Node, reading: Reading, sample: BlockSample) -> tuple[Call, ...]:
     call = Call(method="eth_getTransactionReceipt", params=(sample.transaction,))
     is_indexed = _has_receipts(reading, sample) and (reading.first_indexed or 0) < max(1, sample.block.height)
-    return (call,) if is_indexed and sample.transaction is not None and is_offered(node, call) else ()
+    if is_indexed and sample.transaction is not None and is_offered(node, call):
+        return (call,)
+    return ()
 
 
 def _has_receipts(reading: Reading, sample: BlockSample) -> bool:
@@ -171,7 +175,9 @@ def _state(head: Reply, at_block: Reply, at_head: Reply, head_after: Reply) -> E
 def parse_balance(result: Any) -> int | None:
     if isinstance(result, str) and _QUANTITY.fullmatch(result):
         result = int(result, 16)
-    return result if type(result) is int and result.bit_length() <= 256 else None
+    if type(result) is int and result.bit_length() <= 256:
+        return result
+    return None
 
 
 def _balance_digest(result: Any) -> str:

@@ -98,7 +98,9 @@ def _result_of(step: Step, response: Answer) -> Outcome:
         return Outcome(error=f"{explain(response)}: {_CREDENTIALS_HINT}")
     if step.get is None:
         reply = parse_single(Call(method=step.name), response)
-        return Outcome(reply.result) if reply.error is None else Outcome(error=f"{step.name}: {reply.error}")
+        if reply.error is None:
+            return Outcome(reply.result)
+        return Outcome(error=f"{step.name}: {reply.error}")
     if not 200 <= response.status < 300:
         return Outcome(error=f"{step.name}: {explain(response)}")
     try:

@@ -33,7 +33,9 @@ class ValueType(NamedTuple):
 
 def _number(value: Any) -> int | None:
     number = optional_quantity(value)
-    return number if number is not None and number <= MAX_INTEGER else None
+    if number is not None and number <= MAX_INTEGER:
+        return number
+    return None
 
 
 def _text(value: Any) -> str | None:

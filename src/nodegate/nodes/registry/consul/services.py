@@ -141,7 +141,9 @@ def _check(
 
 
 def _option_text(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    return str(value)
 
 
 def health_check(service: str, health: NodeHealth | None, settings: RegistrySettings) -> dict[str, Any]:

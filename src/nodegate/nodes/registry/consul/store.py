@@ -23,7 +23,9 @@ MAX_CONCURRENT_WRITES = 16
 
 
 def stamp_of(entry: Entry) -> int | None:
-    return (entry.flags - _HAS_STAMP) >> _RANDOM_BITS if entry.flags & _HAS_STAMP else None
+    if entry.flags & _HAS_STAMP:
+        return (entry.flags - _HAS_STAMP) >> _RANDOM_BITS
+    return None
 
 
 def _flags_for(stamp: int) -> int:
@@ -73,7 +75,9 @@ class ConsulStore:
             await gather_or_cancel(*map(self._repair, repairs[start : start + MAX_CONCURRENT_WRITES]))
 
     def container_of(self, key: str) -> Container:
-        return self._nodes if key.startswith(NODES_PREFIX) else Container("")
+        if key.startswith(NODES_PREFIX):
+            return self._nodes
+        return Container("")
 
     async def _repair(self, repair: Repair) -> None:
         version = repair.found.version if repair.found else 0

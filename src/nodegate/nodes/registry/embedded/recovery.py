@@ -127,7 +127,9 @@ class RecoverableRegistry:
         try:
             async with self._opened(path) as copy:
                 self._backup_index = await copy.changed(-1)
-                return await copy.read() if found.index < self._backup_index else None
+                if found.index < self._backup_index:
+                    return await copy.read()
+                return None
         except Unavailable as error:
             log.warning("%s", error)
             return None

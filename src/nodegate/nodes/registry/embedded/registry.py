@@ -163,7 +163,9 @@ def backup_of(path: Path) -> Path:
 def _backup_hint(path: Path) -> str:
     """A parenthesised hint on how to restore the backup; empty if there is none."""
     backup = backup_of(path)
-    return f" (`cp {backup} {path}` restores nodegate's own backup)" if backup.exists() else ""
+    if not backup.exists():
+        return ""
+    return f" (`cp {backup} {path}` restores nodegate's own backup)"
 
 
 def _commits(db: sqlite3.Connection) -> int:

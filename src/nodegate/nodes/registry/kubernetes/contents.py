@@ -43,7 +43,9 @@ class Contents:
             _check_version(key, entries.get(key), expected)
             entries[key] = Entry(key, value, index)
         tombstones = {key: version for key, version in self.tombstones.items() if key not in entries}
-        return replace(self, index=index, entries=entries, tombstones=tombstones) if writes else self
+        if not writes:
+            return self
+        return replace(self, index=index, entries=entries, tombstones=tombstones)
 
     def delete(self, key: str, expected: int | None, now: Instant) -> Contents:
         """Raises NotFound and Conflict."""
@@ -67,7 +69,9 @@ class Contents:
                 del entries[repair.key]
             else:
                 entries[repair.key] = Entry(repair.key, repair.value, repair.stamp)
-        return self if entries == self.entries else replace(self, index=index, entries=entries)
+        if entries == self.entries:
+            return self
+        return replace(self, index=index, entries=entries)
 
     def merge(self, changes: Iterable[Change], now: Instant) -> Contents:
         """Apply the changes of a `gateways://` registry by its rule: the higher version wins. Starts the migration, and

@@ -30,7 +30,9 @@ class Group:
 
     @property
     def shards(self) -> tuple[str, ...]:
-        return (self.name,) if self.count == 1 else tuple(f"{self.name}-{n}" for n in range(self.count))
+        if self.count == 1:
+            return (self.name,)
+        return tuple(f"{self.name}-{n}" for n in range(self.count))
 
 
 # One shard, so that a change of many nodes is atomic. A Secret, because records contain literal keys and headers.

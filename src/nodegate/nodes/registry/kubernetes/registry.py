@@ -66,7 +66,9 @@ class KubernetesRegistry(Registry):
 
     def cached(self) -> Inventory | None:
         """The nodes as last read, also by an earlier run; None if they never were."""
-        return None if self._read_at is None else self._inventory(self._read_at)
+        if self._read_at is None:
+            return None
+        return self._inventory(self._read_at)
 
     async def changed(self, after: int) -> int:
         """Wait until the index differs from `after`."""

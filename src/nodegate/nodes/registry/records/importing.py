@@ -151,7 +151,11 @@ _DEFAULTS: Mapping[str, object] = {
 def format_of(filename: str) -> Format:
     """The format for a file name: `.json`, `.toml`, otherwise plain."""
     suffix = filename.lower().rpartition(".")[2]
-    return "json" if suffix == "json" else "toml" if suffix == "toml" else "plain"
+    if suffix == "json":
+        return "json"
+    if suffix == "toml":
+        return "toml"
+    return "plain"
 
 
 def format_nodes(nodes: Iterable[Node], format: Format) -> str:

@@ -182,7 +182,11 @@ def _option_named_first(message: str, options: Iterable[str]) -> str:
         name for name in options if name and re.match(rf"{re.escape(name)}(?![A-Za-z0-9_-])", message)
     ]
     first = re.match(r"[a-z][a-z0-9_]*(?=[: ])", message)
-    return max(declared, key=len) if declared else first.group() if first else ""
+    if declared:
+        return max(declared, key=len)
+    if not first:
+        return ""
+    return first.group()
 
 
 RECORD_FORMAT = 1

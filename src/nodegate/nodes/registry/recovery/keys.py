@@ -91,7 +91,9 @@ class RecoveringKeys:
         """Read a key; None if it does not exist."""
         await self._load()
         entry = await self._store.get(key)
-        return await self._comparison.verified_entry(key, entry) if is_copied(key) else entry
+        if not is_copied(key):
+            return entry
+        return await self._comparison.verified_entry(key, entry)
 
     async def below(
         self, prefix: str, *, index: int | None = None, wait: Seconds = MAX_BLOCKING_WAIT

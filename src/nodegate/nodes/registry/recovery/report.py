@@ -50,7 +50,9 @@ class Report(_Model):
 
 def encode(report: Report) -> bytes:
     value = zlib.compress(report.model_dump_json().encode())
-    return value if len(value) <= MAX_BYTES else encode(Report(at=report.at, complete=False))
+    if len(value) <= MAX_BYTES:
+        return value
+    return encode(Report(at=report.at, complete=False))
 
 
 def decode(value: bytes) -> Report:

@@ -48,7 +48,11 @@ def segment_of(link: int, data: bytes) -> Segment | None:
     if position is None or position >= len(data):
         return None
     version = data[position] >> 4
-    return _ipv4(data, position) if version == 4 else _ipv6(data, position) if version == 6 else None
+    if version == 4:
+        return _ipv4(data, position)
+    if version == 6:
+        return _ipv6(data, position)
+    return None
 
 
 def _ipv4(data: bytes, position: int) -> Segment | None:
@@ -131,7 +135,9 @@ def _null(data: bytes) -> int | None:
     if len(data) < 5:
         return None
     family = {data[0], data[3]} - {0}
-    return 4 if family == {2} or (len(family) == 1 and family <= BSD_IPV6) else None
+    if family == {2} or (len(family) == 1 and family <= BSD_IPV6):
+        return 4
+    return None
 
 
 LINKS: Mapping[int, Callable[[bytes], int | None]] = {

@@ -36,7 +36,9 @@ def next_requests(kind: str, responses: Sequence[Answer]) -> tuple[Question, ...
     """Return the next requests to send; empty when done."""
     if kind != "evm":
         return adapter_of(kind).ask(_node(kind), tuple(responses))
-    return tuple(_call(name) for name in EVM_METHODS) if not responses else ()
+    if not responses:
+        return tuple(_call(name) for name in EVM_METHODS)
+    return ()
 
 
 def as_json(request: Question) -> dict[str, object]:

@@ -56,7 +56,11 @@ class Firewall:
 
     @property
     def name(self) -> str:
-        return "ufw" if self.ufw is not None else "firewalld" if self.firewalld is not None else "nftables"
+        if self.ufw is not None:
+            return "ufw"
+        if self.firewalld is not None:
+            return "firewalld"
+        return "nftables"
 
 
 def kernel_rules(facts: HostFacts) -> Ruleset | None:

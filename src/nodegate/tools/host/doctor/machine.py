@@ -26,7 +26,9 @@ def tls_certificate(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if not remaining:
         return None
     expired = [f"{path} ended {-left / _DAY:.0f} days ago" for path, left in remaining.items() if left <= 0]
-    return bad(format_list(expired)) if expired else good(f"{len(remaining)} valid")
+    if expired:
+        return bad(format_list(expired))
+    return good(f"{len(remaining)} valid")
 
 
 def tls_renewal(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -36,7 +38,9 @@ def tls_renewal(facts: HostFacts, expect: Expect) -> CheckResult | None:
         return None
     minimum = expect.wanted.certificate_days
     soon = [f"{path}: {left:.0f} days" for path, left in days.items() if left < minimum]
-    return bad(format_list(soon)) if soon else good(f"at least {min(days.values()):.0f} days left")
+    if soon:
+        return bad(format_list(soon))
+    return good(f"at least {min(days.values()):.0f} days left")
 
 
 def _seconds_to_expiry(facts: HostFacts) -> dict[str, float]:
@@ -59,7 +63,9 @@ def time_service(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if facts.get("identity")["container"]:
         return None
     services = facts.get("time_service")
-    return good(f"{format_list(services)} runs") if services else bad("no time service runs")
+    if services:
+        return good(f"{format_list(services)} runs")
+    return bad("no time service runs")
 
 
 def time_synchronized(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -94,7 +100,9 @@ _UPGRADES = {
 def upgrades(facts: HostFacts, _expect: Expect) -> CheckResult:
     state = facts.get("upgrades")
     missing = [message for name, message in _UPGRADES.items() if not state.get(name, True)]
-    return bad(f"{state['how']}: {format_list(missing)}") if missing else good(f"{state['how']} is on")
+    if missing:
+        return bad(f"{state['how']}: {format_list(missing)}")
+    return good(f"{state['how']} is on")
 
 
 def selinux_mode(facts: HostFacts, _expect: Expect) -> CheckResult | None:
@@ -109,7 +117,9 @@ def selinux_mode(facts: HostFacts, _expect: Expect) -> CheckResult | None:
 
 def reboot_pending(facts: HostFacts, _expect: Expect) -> CheckResult:
     packages = facts.get("reboot")
-    return bad(f"{format_list(packages)} since the last boot") if packages else good("none")
+    if packages:
+        return bad(f"{format_list(packages)} since the last boot")
+    return good("none")
 
 
 def disk_space(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -123,7 +133,9 @@ def disk_space(facts: HostFacts, expect: Expect) -> CheckResult:
         elif item["free_inodes"] is not None and item["free_inodes"] < minimum:
             full.append(f"{item['mount']} has {item['free_inodes']:.0%} of its inodes left")
     tightest = min(disks, key=lambda item: float(item["free"]))
-    return bad(format_list(full)) if full else good(f"{tightest['mount']} has {tightest['free']:.0%} left")
+    if full:
+        return bad(format_list(full))
+    return good(f"{tightest['mount']} has {tightest['free']:.0%} left")
 
 
 def database_space(facts: HostFacts, expect: Expect) -> CheckResult:

@@ -225,7 +225,9 @@ def _is_in(actual: str | int, right: Any, sets: Mapping[str, list[Any]]) -> bool
     """Test a value against a rule's right-hand side; None if undecidable."""
     match right:
         case str() if right.startswith("@"):
-            return _is_in(actual, sets[right[1:]], sets) if right[1:] in sets else None
+            if right[1:] in sets:
+                return _is_in(actual, sets[right[1:]], sets)
+            return None
         case {"set": [*elements]} | [*elements]:
             found = {_is_in(actual, element, sets) for element in elements}
             return True if True in found else None if None in found else False

@@ -115,11 +115,9 @@ def firewall_clients_open(facts: HostFacts, expect: Expect) -> CheckResult | Non
     if external in {"filtered", "refused"}:
         return bad(f"{probe_host(facts)} did not reach port {port} ({external})")
     action = require_known(firewall_of(facts).tcp(port), f"port {port}")
-    return (
-        good(f"port {port} is allowed")
-        if action is FirewallAction.ACCEPT
-        else bad(f"the firewall drops port {port}")
-    )
+    if action is FirewallAction.ACCEPT:
+        return good(f"port {port} is allowed")
+    return bad(f"the firewall drops port {port}")
 
 
 def firewall_ssh_open(facts: HostFacts, _expect: Expect) -> CheckResult:
@@ -234,12 +232,16 @@ def ssh_records(facts: HostFacts, _expect: Expect) -> CheckResult:
     level = _option(facts, "loglevel").upper()
     if level in {"QUIET", "FATAL", "ERROR"}:
         return bad(f"LogLevel {level}: logins are not logged")
-    return good("logged and kept") if facts.get("journal_kept") else bad("the journal is lost at each reboot")
+    if facts.get("journal_kept"):
+        return good("logged and kept")
+    return bad("the journal is lost at each reboot")
 
 
 def ssh_x11(facts: HostFacts, expect: Expect) -> CheckResult:
     value = _option(facts, "x11forwarding")
-    return good("off") if value == expect.wanted.ssh_x11_forwarding else bad(f"X11Forwarding {value}")
+    if value == expect.wanted.ssh_x11_forwarding:
+        return good("off")
+    return bad(f"X11Forwarding {value}")
 
 
 def _option(facts: HostFacts, name: str) -> str:

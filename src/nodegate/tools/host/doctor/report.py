@@ -28,7 +28,9 @@ def exit_code(audits: Iterable[Audit]) -> int:
         return Unavailable.exit_code
     if Severity.WARNING in broken:
         return WARNING
-    return UNKNOWN if any(result.state is State.UNKNOWN for result in counted) else OK
+    if any(result.state is State.UNKNOWN for result in counted):
+        return UNKNOWN
+    return OK
 
 
 def counts(audit: Audit) -> dict[str, int]:

@@ -137,7 +137,9 @@ async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapp
 
 def _published_tcp_ports(values: Mapping[str, Any]) -> list[int]:
     ruleset = kernel_rules(HostFacts(values=values, now=Instant(0.0)))
-    return [each.first for each in published_ports(ruleset) if each.protocol == "tcp"] if ruleset else []
+    if not ruleset:
+        return []
+    return [each.first for each in published_ports(ruleset) if each.protocol == "tcp"]
 
 
 async def _probe(prober: Host, params: Mapping[str, object]) -> dict[str, Any]:

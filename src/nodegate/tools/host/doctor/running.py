@@ -80,7 +80,9 @@ def _has_node(facts: HostFacts) -> bool:
 
 def _units(units: list[Mapping[str, Any]]) -> CheckResult:
     wrong = [message for unit in units if (message := _unit_problem(unit))]
-    return bad(format_list(wrong)) if wrong else good(f"{format_list(unit['unit'] for unit in units)} active")
+    if wrong:
+        return bad(format_list(wrong))
+    return good(f"{format_list(unit['unit'] for unit in units)} active")
 
 
 def _unit_problem(unit: Mapping[str, Any]) -> str:
@@ -90,7 +92,9 @@ def _unit_problem(unit: Mapping[str, Any]) -> str:
     if unit["active"] not in {"active", "reloading"}:
         result = "" if unit["result"] in {"success", "", None} else f", {unit['result']}"
         return f"{unit['unit']} is {unit['active']} ({unit['state']}{result})"
-    return "" if unit["at_boot"] in _AT_BOOT else f"{unit['unit']} does not start at boot ({unit['at_boot']})"
+    if unit["at_boot"] in _AT_BOOT:
+        return ""
+    return f"{unit['unit']} does not start at boot ({unit['at_boot']})"
 
 
 def _check_local_probe(facts: HostFacts, probe: Any, port: int) -> CheckResult:
@@ -122,7 +126,9 @@ def node_privileges(facts: HostFacts, _expect: Expect) -> CheckResult:
     node = facts.get("node")
     wrong = ["has capabilities"] if node["capabilities"] else []
     wrong += [] if node["no_new_privileges"] else ["may gain privileges by setuid programs"]
-    return bad(f"{node['name']} {' and '.join(wrong)}") if wrong else good("no capabilities, NoNewPrivileges")
+    if wrong:
+        return bad(f"{node['name']} {' and '.join(wrong)}")
+    return good("no capabilities, NoNewPrivileges")
 
 
 def node_sandbox(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -144,11 +150,9 @@ def node_fd_limit(facts: HostFacts, expect: Expect) -> CheckResult:
     """The running process's limit."""
     limit = facts.get("node_descriptors")["limit"]
     wanted = expect.wanted.fd_limit
-    return (
-        good("unlimited")
-        if limit is None
-        else CheckResult(limit >= wanted, f"limit {limit:,}, wanted {wanted:,}")
-    )
+    if limit is None:
+        return good("unlimited")
+    return CheckResult(limit >= wanted, f"limit {limit:,}, wanted {wanted:,}")
 
 
 def node_fd_use(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -179,7 +183,9 @@ def node_owed(facts: HostFacts, expect: Expect) -> CheckResult:
 
 def vrrp_restart(facts: HostFacts, expect: Expect) -> CheckResult | None:
     state = facts.get("keepalived")
-    return None if state is None else _restarts("keepalived", state["restart"], expect)
+    if state is None:
+        return None
+    return _restarts("keepalived", state["restart"], expect)
 
 
 def vrrp_firewall(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -211,7 +217,9 @@ def vrrp_address(facts: HostFacts, _expect: Expect) -> CheckResult | None:
         for address, hosts in holders.items()
         if address in state["addresses"] and len(hosts) != 1
     ]
-    return bad(format_list(wrong)) if wrong else good(f"{format_list(state['addresses'])}: one holder")
+    if wrong:
+        return bad(format_list(wrong))
+    return good(f"{format_list(state['addresses'])}: one holder")
 
 
 def haproxy_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -219,7 +227,9 @@ def haproxy_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
     wanted = expect.wanted.haproxy_version
     if version is None:
         return None
-    return good(version) if _numbers(version) >= _numbers(wanted) else bad(f"{version}, wanted {wanted}")
+    if _numbers(version) >= _numbers(wanted):
+        return good(version)
+    return bad(f"{version}, wanted {wanted}")
 
 
 def _numbers(version: str) -> tuple[int, ...]:
@@ -236,14 +246,18 @@ def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if "haproxy_fault" not in versions or versions["haproxy"] is None:
         return None
     problem = versions["haproxy_fault"]
-    return good(versions["haproxy"]) if problem is None else bad(problem)
+    if problem is None:
+        return good(versions["haproxy"])
+    return bad(problem)
 
 
 def nodegate_version(facts: HostFacts, expect: Expect) -> CheckResult | None:
     version = facts.get("versions")["nodegate"]
     if version is None or not expect.version:
         return None
-    return good(version) if version == expect.version else bad(f"{version}, here {expect.version}")
+    if version == expect.version:
+        return good(version)
+    return bad(f"{version}, here {expect.version}")
 
 
 def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -252,7 +266,9 @@ def socket_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     if not found:
         return None
     loose = _too_permissive((item for item in found if not item["shielded"]), expect.wanted.socket_mode)
-    return bad(format_list(loose)) if loose else good(f"{len(found)} closed")
+    if loose:
+        return bad(format_list(loose))
+    return good(f"{len(found)} closed")
 
 
 def secret_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -261,7 +277,9 @@ def secret_modes(facts: HostFacts, expect: Expect) -> CheckResult | None:
     closed = facts.get("secrets")["closed"]
     if loose := _too_permissive(files, expect.wanted.secret_mode):
         return bad(format_list(loose))
-    return good(f"{len(files) + len(closed)} files closed") if files or closed else None
+    if files or closed:
+        return good(f"{len(files) + len(closed)} files closed")
+    return None
 
 
 def _too_permissive(items: Iterable[Mapping[str, Any]], unwanted: int) -> list[str]:

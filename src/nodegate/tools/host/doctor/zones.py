@@ -113,16 +113,18 @@ class Firewalld:
         rich = zone["rich rules"]
         if packet.protocol != TCP:
             named = "vrrp" in [*services, *zone["protocols"].split()] or 'protocol value="vrrp"' in rich
-            return FirewallAction.ACCEPT if named or zone["target"] == "ACCEPT" else FirewallAction.DROP
+            if named or zone["target"] == "ACCEPT":
+                return FirewallAction.ACCEPT
+            return FirewallAction.DROP
         ports = [word.removesuffix("/tcp") for word in zone["ports"].split() if word.endswith("/tcp")]
         ports += [str(_SERVICES[name]) for name in services if name in _SERVICES]
         # Rules with a source do not apply to public addresses.
         ports += [port for rule in rich.splitlines() if "source " not in rule for port in _RICH.findall(rule)]
         if zone["target"] == "ACCEPT" or any(_among(port, packet.port) for port in ports):
             return FirewallAction.ACCEPT
-        return (
-            FirewallAction.UNKNOWN if set(services) - _SERVICES.keys() - _NO_SERVICES else FirewallAction.DROP
-        )
+        if set(services) - _SERVICES.keys() - _NO_SERVICES:
+            return FirewallAction.UNKNOWN
+        return FirewallAction.DROP
 
 
 def parse_firewalld(output: Mapping[str, str]) -> Firewalld:

@@ -57,7 +57,9 @@ def apply_edit(name: str, text: str, edit: Edit, *, keys: Sequence[str] = KEYS) 
     """Apply `edit` to a file's text. Raises BadDocument, citing `name`, if the file is ambiguous."""
     # A copy may have any name, and no settings file starts with a brace.
     is_json = name.lower().endswith(".json") or text.lstrip().startswith("{")
-    return _with_peers(name, text, edit) if is_json else _with_setting(name, text, edit, keys)
+    if is_json:
+        return _with_peers(name, text, edit)
+    return _with_setting(name, text, edit, keys)
 
 
 def _with_peers(name: str, text: str, edit: Edit) -> str:
@@ -121,13 +123,17 @@ def _array(
         else json.dumps(peer, ensure_ascii=False)
         for peer in new
     ]
-    return f"[{lead}{(',' + (lead or ' ')).join(entries)}{tail}]" if entries else "[]"
+    if not entries:
+        return "[]"
+    return f"[{lead}{(',' + (lead or ' ')).join(entries)}{tail}]"
 
 
 def _peer(uri: str, alias: str) -> dict[str, str]:
     """An entry for HORNET 1 and 2, or, for an address of IRI's form, for HORNET 0.x."""
     _, separator, rest = uri.partition("://")
-    return {"identity": rest, "alias": alias} if separator else {"alias": alias, "multiAddress": uri}
+    if separator:
+        return {"identity": rest, "alias": alias}
+    return {"alias": alias, "multiAddress": uri}
 
 
 def _address(peer: dict[str, Any]) -> str:

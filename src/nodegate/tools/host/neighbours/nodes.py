@@ -154,7 +154,9 @@ _HORNET_COUNTERS = {
 
 
 def node(kind: NodeKind, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT) -> Node:
-    return Iri(url, timeout=timeout) if kind is NodeKind.IRI else Hornet(url, jwt=jwt, timeout=timeout)
+    if kind is NodeKind.IRI:
+        return Iri(url, timeout=timeout)
+    return Hornet(url, jwt=jwt, timeout=timeout)
 
 
 class Iri(Node):

@@ -68,7 +68,9 @@ class Watch:
 
     def age(self) -> float | None:
         """Seconds since the node last responded; None if it never has."""
-        return None if self._answered is None else max(0.0, self._now() - self._answered)
+        if self._answered is None:
+            return None
+        return max(0.0, self._now() - self._answered)
 
     async def run(self, until: Instant | None = None) -> None:
         """Poll until `until` (None: until cancelled). Refused and NotFound are raised on the first poll, because the

@@ -183,7 +183,9 @@ class Gateway(Section):
     def wheel(self) -> str | None:
         """`package`, if it is a local wheel."""
         package = self.package or ""
-        return package if package.endswith(".whl") and "://" not in package else None
+        if package.endswith(".whl") and "://" not in package:
+            return package
+        return None
 
 
 class Keepalived(Section):
@@ -238,7 +240,9 @@ class Fleet(Section):
 
     def parts(self, host: Host) -> tuple[Part, ...]:
         there = tuple(part for part in PARTS if getattr(self, part) is not None)
-        return there if host.runs is None else tuple(part for part in PARTS if part in host.runs)
+        if host.runs is None:
+            return there
+        return tuple(part for part in PARTS if part in host.runs)
 
 
 IRI_PORT = 14265
@@ -297,4 +301,6 @@ kind = {text("iri" if known is None else known.gateway)}
 
 def needed_files(kind: str) -> tuple[str, ...]:
     known = KINDS.get(kind)
-    return ("iri.jar",) if known is None else (known.program, *known.files.values())
+    if known is None:
+        return ("iri.jar",)
+    return (known.program, *known.files.values())

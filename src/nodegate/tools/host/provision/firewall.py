@@ -49,7 +49,9 @@ def _ssh(fleet: Fleet, host: Host) -> Opening:
 
 
 def _vrrp_peers(fleet: Fleet, host: Host) -> tuple[str, ...]:
-    return _gateways(fleet, host) if "keepalived" in fleet.parts(host) else ()
+    if "keepalived" in fleet.parts(host):
+        return _gateways(fleet, host)
+    return ()
 
 
 def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Opening]:

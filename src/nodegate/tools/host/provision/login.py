@@ -105,4 +105,6 @@ async def _probe_ssh(address: str, port: int) -> str | None:
         return "the service on that port is not SSH"
     if not banner:
         return PENALTY_HINT
-    return None if banner.startswith(b"SSH-") else "the service on that port is not SSH"
+    if banner.startswith(b"SSH-"):
+        return None
+    return "the service on that port is not SSH"

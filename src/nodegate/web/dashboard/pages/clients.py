@@ -31,7 +31,9 @@ NO_USE = RecentUse(requests=0, refused=0, failed=0, node_ms=0)
 
 def columns(zone: Zone) -> tuple[Column, ...]:
     def about(row: ClientRow) -> str:
-        return f"{row.kind}, banned until {zone.date(row.banned_until)}" if row.banned_until else row.kind
+        if row.banned_until:
+            return f"{row.kind}, banned until {zone.date(row.banned_until)}"
+        return row.kind
 
     return (
         Column("client", "Client", key="client", href=lambda row: search_page(row.client), under=about),

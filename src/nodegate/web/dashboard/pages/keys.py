@@ -191,7 +191,9 @@ def parse_form(texts: dict[str, str], *, is_new: bool) -> KeyChanges | str:
 def _text_of(value: object) -> str:
     if isinstance(value, date):
         return f"{value:%Y-%m-%dT%H:%M}"
-    return ", ".join(value) if isinstance(value, tuple) else str(value or "")
+    if isinstance(value, tuple):
+        return ", ".join(value)
+    return str(value or "")
 
 
 async def _ask_settings(frame: Frame, row: KeyRow | None) -> None:

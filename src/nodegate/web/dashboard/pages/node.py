@@ -186,7 +186,9 @@ def _charts(frame: Frame, detail: NodeDetail) -> None:
     def heights(since: Instant) -> dict[str, Sequence[Point]]:
         pool = history.series(f"{HEIGHT}/{detail.pool}", since=since, points=120)
         own = history.node_series(detail.id, HEIGHT, since=since, points=120)
-        return {"pool": pool, "this node": own} if pool else {"Height": own}
+        if pool:
+            return {"pool": pool, "this node": own}
+        return {"Height": own}
 
     def latencies(since: Instant) -> dict[str, Sequence[Point]]:
         return {"latency": history.node_series(detail.id, LATENCY, since=since, points=120)}

@@ -65,7 +65,9 @@ def problem_page(fault: Fault) -> str:
     """The page with details and controls for a problem; "" if there is none."""
     page = subject_page(fault.subject, fault.signal)
     status = fault.signal.removeprefix("node-")
-    return f"{page}&status={status}" if fault.subject.startswith("pool/") and status in STATUSES else page
+    if fault.subject.startswith("pool/") and status in STATUSES:
+        return f"{page}&status={status}"
+    return page
 
 
 def _problems(frame: Frame) -> None:

@@ -347,7 +347,9 @@ class PolicyChange:
 
     def _active_text(self) -> str:
         document = self._frame.context.policies.operator(self._kind)
-        return f'kind = "{self._kind}"\n' if document is None else document.text
+        if document is None:
+            return f'kind = "{self._kind}"\n'
+        return document.text
 
     def _typed(self) -> None:
         """Discard the preview when the text changes."""

@@ -103,7 +103,9 @@ def _is_list(value: object) -> bool:
 def url_of(address: str, *, secure: bool = False) -> str:
     """Convert `HOST:PORT` to a URL; return anything else unchanged."""
     found = _HOST_PORT.fullmatch(address)
-    return address if found is None else f"{'https' if secure or found[1] == '443' else 'http'}://{address}"
+    if found is None:
+        return address
+    return f"{'https' if secure or found[1] == '443' else 'http'}://{address}"
 
 
 def _value(name: str, value: object) -> object:
@@ -131,7 +133,9 @@ def _labels(given: dict[str, object]) -> dict[str, str]:
 def _websocket_option(given: dict[str, object]) -> dict[str, object]:
     """Remove a WebSocket URL from `given` and return it as the field `options`."""
     name = next((name for name in _WEBSOCKETS if str(given.get(name)).startswith(("ws://", "wss://"))), None)
-    return {} if name is None else {"options": {WEBSOCKET_URL: given.pop(name)}}
+    if name is None:
+        return {}
+    return {"options": {WEBSOCKET_URL: given.pop(name)}}
 
 
 def _fields_for(given: Mapping[str, object]) -> Iterable[str]:

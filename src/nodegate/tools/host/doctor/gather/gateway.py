@@ -96,7 +96,9 @@ def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
     for state in (*_STATES, *params.get("states", ())):
         with suppress(OSError):
             maps.append(read(f"{state}/haproxy/maps/dominant-client.map"))
-    return re.findall(r"^(\S+) proxy$", "\n".join(maps), re.MULTILINE) if maps else None
+    if not maps:
+        return None
+    return re.findall(r"^(\S+) proxy$", "\n".join(maps), re.MULTILINE)
 
 
 def _socket(path: Path) -> dict[str, Any]:

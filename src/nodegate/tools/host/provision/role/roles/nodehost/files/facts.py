@@ -51,7 +51,9 @@ def output(*command: str, ignore_status: bool = False) -> str:
         )
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    return process.stdout if ignore_status or process.returncode == 0 else ""
+    if ignore_status or process.returncode == 0:
+        return process.stdout
+    return ""
 
 
 def differs(item: Item) -> bool:

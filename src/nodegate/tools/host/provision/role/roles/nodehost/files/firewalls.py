@@ -33,7 +33,9 @@ def front_ends() -> list[str]:
     found = ["firewalld"] if output("systemctl", "is-active", "firewalld").strip() == "active" else []
     ufw = re.search(r"^ENABLED=[\"']?yes", text_of("/etc/ufw/ufw.conf"), re.MULTILINE | re.IGNORECASE)
     # The file outlives a removed package.
-    return [*found, "ufw"] if ufw and os.path.exists(at("/usr/sbin/ufw")) else found
+    if ufw and os.path.exists(at("/usr/sbin/ufw")):
+        return [*found, "ufw"]
+    return found
 
 
 def in_charge() -> str:
