@@ -95,7 +95,8 @@ class Inbox:
 
 @contextmanager
 def mail_server() -> Iterator[tuple[Inbox, int]]:
-    inbox, port = Inbox(), free_port()
+    inbox = Inbox()
+    port = free_port()
     controller = Controller(inbox, hostname="127.0.0.1", port=port, ready_timeout=PATIENCE)
     controller.start()
     try:
@@ -112,7 +113,8 @@ def webhook(port: int, secret: Path | None = None) -> str:
 async def test_a_dead_node_is_told_once_by_mail_webhook_and_command_and_so_is_its_return(
     tmp_path: Path,
 ) -> None:
-    secret, told = tmp_path / "secret", tmp_path / "told"
+    secret = tmp_path / "secret"
+    told = tmp_path / "told"
     secret.write_text(KEY + "\n")
     script = tmp_path / "tell"
     script.write_text(f'#!/bin/sh\ncat >> "{told}"\necho " $NODEGATE_ALERT_STATUS" >> "{told}"\n')

@@ -60,11 +60,10 @@ async def test_calls_that_the_gateway_repeats_splits_or_serves_from_disk_count_o
             await ask(peer, [("anvil_mine", 200, 1)])
         async with Gateway(chain.peers, toml=AFFINE, policy=policy) as gateway:
             await gateway.until_serving("a", "b")
-            plain, quorum = await add_key(gateway, "plain"), await add_key(gateway, "quorum", quorum=2)
-            block, logs = (
-                rpc("eth_getBlockByNumber", "0x5", False),
-                rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0xc0"}),
-            )
+            plain = await add_key(gateway, "plain")
+            quorum = await add_key(gateway, "quorum", quorum=2)
+            block = rpc("eth_getBlockByNumber", "0x5", False)
+            logs = rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0xc0"})
             batch = [block, *({**NONCE, "id": number} for number in range(2, 402))]
             for url in (plain, plain, plain, quorum):
                 for body in (block, logs, NONCE, batch, rpc("eth_sendRawTransaction", "0x" + "00" * 30_000)):
@@ -89,10 +88,8 @@ async def test_a_grpc_call_counts_once_and_revocation_ends_a_stream() -> None:
             await gateway.until_serving(nodes[0].id)
             url = await add_key(gateway, "acme")
             secret = url.rpartition("/")[2]
-            health, bearer = (
-                channel.unary_unary(f"{LEDGER}/GetHealth"),
-                [("authorization", f"Bearer {secret}")],
-            )
+            health = channel.unary_unary(f"{LEDGER}/GetHealth")
+            bearer = [("authorization", f"Bearer {secret}")]
             for metadata in (bearer, [("x-api-key", secret)]):
                 assert await health(b"", metadata=metadata, timeout=PATIENCE)
             async with session.post(f"{url}{LEDGER}/GetHealth", data=bytes(5)) as response:
@@ -121,7 +118,8 @@ async def test_an_operator_adds_and_revokes_a_key_in_the_dashboard_that_a_browse
         aiohttp.ClientSession() as session,
     ):
         await gateway.until_serving("one")
-        page, dialog = window.page, window.page.get_by_role("dialog")
+        page = window.page
+        dialog = window.page.get_by_role("dialog")
         await page.goto(f"http://{gateway.admin}/ui/keys")
         await page.get_by_label("Password or admin token").fill((gateway.state / "token").read_text().strip())
         await page.get_by_role("button", name="Log in").click()

@@ -140,7 +140,8 @@ async def test_restrictions_apply_at_once_and_also_to_cache_hits_and_websockets(
         serving("[client]\nkey_required = true\n") as (gateway, node),
         aiohttp.ClientSession() as session,
     ):
-        url, other = await add_key(gateway, "acme"), await add_key(gateway, "other")
+        url = await add_key(gateway, "acme")
+        other = await add_key(gateway, "other")
         cached = rpc("eth_chainId")
 
         async def is_hit() -> bool:

@@ -19,7 +19,8 @@ CALL = {"jsonrpc": "2.0", "id": 1, "method": "eth_gasPrice", "params": []}
 
 @pytest.mark.parametrize("registry", ["embedded", "consul", "kubernetes"])
 async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registry, tmp_path):
-    file, policy = str(tmp_path / "backup.tar.gz"), tmp_path / "evm.toml"
+    file = str(tmp_path / "backup.tar.gz")
+    policy = tmp_path / "evm.toml"
     policy.write_text('kind = "evm"\n[methods.eth_gasPrice]\ncost = 7\n')
     with ExitStack() as agents:
         server = agents.enter_context(ApiServer()) if registry == "kubernetes" else None

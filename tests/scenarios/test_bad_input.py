@@ -77,7 +77,8 @@ NODE = '[[nodes]]\nkind = "iri"\n'
 def test_a_wrong_line_in_the_file_is_named_with_its_key(
     toml: str, line: int, words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    file, state = tmp_path / "nodegate.toml", tmp_path / "s"
+    file = tmp_path / "nodegate.toml"
+    state = tmp_path / "s"
     file.write_text(toml)
     for command in (["up", "--config", str(file), "--state", str(state)], ["config", "check", str(file)]):
         assert cli.run(command) == 3

@@ -247,13 +247,17 @@ async def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -
                 )
             )
         )
-        number, latest, chain = rpc("eth_blockNumber"), block("latest"), rpc("eth_chainId")
+        number = rpc("eth_blockNumber")
+        latest = block("latest")
+        chain = rpc("eth_chainId")
 
         async def asked() -> list[list[str | None]]:
             """Where the answers to two equal calls are from, for each of the three."""
             return [[source(await rig.ask(body, ME)) for _ in range(2)] for body in (number, latest, chain)]
 
-        new, old, behind = ["miss", "hit"], ["hit", "hit"], ["miss", "miss"]
+        new = ["miss", "hit"]
+        old = ["hit", "hit"]
+        behind = ["miss", "miss"]
         assert await asked() == [[None, None]] * 3  # nothing is known of the pool yet
         await see(rig, 5)
         assert await asked() == [new, new, new]
@@ -281,7 +285,8 @@ async def test_who_sends_a_transaction_gets_a_head_as_new_as_its_receipt_and_the
         height = 5
         await rig.serve(answer=result(lambda _: hex(height)))
         await see(rig, 5)
-        writer, reader = "192.0.2.1", "192.0.2.2"
+        writer = "192.0.2.1"
+        reader = "192.0.2.2"
         for number in (rpc("eth_blockNumber"), batch(rpc("eth_blockNumber"))):
             assert source(await rig.ask(number, reader)) in {"miss", "hit"}
             assert (await rig.ask(rpc("eth_sendRawTransaction", "0xf86c"), writer)).status == 200
@@ -426,7 +431,8 @@ async def test_operators_see_what_is_stored_and_delete_it() -> None:
     async with PolicyRig("", kind="evm") as rig:
         node = await rig.serve(answer=result(lambda _: {"hash": ID, "text": "a\n|0x1 b:c 1|2|d"}))
         await see(rig, 5)
-        chain, block = rpc("eth_chainId"), rpc("eth_getBlockByHash", ID, False)
+        chain = rpc("eth_chainId")
+        block = rpc("eth_getBlockByHash", ID, False)
 
         async def asked() -> list[str | None]:
             return [source(await rig.ask(body, ME)) for body in (chain, block)]
@@ -495,9 +501,11 @@ def like_geth(value: object) -> Callable[[Request], bytes]:
             {"jsonrpc": "2.0", "id": each["id"], "result": value}
             for each in (asked if isinstance(asked, list) else [asked])
         ]
-        body, headers = json.dumps(items if isinstance(asked, list) else items[0]).encode(), b""
+        body = json.dumps(items if isinstance(asked, list) else items[0]).encode()
+        headers = b""
         if "gzip" in request.headers.get("accept-encoding", ""):
-            body, headers = gzip.compress(body, 1), b"Content-Encoding: gzip\r\n"
+            body = gzip.compress(body, 1)
+            headers = b"Content-Encoding: gzip\r\n"
         chunks = (body[start : start + 50_000] for start in range(0, len(body), 50_000))
         head = (
             b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked\r\n%s\r\n"
@@ -532,7 +540,8 @@ async def test_identical_calls_for_a_mainnet_block_are_coalesced_cached_and_comp
             assert decoded(response) == {"jsonrpc": "2.0", "id": id, "result": value}
             assert ("content-encoding" in response.headers) == (encoding != "identity")
             assert not any(name.endswith("-answered") for name in response.headers)
-        plain, compressed = await post(rig, calls[0]), await post(rig, calls[0], encoding="gzip")
+        plain = await post(rig, calls[0])
+        compressed = await post(rig, calls[0], encoding="gzip")
         assert (source(plain), source(compressed), decoded(compressed)) == ("hit", "hit", plain.json)
         assert len(compressed.body) < 0.7 * len(plain.body)
         assert len(node.requests) == node_calls
@@ -557,13 +566,15 @@ async def test_a_split_batch_and_a_large_block_are_compressed_even_if_the_node_d
         await see(rig, 5)
         receipts = batch(*(rpc("eth_getTransactionReceipt", ID, id=id) for id in range(1000)))
         for body in (receipts, rpc("eth_getBlockByHash", ID, True)):
-            compressed, plain = await post(rig, body, encoding="gzip"), await post(rig, body)
+            compressed = await post(rig, body, encoding="gzip")
+            plain = await post(rig, body)
             assert compressed.headers["content-encoding"] == "gzip"
             assert decoded(compressed) == plain.json
 
 
 async def test_a_client_that_does_not_read_its_large_response_holds_nobody_up() -> None:
-    value, body = large_block(7_500_000), rpc("eth_getBlockByHash", ID, True)
+    value = large_block(7_500_000)
+    body = rpc("eth_getBlockByHash", ID, True)
     async with PolicyRig(kind="evm") as rig:
         node = await rig.serve(answer=like_geth(value))
         await see(rig, 5)
@@ -576,7 +587,8 @@ async def test_a_client_that_does_not_read_its_large_response_holds_nobody_up() 
 
 
 async def test_a_wallet_does_not_wait_for_an_identical_call_at_the_end_of_the_queue() -> None:
-    greedy, wallet = "192.0.2.1", "192.0.2.2"
+    greedy = "192.0.2.1"
+    wallet = "192.0.2.2"
     async with PolicyRig(kind="evm") as rig:
         node = await rig.node("one", result(lambda _: "0x5"))
         await rig.add(server(node, backend=backend_name("main", "read"), maxconn=1))
@@ -666,7 +678,10 @@ async def test_hundreds_ask_while_the_head_moves_and_nobody_gets_another_answer_
         await lab.start(2, "evm")
         async with Gateway(lab.nodes, toml=AFFINE, policy=MANY, strict=True) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            proven, heights, chains, sources = [0], set[int](), set[str](), Counter[tuple[str, str]]()
+            proven = [0]
+            heights = set[int]()
+            chains = set[str]()
+            sources = Counter[tuple[str, str]]()
 
             async def watch() -> None:
                 while True:

@@ -138,7 +138,8 @@ async def test_a_node_that_refuses_batches_confirms_results_one_by_one(
 
 
 async def test_an_empty_result_is_stored_only_if_two_nodes_have_its_state_or_its_block_is_empty() -> None:
-    code, call = (rpc("eth_getCode", TOKEN, "0x7"), rpc("eth_call", {"to": TOKEN}, {"blockHash": hash_of(7)}))
+    code = rpc("eth_getCode", TOKEN, "0x7")
+    call = rpc("eth_call", {"to": TOKEN}, {"blockHash": hash_of(7)})
     async with CacheRig() as rig:
         one, two = await pool_of(rig, "one", "two")
         one.faults = dict.fromkeys(("eth_getCode", "eth_call"), lambda _: "0x")

@@ -81,7 +81,8 @@ def oracle(data: bytes, place: Path) -> tuple[Counter[str], Counter[str]]:
 
 
 def ours(data: bytes) -> Report:
-    analysis, reader = Analysis([PORT]), CaptureReader()
+    analysis = Analysis([PORT])
+    reader = CaptureReader()
     analysis.add(reader.feed(data))
     reader.finish()
     analysis.finish()
@@ -186,7 +187,8 @@ def test_the_stall_of_an_attacked_node_is_found_by_tcpdump_and_live_and_in_its_s
             "--json",
         )
         ready(node.stdout)
-        log, copy = tmp_path / "tcpdump.log", tmp_path / "copy.pcap"
+        log = tmp_path / "tcpdump.log"
+        copy = tmp_path / "copy.pcap"
         trouble = stack.enter_context(log.open("w"))
         dump = start(
             stack,

@@ -204,7 +204,8 @@ def test_tcpdump_on_another_host_is_read_over_ssh(tmp_path: Path) -> None:
         url = f"http://{node.address}:{PORT}"
         until_sync(lambda: ask(client, url, "getNodeInfo") == 0, within=PATIENCE, what="the node")
         login = stack.enter_context(ssh_daemon(tmp_path))
-        log, copy = tmp_path / "dump", tmp_path / "copy.pcap"
+        log = tmp_path / "dump"
+        copy = tmp_path / "copy.pcap"
         dump = f"ip netns exec {node.name} tcpdump -i eth0 -U -s 0 -w - 'tcp port {PORT}' 2> {log}"
         line = (
             f"{shlex.join((*login, dump))} | tee {copy} | {shlex.join(NODEGATE)} capture - --json --for 600"

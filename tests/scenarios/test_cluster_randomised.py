@@ -454,7 +454,8 @@ async def test_no_acknowledged_change_is_lost_and_no_gateway_serves_without_the_
     order = random.Random(seed)
     faults = [fault for _ in range(ROUNDS) for fault in order.sample(FAULTS, len(FAULTS))][:ROUNDS]
     async with new_bed(store) as bed:
-        lab, first = HostLab(bed.net.hosts[3], 2, tmp_path, public=True), bed.gateways[0]
+        lab = HostLab(bed.net.hosts[3], 2, tmp_path, public=True)
+        first = bed.gateways[0]
         await asyncio.gather(*(gateway.start(ready=False) for gateway in bed.gateways))
         await lab.ready()
         await bed.recover()

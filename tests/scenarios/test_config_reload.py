@@ -24,7 +24,8 @@ async def events(gateway: Gateway, kind: str) -> list[dict[str, Any]]:
 async def test_a_reload_replaces_nodes_and_listeners_without_losing_a_request() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
-        old, new = lab.nodes[:2], lab.nodes[2:]
+        old = lab.nodes[:2]
+        new = lab.nodes[2:]
         async with Gateway(old) as gateway, gateway.load() as stream:
             await gateway.until_serving(*ids(old))
             await flowing(stream)
@@ -66,7 +67,8 @@ async def test_a_reload_replaces_nodes_and_listeners_without_losing_a_request() 
 async def test_a_file_that_cannot_be_applied_changes_nothing() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
-        first, both = declared(lab.nodes[:1]), declared(lab.nodes)
+        first = declared(lab.nodes[:1])
+        both = declared(lab.nodes)
         async with Gateway(lab.nodes[:1]) as gateway, gateway.load() as stream:
             await gateway.until_serving("iri-1")
             await flowing(stream)
@@ -146,7 +148,8 @@ async def test_subscriptions_dashboard_sessions_and_cluster_state_survive_a_relo
             await gateway.api("POST", "/api/v1/nodes", {"id": "added", "url": second.url, "kind": "evm"})
             await gateway.api("POST", "/api/v1/bans", {"client": "192.0.2.9", "seconds": 600})
             await gateway.until_serving(first.id, "added")
-            admin, token = f"http://{gateway.admin}", (gateway.state / "token").read_text().strip()
+            admin = f"http://{gateway.admin}"
+            token = (gateway.state / "token").read_text().strip()
             async with session.post(
                 f"{admin}/ui/login", data={"password": token}, headers={"Origin": admin}
             ) as page:

@@ -145,9 +145,11 @@ async def test_draining_a_wrong_majority_brings_the_correct_node_back() -> None:
 
 async def test_gateways_that_share_probes_both_eject_a_forked_node_and_send_one_alert() -> None:
     async with AsyncExitStack() as stack:
-        consul, service = stack.enter_context(ConsulAgent()), f"gw{free_port()}"
+        consul = stack.enter_context(ConsulAgent())
+        service = f"gw{free_port()}"
         lab = await stack.enter_async_context(quick_lab())
-        nodes, gateways = await lab.start(3, "evm"), []
+        nodes = await lab.start(3, "evm")
+        gateways = []
         for name in ("east", "west"):
             toml = (
                 f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n'

@@ -33,7 +33,8 @@ pytestmark = [
     pytest.mark.xdist_group("dashboard"),
 ]
 
-OPERATOR, VIEWER = "an operator's password", "a viewer's password"
+OPERATOR = "an operator's password"
+VIEWER = "a viewer's password"
 DESK = (1280, 900)
 FOCUSED = "(e => (e.getAttribute('aria-label') || e.innerText || e.tagName).trim())(document.activeElement)"
 SCROLLING = (
@@ -661,7 +662,8 @@ async def test_letting_through_a_method_that_controls_a_node_warns_and_asks(brow
                 "debug_setHead" in (await gateway.api("GET", "/api/v1/policies/evm"))["effective"]["methods"]
             )
 
-        page, warning = window.page, "debug_setHead: controls the node: it rewinds"
+        page = window.page
+        warning = "debug_setHead: controls the node: it rewinds"
         await page.goto(f"http://{gateway.admin}/ui/")
         await page.get_by_label("Password or admin token").fill((gateway.state / "token").read_text().strip())
         await page.get_by_role("button", name="Log in").click()

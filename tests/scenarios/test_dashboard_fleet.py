@@ -85,7 +85,8 @@ async def stage() -> AsyncIterator[Stage]:
         mails = stack.enter_context(MailServer())
         lab = await stack.enter_async_context(quick_lab())
         await lab.start(2)
-        listen, service = f"127.0.0.1:{free_port()}", f"gw{free_port()}"
+        listen = f"127.0.0.1:{free_port()}"
+        service = f"gw{free_port()}"
         gateways = []
         told = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ngtold-"))) / "told"
         portal = portal_toml(mails.port, listen, more="approval = true") + ALERTS.format(told=told)

@@ -12,7 +12,8 @@ from support.gateway import QUICK, Gateway
 
 pytestmark = pytest.mark.scenario
 
-IDLE, LONGEST = 10, 25
+IDLE = 10
+LONGEST = 25
 SETTINGS = f"{QUICK}\n[dashboard]\nsession_idle = {IDLE}\nsession_max = {LONGEST}\n"
 
 
@@ -25,7 +26,8 @@ class Visitor:
         self._http = http
 
     async def log_in(self) -> None:
-        headers, data = {"Origin": self._url}, {"password": self._token}
+        headers = {"Origin": self._url}
+        data = {"password": self._token}
         async with self._http.post(
             f"{self._url}/ui/login", data=data, headers=headers, allow_redirects=False
         ) as answer:
@@ -59,7 +61,8 @@ async def test_a_session_ends_without_a_click_and_in_any_case_and_an_open_page_s
         )
         await window.page.get_by_role("button", name="Log in").click()
         await expect(window.page.get_by_role("navigation")).to_be_visible()
-        idle, busy = Visitor(gateway, one), Visitor(gateway, other)
+        idle = Visitor(gateway, one)
+        busy = Visitor(gateway, other)
         await idle.log_in()
         await busy.log_in()
         assert await idle.is_in()

@@ -102,7 +102,8 @@ async def test_haproxy_reports_a_server_as_it_was_added(rig: Rig) -> None:
 
 
 async def test_every_change_of_a_server_is_seen_in_haproxy(rig: Rig) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     item = server(one)
     await rig.add(item)
     for kind, changed in (
@@ -157,7 +158,8 @@ async def test_a_busy_client_leaves_the_backups_once_usual_servers_are_back_howe
 
 
 async def test_draining_lets_the_request_under_way_finish_and_takes_no_new_one(rig: Rig) -> None:
-    old, new = await rig.node("old"), await rig.node("new")
+    old = await rig.node("old")
+    new = await rig.node("new")
     await rig.add(server(old))
     old.gate.clear()
     async with rig.client() as slow, rig.client() as client:
@@ -182,7 +184,8 @@ async def test_draining_lets_the_request_under_way_finish_and_takes_no_new_one(r
 
 
 async def test_maintenance_takes_a_server_out(rig: Rig) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     await rig.add(server(one), server(two))
     await rig.do(ChangeKind.SET_STATE, resting(server(one)))
     async with rig.client() as client:
@@ -191,7 +194,8 @@ async def test_maintenance_takes_a_server_out(rig: Rig) -> None:
 
 async def test_weights_share_the_requests() -> None:
     async with Rig({"pools": {"main": {"balance": "roundrobin"}}}, main=Traffic()) as rig:
-        heavy, light = await rig.node("heavy"), await rig.node("light")
+        heavy = await rig.node("heavy")
+        light = await rig.node("light")
         await rig.add(server(heavy, weight=30), server(light, weight=10))
         async with rig.client() as client:
             for _ in range(40):
@@ -253,7 +257,8 @@ async def test_servers_that_take_too_long_to_add_are_left_to_the_next_pass(
 
 
 async def test_the_first_refused_connection_takes_a_node_out_and_no_client_notices(rig: Rig) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     await rig.add(server(one), server(two))
     await one.stop()
     async with rig.client() as client:
@@ -266,7 +271,8 @@ async def test_the_first_refused_connection_takes_a_node_out_and_no_client_notic
 
 
 async def test_haproxy_brings_a_node_back_by_itself(rig: Rig) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     await rig.add(server(one), server(two))
     await one.stop()
     async with rig.client() as client:
@@ -283,7 +289,8 @@ async def test_haproxy_brings_a_node_back_by_itself(rig: Rig) -> None:
 
 @pytest.mark.parametrize("fault", [None, http(status=502), http(status=503), b"garbage\r\n\r\n"])
 async def test_an_idempotent_call_is_sent_to_another_node(rig: Rig, fault: bytes | None) -> None:
-    bad, good = await rig.node("bad", lambda _: fault), await rig.node("good")
+    bad = await rig.node("bad", lambda _: fault)
+    good = await rig.node("good")
     await rig.add(server(bad), server(good))
     async with rig.client() as client:
         for _ in range(6):
@@ -305,7 +312,8 @@ async def test_an_idempotent_call_is_sent_to_another_node(rig: Rig, fault: bytes
     ],
 )
 async def test_what_may_not_be_sent_twice_reaches_one_node_only(rig: Rig, body: bytes) -> None:
-    bad, good = await rig.node("bad", lambda _: http(status=503)), await rig.node("good")
+    bad = await rig.node("bad", lambda _: http(status=503))
+    good = await rig.node("good")
     await rig.add(server(bad), server(good))
     async with rig.client() as client:
         statuses = {(await client.send("POST", "/", body)).status for _ in range(6)}
@@ -314,7 +322,8 @@ async def test_what_may_not_be_sent_twice_reaches_one_node_only(rig: Rig, body: 
 
 
 async def test_a_nodes_500_is_the_clients_answer(rig: Rig) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     for node in (one, two):
         node.answer = lambda _: http(b'{"error":"Invalid parameters"}', status=500)
         await rig.add(server(node))
@@ -340,7 +349,8 @@ async def test_a_call_that_takes_too_long_is_given_to_one_node_only(command: str
 
 
 async def test_a_nodes_own_time_out_is_the_clients_answer(rig: Rig) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     for node in (one, two):
         node.answer = lambda _: http(status=504)
         await rig.add(server(node))
@@ -621,7 +631,8 @@ async def test_http2_without_tls_is_spoken_by_prior_knowledge(rig: Rig) -> None:
 async def peer_certificate(port: int) -> tuple[bytes, str | None]:
     """The certificate the gateway shows, and the protocol it chooses."""
     context = ssl.create_default_context()
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2", "http/1.1"])
     reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
     try:
@@ -641,7 +652,8 @@ async def test_a_changed_certificate_is_served_without_a_reload_and_a_bad_one_is
 ) -> None:
     authority = Authority()
     file = tmp_path / "gateway.pem"
-    first, second = authority.issue("gateway.example"), authority.issue("gateway.example")
+    first = authority.issue("gateway.example")
+    second = authority.issue("gateway.example")
     file.write_text(first)
     async with Rig({"gateway": {"tls_certificate": str(file)}}) as rig:
         node = await rig.node("n")
@@ -778,7 +790,8 @@ async def test_a_new_pool_needs_a_reload_and_gets_one(rig: Rig) -> None:
 
 
 async def test_a_reload_that_haproxy_refuses_leaves_everything_as_it_was(rig: Rig) -> None:
-    node, later = await rig.node("n"), await rig.node("later")
+    node = await rig.node("n")
+    later = await rig.node("later")
     await rig.add(server(node))
     before = await rig.driver.running()
     files = _files(rig)
@@ -805,7 +818,8 @@ async def test_a_reload_that_haproxy_refuses_leaves_everything_as_it_was(rig: Ri
 async def test_a_reload_that_haproxy_refuses_takes_no_node_from_the_pool_that_it_should_leave(
     rig: Rig,
 ) -> None:
-    node, other = await rig.node("n"), await rig.node("other")
+    node = await rig.node("n")
+    other = await rig.node("other")
     await rig.add(server(node), server(other))
     before = _files(rig)
     bad = rig.state / "not-a-ca.pem"
@@ -839,7 +853,8 @@ def _files(rig: Rig) -> dict[str, str]:
 
 @pytest.mark.parametrize("victim", ["master", "worker"])
 async def test_a_killed_haproxy_is_started_again_with_the_same_servers(rig: Rig, victim: str) -> None:
-    one, two = await rig.node("one"), await rig.node("two")
+    one = await rig.node("one")
+    two = await rig.node("two")
     await rig.add(server(one, weight=7), server(two))
     await rig.do(ChangeKind.SET_STATE, resting(server(two)))
     before = await rig.driver.running()

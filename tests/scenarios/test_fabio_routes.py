@@ -66,7 +66,8 @@ async def test_haproxy_takes_the_route_that_the_reference_takes(options: dict[st
 
     async with FabioRig({"fabio": options}) as rig:
         found = await rig.serve(TABLE)
-        routes, rules = shared(found).routes, rules_of(rig.settings)
+        routes = shared(found).routes
+        rules = rules_of(rig.settings)
         assert routes is not None
         answers: dict[str, tuple[str | None, str | None]] = {}
         for place in REQUESTS:

@@ -66,7 +66,8 @@ async def test_the_second_response_may_have_any_size() -> None:
 
 async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_client() -> None:
     async with rpc_pool() as pool:
-        broken, working = responding(MISSING), responding({"result": "0x1"})
+        broken = responding(MISSING)
+        working = responding({"result": "0x1"})
         for others in [(broken, working), (working, broken)] * 5:
             pool.reset(broken, *others)
             assert (await pool.call(NONCE))["result"] == "0x1"

@@ -68,7 +68,8 @@ async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_
             lab.nodes, start=False, toml=f"{QUICK}\n{channel}", policy=TRUSTING.format(kind="iri")
         ) as gateway:
             with small_disk(gateway.state):
-                log, stuffing = gateway.state / "access.log", gateway.state / "stuffing"
+                log = gateway.state / "access.log"
+                stuffing = gateway.state / "stuffing"
                 await gateway.start()
                 await gateway.until_serving("iri-1")
                 async with gateway.load() as stream:

@@ -36,7 +36,8 @@ async def test_what_geth_answers_arrives_as_it_is() -> None:
             await gateway.until_serving(*ids([node]))
             block = await result(gateway.url, "eth_getBlockByNumber", "latest", True)
             assert [each["hash"] for each in block["transactions"]] == [sent]
-            height, call = block["number"], {"from": account, "to": account, "value": "0x1"}
+            height = block["number"]
+            call = {"from": account, "to": account, "value": "0x1"}
             tracer = {"tracer": "callTracer"}
             calls: tuple[tuple[object, ...], ...] = (
                 ("eth_blockNumber",),

@@ -31,11 +31,9 @@ pytestmark = pytest.mark.scenario
 
 LEDGER = "/iota.grpc.v1.ledger_service.LedgerService"
 EXECUTE = "/iota.grpc.v1.transaction_execution_service.TransactionExecutionService/ExecuteTransactions"
-UNAVAILABLE, EXHAUSTED, UNIMPLEMENTED = (
-    grpc.StatusCode.UNAVAILABLE,
-    grpc.StatusCode.RESOURCE_EXHAUSTED,
-    grpc.StatusCode.UNIMPLEMENTED,
-)
+UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
+EXHAUSTED = grpc.StatusCode.RESOURCE_EXHAUSTED
+UNIMPLEMENTED = grpc.StatusCode.UNIMPLEMENTED
 OPEN = 20
 FEW = f'kind = "rebased-grpc"\n[methods.execute]\nrate = "50/10s"\n[client]\nmax_subscriptions = {OPEN}\n'
 

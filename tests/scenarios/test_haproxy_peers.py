@@ -79,7 +79,8 @@ def pair(folder: Path, *authorities: Authority) -> list[Sharing]:
     places = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
     found = []
     for (name, place), authority in zip(places.items(), authorities, strict=True):
-        certificate, ca = folder / f"{name}.pem", folder / f"{name}-ca.pem"
+        certificate = folder / f"{name}.pem"
+        ca = folder / f"{name}-ca.pem"
         certificate.write_text(authority.issue(name))
         ca.write_text(authority.pem)
         others = tuple(PeerGateway(name=other, address=at) for other, at in places.items() if other != name)
@@ -132,7 +133,8 @@ async def test_a_rolling_upgrade_reaches_the_derived_certificate_without_a_split
         others = (PeerGateway(name=other, address=addresses[other], tls=other in upgraded),)
         return Sharing(me=me, listen=addresses[me], others=others, certificate=file, ca_file=file)
 
-    one, two = Proxy(sharing("a", "b", "")), Proxy(sharing("b", "a", ""))
+    one = Proxy(sharing("a", "b", ""))
+    two = Proxy(sharing("b", "a", ""))
     clients = list[str]()
     async with AsyncExitStack() as stack:
         for proxy in (one, two):

@@ -84,7 +84,8 @@ async def test_requests_the_guard_hot_changes_a_reload_and_a_crash(name: str, bi
 async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_error(name: str) -> None:
     program = haproxy(name)
     async with Rig({"gateway": {"haproxy": program}}) as rig:
-        hangs, well = await rig.node("hangs"), await rig.node("well")
+        hangs = await rig.node("hangs")
+        well = await rig.node("well")
         verdict = NodeHealth(node_id="hangs", status=Status.DOWN, since=Instant(0.0), rules=("timeout",))
 
         async def let_go(at: float) -> dict[str, int]:
@@ -154,7 +155,8 @@ async def test_a_running_haproxy_serves_on_when_nodegate_comes_to_prefer_another
 
 async def test_haproxy_3_moves_a_request_from_a_suspected_node_before_the_verdict() -> None:
     async with Rig({"gateway": {"haproxy": haproxy("debian-13")}}) as rig:
-        hangs, well = await rig.node("hangs"), await rig.node("well")
+        hangs = await rig.node("hangs")
+        well = await rig.node("well")
         await rig.add(server(hangs))
         await rig.driver.streams.run((await rig.driver.running()).routing, FleetHealth(), Instant(0.0))
         await rig.driver.streams.suspect({"hangs"})

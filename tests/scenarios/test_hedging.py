@@ -107,7 +107,8 @@ async def test_no_read_is_hedged_in_a_busy_pool_or_after_its_clients_transaction
 
 async def test_no_timer_hedges_at_a_providers_cost_or_to_a_node_with_another_head() -> None:
     async with rpc_pool() as pool:
-        driver, view = pool.rig.driver, PoolView(pool="main", height=1)
+        driver = pool.rig.driver
+        view = PoolView(pool="main", height=1)
         head = rpc("eth_blockNumber")
         await learn(pool)
         await learn(pool, head, Cache_Control="no-cache")

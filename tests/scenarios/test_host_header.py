@@ -131,7 +131,8 @@ async def test_the_clients_name_or_one_for_all_when_the_pool_says_so(
 async def test_a_node_is_called_anew_without_a_reload_or_a_lost_request() -> None:
     async with Rig() as rig:
         node = await rig.node("n")
-        before, after = server(node, host="old.example.org"), server(node, host="new.example.org")
+        before = server(node, host="old.example.org")
+        after = server(node, host="new.example.org")
         await rig.add(before)
         pid = (await rig.driver.running()).pid
         async with Stream(rig) as stream:

@@ -34,7 +34,8 @@ def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: Path) 
         for start in ("sudo apt update", "pipx install uv", "uv tool install"):
             _typed(host, _command(README, start))
         assert host.must(f"/{HOME}/.local/share/uv/tools/nodegate/bin/python", *LIST_UNCOMPILED) == ""
-        up, curl = _command(README, "nodegate up"), _command(README, "curl")
+        up = _command(README, "nodegate up")
+        curl = _command(README, "curl")
         lab = f"/{HOME}/.local/bin/nodegate"
         host.must(
             "systemd-run",
@@ -60,10 +61,8 @@ def test_following_the_readme_gives_a_gateway_and_then_services(tmp_path: Path) 
         assert "the user nodegate may not enter /home/ops" in host.ssh(lab, "render", "systemd").stderr
         for start in ("sudo apt update", "pipx install uv"):
             _typed(host, _command(GUIDE, start))
-        init, services = (
-            _command(GUIDE, "nodegate init"),
-            _command(GUIDE, 'sudo "$(command -v nodegate)" install'),
-        )
+        init = _command(GUIDE, "nodegate init")
+        services = _command(GUIDE, 'sudo "$(command -v nodegate)" install')
         _typed(host, init, f"{' '.join(f'http://{place}' for place in NODES.values())}\n\n\n")
         assert "2   2         0     0        0        2" in _typed(host, services), "status"
         _answers(host, curl)

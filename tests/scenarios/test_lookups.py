@@ -147,7 +147,8 @@ async def test_an_unconfirmed_result_is_replaced_only_if_a_node_that_is_ahead_ha
     def in_block(block_hash: str | None, **fields: object) -> dict[str, object]:
         return {"blockHash": block_hash, "blockNumber": block_hash and hex(HEAD + 1), **fields}
 
-    real_hash, provisional_hash = "0x" + "aa" * 32, "0x" + "bb" * 32
+    real_hash = "0x" + "aa" * 32
+    provisional_hash = "0x" + "bb" * 32
     cases = (
         ("eth_getTransactionByHash", in_block(None), in_block(real_hash)),
         (
@@ -194,7 +195,8 @@ async def test_a_lookup_that_two_branches_answer_differently_fails_until_one_of_
     async with rpc_pool() as pool:
         await set_heights(pool, HEAD, HEAD, HEAD)
         other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
-        own, other = on_branch("a", None), on_branch("b", found)
+        own = on_branch("a", None)
+        other = on_branch("b", found)
         pool.reset(own, other, own)
         for client in sorted(
             (OWN_CLIENT, other_client), key=lambda each: (each == OWN_CLIENT) == is_own_seen_last

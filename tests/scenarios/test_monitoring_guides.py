@@ -109,7 +109,8 @@ def receiver(tls: ssl.SSLContext | None = None) -> Iterator[Receiver]:
 @pytest.fixture
 def telegram(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Receiver]:
     """Gets all HTTPS requests of curl and Apprise."""
-    authority, bundle = Authority(), tmp_path / "ca.pem"
+    authority = Authority()
+    bundle = tmp_path / "ca.pem"
     bundle.write_text(authority.pem)
     with receiver(authority.context(tmp_path, "api.telegram.org")) as server:
         for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
@@ -151,7 +152,8 @@ async def test_alerts_reach_telegram_and_can_be_silenced(telegram: Receiver) -> 
 
 
 async def test_alerts_reach_email_slack_a_webhook_and_a_command(tmp_path: Path) -> None:
-    authority, pager = Authority(), tmp_path / "page"
+    authority = Authority()
+    pager = tmp_path / "page"
     (tmp_path / "ca.pem").write_text(authority.pem)
     pager.write_text(f"#!/bin/sh\ncat > '{tmp_path}/paged'\n")
     pager.chmod(0o755)
@@ -199,7 +201,8 @@ async def test_alerts_reach_email_slack_a_webhook_and_a_command(tmp_path: Path) 
 )
 async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(tmp_path: Path) -> None:
     """The test starts Prometheus in place of systemd. Debian has no Grafana, so only its files are checked."""
-    etc, address = tmp_path / "etc/prometheus", f"127.0.0.1:{free_port()}"
+    etc = tmp_path / "etc/prometheus"
+    address = f"127.0.0.1:{free_port()}"
     providers = tmp_path / "etc/grafana/provisioning/dashboards"
     for folder in (etc, providers):
         folder.mkdir(parents=True)

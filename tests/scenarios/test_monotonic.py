@@ -22,7 +22,8 @@ from support.policy_rig import BEHIND, PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 
-ADDRESS, TRANSACTION = "0x" + "11" * 20, "0x" + "22" * 32
+ADDRESS = "0x" + "11" * 20
+TRANSACTION = "0x" + "22" * 32
 POLICY = f"{BEHIND}[methods.eth_call]\ncache = 600\n[methods.eth_blockNumber]\ncache = 600\n"
 
 CALL = ("eth_call", {"to": ADDRESS}, "latest")
@@ -116,7 +117,8 @@ class Pool:
 @asynccontextmanager
 async def two_nodes(binding: str = "auto", policy: str = POLICY) -> AsyncIterator[Pool]:
     async with PolicyRig(policy, kind="evm", gateway={"guard_binding": binding}) as rig:
-        one, two = Chain(), Chain()
+        one = Chain()
+        two = Chain()
         pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
         await pool.probe()
         if (await pool.send(*NONCE)).headers["x-nodegate-node"] == "two":
@@ -171,7 +173,8 @@ async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what
 async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_longer_orphaned_branch() -> None:
     async with two_nodes() as pool:
         await pool.read(*LATEST)
-        pool.own.height, pool.own.branch = 4, "b"
+        pool.own.height = 4
+        pool.own.branch = "b"
         assert await pool.read(*NONCE) == "4b"
         await pool.move_client()
         assert await pool.read(*NONCE) == "4b"
@@ -222,7 +225,8 @@ async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_prob
 
 async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:
     async with two_nodes() as pool:
-        pool.own.height, pool.own.compresses = 6, True
+        pool.own.height = 6
+        pool.own.compresses = True
         before = time.monotonic()
         await pool.send(*RECEIPT)
         await pool.own_node.stop()

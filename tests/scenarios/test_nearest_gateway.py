@@ -28,8 +28,12 @@ pytestmark = [
 ]
 
 HOST = "api.example.org"
-BERLIN, BOSTON, OFFICE, UNKNOWN = "203.0.113.0/24", "198.51.100.0/24", "10.2.0.0/16", "192.0.2.0/24"
-FRANKFURT, VIRGINIA = "127.0.0.2", "127.0.0.3"
+BERLIN = "203.0.113.0/24"
+BOSTON = "198.51.100.0/24"
+OFFICE = "10.2.0.0/16"
+UNKNOWN = "192.0.2.0/24"
+FRANKFURT = "127.0.0.2"
+VIRGINIA = "127.0.0.3"
 
 
 def places(path: Path) -> Path:
@@ -58,7 +62,8 @@ async def gdnsd(home: Path) -> AsyncIterator[None]:
 
 
 async def test_clients_get_the_nearest_gateway_that_serves(tmp_path: Path) -> None:
-    port, health = free_port(), free_port()
+    port = free_port()
+    health = free_port()
 
     async def dig(network: str) -> str:
         process = await asyncio.create_subprocess_exec(

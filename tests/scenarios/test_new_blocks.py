@@ -16,7 +16,8 @@ from support.gateway import QUICK, Gateway, ids
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
 POLICY = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
-CLIENTS, BLOCKS = 20, 5
+CLIENTS = 20
+BLOCKS = 5
 
 NEWEST = {"latest": ("eth_getBlockByNumber", "latest", False), "number": ("eth_blockNumber",)}
 """What must not be older than what a client has heard of through the same connection."""
@@ -24,7 +25,9 @@ NEWEST = {"latest": ("eth_getBlockByNumber", "latest", False), "number": ("eth_b
 
 def about(block: Mapping[str, Any]) -> dict[str, tuple[object, ...]]:
     """All that clients ask about a block, by its number and its hash."""
-    number, name, transaction = block["number"], block["hash"], block["transactions"][0]
+    number = block["number"]
+    name = block["hash"]
+    transaction = block["transactions"][0]
     return {
         "balance": ("eth_getBalance", SENDER, number),
         "balance by hash": ("eth_getBalance", SENDER, {"blockHash": name}),

@@ -31,8 +31,10 @@ class Endpoints:
     """The HTTP and the WebSocket endpoint of a simulated node, which record their request targets."""
 
     def __init__(self, session, node):
-        self.targets, self.socket_targets = set(), set()
-        self._session, self._node = session, node
+        self.targets = set()
+        self.socket_targets = set()
+        self._session = session
+        self._node = node
 
     async def http(self, request):
         if request.method != "POST":

@@ -25,7 +25,8 @@ async def test_a_majority_of_another_chain_serves_only_when_the_operator_says_so
         right, *wrong = await lab.start(4, "evm")
         for node in wrong:
             await lab.fault(node.id, "wrong-chain")
-        first, second = await chain_at(right.url), await chain_at(wrong[0].url)
+        first = await chain_at(right.url)
+        second = await chain_at(wrong[0].url)
         async with Gateway([right]) as gateway:
             await gateway.until_serving(right.id)
             await gateway.interrupt()
@@ -47,7 +48,8 @@ async def test_up_names_both_chains_and_init_gives_each_a_pool() -> None:
     async with quick_lab() as lab, Gateway(start=False) as gateway:
         one, other = await lab.start(2, "evm")
         await lab.fault(other.id, "wrong-chain")
-        first, second = await chain_at(one.url), await chain_at(other.url)
+        first = await chain_at(one.url)
+        second = await chain_at(other.url)
         both = f"{one.url} is on '{first}', {other.url} is on '{second}'"
         gateway.options = ("--node", one.url, "--node", other.url)
         await gateway.start()

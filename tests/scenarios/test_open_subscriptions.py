@@ -30,7 +30,8 @@ async def test_websockets_stay_open_that_haproxy_would_take_again() -> None:
     async with quick_lab() as lab, ClientSession() as session:
         nodes = await lab.start(1, "evm")
         async with Gateway(nodes, toml=AFFINE) as gateway:
-            log, policy = gateway.state / "access.log", gateway.home / "new.toml"
+            log = gateway.state / "access.log"
+            policy = gateway.home / "new.toml"
             policy.write_text(TRUSTING.format(kind="evm") + "max_subscriptions = 50\n")
             await gateway.until_serving(*ids(nodes))
             async with session.ws_connect(gateway.url) as socket:

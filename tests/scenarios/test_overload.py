@@ -19,14 +19,16 @@ pytestmark = pytest.mark.scenario
 POLICY = BEHIND + 'trusted = ["198.51.100.0/24"]\n[classes.heavy]\nconcurrency = 2\nqueue_timeout = 120\n'
 POLICY += "[methods.eth_getProof]\ntimeout = 120\n"
 CALL = {"jsonrpc": "2.0", "id": 7, "method": "eth_getProof", "params": ["0x" + "11" * 20, [], "latest"]}
-INDEXER, TRUSTED = "203.0.113.1", "198.51.100.1"
+INDEXER = "203.0.113.1"
+TRUSTED = "198.51.100.1"
 
 
 class Lane:
     """Requests for a lane whose node holds every response until `release`."""
 
     def __init__(self, rig: PolicyRig, node: Node) -> None:
-        self.rig, self.node = rig, node
+        self.rig = rig
+        self.node = node
         self.requests: list[asyncio.Task[Response]] = []
         self._wallets = (f"10.0.{number // 250}.{number % 250 + 1}" for number in itertools.count())
         self._socket = RuntimeSocket(rig.driver.paths.runtime_socket)

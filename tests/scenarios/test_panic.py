@@ -91,7 +91,8 @@ async def test_panic_never_brings_back_a_node_of_another_network() -> None:
         await lab.start(5)
         async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            strangers, laggards = ["iri-1", "iri-2"], ["iri-3", "iri-4"]
+            strangers = ["iri-1", "iri-2"]
+            laggards = ["iri-3", "iri-4"]
             async with gateway.load() as stream:
                 for node in strangers:
                     await lab.fault(node, "wrong-chain")

@@ -181,7 +181,8 @@ async def test_clients_cannot_say_whose_call_it_is() -> None:
 async def test_nodes_that_take_no_batches_get_the_calls_one_by_one() -> None:
     async with PolicyRig(kind="rebased") as rig:
         served = await rig.serve(answer=node)
-        number, chain = "iota_getLatestCheckpointSequenceNumber", "iota_getChainIdentifier"
+        number = "iota_getLatestCheckpointSequenceNumber"
+        chain = "iota_getChainIdentifier"
         assert by_id(await ask(rig, call(1, number))) == {1: number}
         assert by_id(await ask(rig, call(1, number), call(2, chain))) == {1: number, 2: chain}
         asked = [json.loads(request.body) for request in served.requests]

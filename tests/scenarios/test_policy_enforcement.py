@@ -438,7 +438,8 @@ async def test_a_policy_with_errors_changes_nothing() -> None:
     async with PolicyRig() as rig:
         await rig.serve()
         file = rig.state / "policies" / "iri.toml"
-        before, version = file.read_text(), rig.policies.version("iri")
+        before = file.read_text()
+        version = rig.policies.version("iri")
         with pytest.raises(BadDocument):
             await rig.put("[methods.getNodeInfo]\ncots = 3\n")
         with pytest.raises(BadDocument):
@@ -452,7 +453,8 @@ async def test_what_haproxy_does_not_take_is_rolled_back_as_a_whole(monkeypatch:
     async with PolicyRig() as rig:
         await rig.serve()
         file = rig.state / "policies" / "iri.toml"
-        text, version = file.read_text(), rig.policies.version("iri")
+        text = file.read_text()
+        version = rig.policies.version("iri")
         maps = (await rig.driver.running()).routing.maps
         monkeypatch.setattr("nodegate.gateway.daemon.policies.APPLY_TIMEOUT", Seconds(0.6))
         # HAProxy obeys only what the guard can read: a program with a broken part is such a thing.
@@ -492,7 +494,8 @@ async def test_a_new_lane_says_that_it_needs_a_reload_and_gets_it() -> None:
 async def test_a_pass_that_began_before_a_new_policy_does_not_bring_the_old_one_back() -> None:
     async with PolicyRig(BEHIND + "[methods.getNodeInfo]\ncost = 5\n") as rig:
         await rig.serve()
-        old, before = rig.shape, (await rig.driver.running()).routing
+        old = rig.shape
+        before = (await rig.driver.running()).routing
         change = Change(kind=ChangeKind.SET_WEIGHT, why="test", server=before.servers["pool_main", "one"])
         await rig.put(BEHIND + "[methods.getNodeInfo]\ncost = 7\n")
         assert await rig.driver.apply(Plan(changes=(change,)), before, old) == ()

@@ -62,7 +62,8 @@ def _call(method: str, *params: Any) -> dict[str, Any]:
 
 async def test_a_restricted_json_rpc_method_is_decided_alike_on_every_path() -> None:
     small, large = (_call("eth_call", {"data": "0x" + "ab" * size}) for size in (1, 20_000))
-    other, alone = _call("eth_syncing"), _call("eth_sendRawTransaction", "0x02f8")
+    other = _call("eth_syncing")
+    alone = _call("eth_sendRawTransaction", "0x02f8")
     async with (
         PolicyRig(KEY + "[methods.eth_call]\nrestricted = true\n", kind="evm") as rig,
         ClientSession(f"http://127.0.0.1:{rig.port}") as session,

@@ -131,13 +131,15 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
     window: Tab, node: NodeServer, mails: MailServer
 ) -> None:
     page = window.page
-    listen, public = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+    listen = f"127.0.0.1:{free_port()}"
+    public = f"127.0.0.1:{free_port()}"
     base = f"http://{public}/join"
     toml = KIND + portal_toml(
         mails.port, listen, public_url=base, more='path = "/join"\napproval = true\nprobation = 0.0'
     )
     gateway = Gateway(toml=toml, start=False)
-    gateway.listen, gateway.url = public, f"http://{public}"
+    gateway.listen = public
+    gateway.url = f"http://{public}"
     async with gateway:
         await gateway.start()
         await register(page, base, node.url, OWNER)

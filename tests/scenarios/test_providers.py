@@ -18,7 +18,9 @@ from support.programs import told_by
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
-TYPED, KEPT, NEXT = "4f1d0c8ab27e4d3f9a60c5e2b8d71f36", "kept-in-a-file-7625", "the-next-one-90125"
+TYPED = "4f1d0c8ab27e4d3f9a60c5e2b8d71f36"
+KEPT = "kept-in-a-file-7625"
+NEXT = "the-next-one-90125"
 HEIGHT = b'{"jsonrpc":"2.0","id":1,"method":"eth_blockNumber","params":[]}'
 MAY_HAVE_KEYS = {"registry.db", "backup-registry.db", "haproxy/maps/provider_secrets.map", "keys/typed"}
 
@@ -34,14 +36,13 @@ def holders(state: Path, *secrets: str) -> dict[str, int]:
 
 
 async def test_providers_serve_like_other_nodes_and_their_keys_are_seen_nowhere(tmp_path: Path) -> None:
-    authority, file = Authority(), tmp_path / "example"
+    authority = Authority()
+    file = tmp_path / "example"
     (tmp_path / "ca.pem").write_text(authority.pem)
     file.write_text(f"\ufeff{KEPT}\r\n")
     toml = QUICK.replace("[pools.main]\n", f'[pools.main]\ntls_ca = "{tmp_path / "ca.pem"}"\n')
-    in_path, in_header = (
-        Terms(key=TYPED, host="localhost"),
-        Terms(key=f"Bearer {KEPT}", header="Authorization", host="eth.example.org"),
-    )
+    in_path = Terms(key=TYPED, host="localhost")
+    in_header = Terms(key=f"Bearer {KEPT}", header="Authorization", host="eth.example.org")
     async with (
         Anvil("chain") as node,
         LabProvider(node.url, in_path, tls=authority.context(tmp_path, "localhost")) as first,

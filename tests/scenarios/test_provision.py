@@ -158,7 +158,8 @@ def _wallets_ask_by_https(bed: Bed, acme: AcmeServer) -> None:
 
 def _the_next_certificate_needs_no_reload(bed: Bed) -> None:
     look = f"openssl s_client -connect {NAME}:443 -servername {NAME} < /dev/null 2> /dev/null | openssl x509 -noout -serial"
-    first, processes = bed.typed(look).stdout, set(bed.host.must("pgrep", "haproxy").split())
+    first = bed.typed(look).stdout
+    processes = set(bed.host.must("pgrep", "haproxy").split())
     assert first.startswith("serial=")
     renewed = bed.host.inside(
         "certbot", "renew", "--force-renewal", "--no-random-sleep-on-renew", timeout=PATIENCE
@@ -172,7 +173,8 @@ def _the_next_certificate_needs_no_reload(bed: Bed) -> None:
 def _a_removed_key_lets_nobody_in_and_a_cut_connection_is_put_back(bed: Bed) -> None:
     """Together with drift that is mended, and a mistake in the document. On the other host something on the way lets the
     new port not through: it goes back by itself."""
-    host, bob = bed.host, bed.folder / "bob"
+    host = bed.host
+    bob = bed.folder / "bob"
     assert host.ssh("sudo", "whoami", user="admin", port=SSH_PORT, key=bob).stdout == "root\n"
     host.must("nft", "add", "rule", "inet", "nodehost", "input", "tcp", "dport", "8899", "accept")
     host.must("systemctl", "disable", "--now", "--quiet", "iri")
@@ -203,7 +205,8 @@ def _a_removed_key_lets_nobody_in_and_a_cut_connection_is_put_back(bed: Bed) -> 
 
 def _a_removed_administrator_is_gone_and_the_node_healed(bed: Bed) -> None:
     """The next one was there before: she gets her home back, but nobody else whom its keys let in."""
-    home, bob = "/home/carol", bed.folder / "bob"
+    home = "/home/carol"
+    bob = bed.folder / "bob"
     bed.host.must("useradd", "--create-home", "carol")
     bed.host.must("install", "-d", "-o", "carol", "-m", "0700", f"{home}/.ssh")
     bed.host.put(f"{home}/.ssh/authorized_keys", bob.with_suffix(".pub").read_text(), 0o600)

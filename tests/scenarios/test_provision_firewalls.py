@@ -21,7 +21,11 @@ PACKAGES = (
     "firewalld", "ufw", "docker.io", "busybox-static", "keepalived", "unattended-upgrades", "logrotate",
     "systemd-timesyncd", "curl", "ca-certificates",
 )  # fmt: skip
-SSH, API, PEER, OWNERS, UNLISTED = 19522, 14265, 15600, 7000, 7001
+SSH = 19522
+API = 14265
+PEER = 15600
+OWNERS = 7000
+UNLISTED = 7001
 PORTS = (SSH, API, PEER, OWNERS, UNLISTED)
 FLEET = """
 [ssh]

@@ -259,7 +259,8 @@ def _answers_over_ipv6(debian: hostlab.Debian, other: netlab.Host) -> None:
 
 
 def _learns_how_narrow_the_way_is(debian: hostlab.Debian, other: netlab.Host) -> None:
-    far4, far6 = FAR4.replace(".0/24", ".5"), FAR6.replace("/64", "5")
+    far4 = FAR4.replace(".0/24", ".5")
+    far6 = FAR6.replace("/64", "5")
     debian.must("ip", "route", "replace", FAR4, "via", other.address)
 
     def known() -> bool:

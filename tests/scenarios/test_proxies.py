@@ -201,7 +201,8 @@ async def test_the_proxy_header_of_a_health_check_is_optional_and_only_for_load_
 async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned() -> None:
     # The PROXY protocol only gives the test a private source address, like that of a pod bridge.
     toml = '[gateway]\nproxy_protocol = ["127.0.0.1"]\n[pools.main]\nkind = "beacon"\n'
-    bridge, validators = version_1("10.244.0.1"), json.dumps([]).encode()
+    bridge = version_1("10.244.0.1")
+    validators = json.dumps([]).encode()
     async with Gateway(toml=toml, policy=f'kind = "beacon"\n{QUICK_BAN}', strict=True) as gateway:
         port = int(gateway.listen.rpartition(":")[2])
 

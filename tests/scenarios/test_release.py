@@ -183,7 +183,8 @@ def release_step(name: str) -> str:
 
 
 def test_a_release_needs_a_tag_that_matches_every_version(tmp_path: Path) -> None:
-    step, output = release_step("Check the version"), tmp_path / "output"
+    step = release_step("Check the version")
+    output = tmp_path / "output"
     github = {
         "GITHUB_OUTPUT": str(output),
         "GITHUB_REPOSITORY": "Owner/nodegate",
@@ -201,7 +202,8 @@ def test_a_release_needs_a_tag_that_matches_every_version(tmp_path: Path) -> Non
 def test_the_released_chart_uses_the_released_image(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "deploy/chart", tmp_path / "deploy/chart")
     shutil.copy(ROOT / "CHANGELOG.md", tmp_path)
-    image, chart = "registry.example.org/owner/nodegate", f"nodegate-{__version__}.tgz"
+    image = "registry.example.org/owner/nodegate"
+    chart = f"nodegate-{__version__}.tgz"
     shell(release_step("Package the chart"), tmp_path, IMAGE=image)
     assert f"{image}:{__version__}" in shell(f"helm template gateway dist/{chart}", tmp_path)
     shell(release_step("Write the checksums and the release notes"), tmp_path, VERSION=__version__)

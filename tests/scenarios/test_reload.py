@@ -87,7 +87,8 @@ async def test_an_address_that_is_taken_is_told_and_the_old_one_serves_on() -> N
             pids = gateway.haproxy_pids
             async with gateway.load() as stream:
                 await gateway.terminate()
-                old, gateway.listen = gateway.listen, stranger.listen
+                old = gateway.listen
+                gateway.listen = stranger.listen
                 await gateway.start()
                 status = await gateway.until_fault(
                     f"{stranger.listen} is in use", "the last good configuration stays active"
@@ -115,7 +116,8 @@ async def test_a_second_address_is_added_at_a_restart() -> None:
             async with gateway.load() as stream:
                 await flowing(stream)
                 await gateway.terminate()
-                first, second = gateway.listen, f"127.0.0.1:{free_port()}"
+                first = gateway.listen
+                second = f"127.0.0.1:{free_port()}"
                 text = gateway.config.read_text()
                 gateway.config.write_text(f"[gateway]\nlisten = ['{first}', '{second}']\n{text}")
                 gateway.listen = ""

@@ -21,7 +21,9 @@ from support.gateway import AFFINE, Gateway, declared, ids
 
 pytestmark = pytest.mark.scenario
 
-ADDRESS, HASH, TRANSACTION = "0x" + "11" * 20, "0x" + "22" * 32, "0x02" + "ab" * 100
+ADDRESS = "0x" + "11" * 20
+HASH = "0x" + "22" * 32
+TRANSACTION = "0x02" + "ab" * 100
 LEVEL = LabOptions(interval=Seconds(1.0), spread=Seconds(0.0))
 CLIENTS = range(1, 21)
 RARELY_PROBED = (
@@ -66,7 +68,8 @@ async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block(bi
     """No probe sees the new blocks, and each has one log."""
     async with SharedChain("a", "b", "late") as chain:
         await chain.mine()
-        late, toml = chain.peers[2], f'[gateway]\nguard_binding = "{binding}"\n{RARELY_PROBED}'
+        late = chain.peers[2]
+        toml = f'[gateway]\nguard_binding = "{binding}"\n{RARELY_PROBED}'
         async with Gateway(chain.peers, toml=toml) as gateway:
             await gateway.until_serving(*ids(chain.peers))
 
@@ -272,10 +275,8 @@ async def test_pruned_iota_objects_are_looked_up_at_the_node_that_keeps_them_lon
             version = longest.simulated.height(lab.now()) - 50
             message = field(1, field(1, field(1, number(2, version))))
             url = f"{gateway.url}/iota.grpc.v1.ledger_service.LedgerService/GetObjects"
-            body, headers = (
-                len(message).to_bytes(GRPC_PREFIX_BYTES) + message,
-                {"content-type": "application/grpc-web"},
-            )
+            body = len(message).to_bytes(GRPC_PREFIX_BYTES) + message
+            headers = {"content-type": "application/grpc-web"}
             for client in CLIENTS:
                 async with session(client) as own, own.post(url, data=body, headers=headers) as response:
                     frames = await response.read()

@@ -89,7 +89,8 @@ async def test_a_read_waits_on_where_no_other_node_has_room() -> None:
 @pytest.mark.parametrize("command", ["broadcastTransactions", "storeTransactions"])
 async def test_a_transaction_is_taken_although_a_node_dies_with_it(command: str) -> None:
     async with PolicyRig() as rig:
-        dying, well = await rig.serve("dying", lambda _: None), await rig.serve("well", lambda _: http(b"{}"))
+        dying = await rig.serve("dying", lambda _: None)
+        well = await rig.serve("well", lambda _: http(b"{}"))
         body = call(command, trytes=["9" * TRANSACTION_TRYTES])
         for number in range(8):
             assert (await rig.ask(body, by=f"192.0.2.{number}")).status == 200

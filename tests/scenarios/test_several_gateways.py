@@ -437,7 +437,8 @@ trusted_proxies = ["127.0.0.0/8"]
 
 def full_node(request: Request) -> bytes:
     """A full node of IOTA Rebased that is up to date."""
-    call, now = json.loads(request.body), time.time()
+    call = json.loads(request.body)
+    now = time.time()
     checkpoint = {"sequenceNumber": str(int(now * 5)), "timestampMs": str(int(now * 1000))}
     page = {"data": [checkpoint], "nextCursor": None, "hasNextPage": False}
     results = {"iota_getCheckpoints": page, "iota_getCheckpoint": checkpoint}

@@ -46,7 +46,8 @@ def told(file: Path) -> list[tuple[str, str]]:
 
 async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -> None:
     consul_binary()
-    file, service = tmp_path / "told", f"gw{free_port()}"
+    file = tmp_path / "told"
+    service = f"gw{free_port()}"
     async with AsyncExitStack() as stack:
         consul = stack.enter_context(ConsulAgent())
         lab = await stack.enter_async_context(quick_lab())

@@ -26,7 +26,9 @@ MAX_DELAY = 4.0
 """Seconds by which a node may get blocks late: half of `max_lag`."""
 POOL_SIZES = {"two": 2, "three": 3, "five": 5}
 
-ADDRESS, UNKNOWN_HASH, FUTURE = "0x" + "11" * 20, "0x" + "ab" * 32, hex(2**40)
+ADDRESS = "0x" + "11" * 20
+UNKNOWN_HASH = "0x" + "ab" * 32
+FUTURE = hex(2**40)
 MISTAKES: Sequence[tuple[str, list[Any]]] = (
     ("eth_getLogs", [{"blockHash": UNKNOWN_HASH}]),
     ("eth_getLogs", [{"fromBlock": FUTURE, "toBlock": FUTURE}]),
@@ -58,10 +60,12 @@ async def disturb(lab: Lab, nodes: Sequence[NodeServer], counts: Counter[str]) -
 
 async def provoke(gateway: Gateway, number: int, counts: Counter[str]) -> None:
     """One client, which sticks to one node of each pool and sends it nothing but mistakes."""
-    random, connector = Random(number), aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
+    random = Random(number)
+    connector = aiohttp.TCPConnector(local_addr=(f"127.0.1.{number}", 0))
     async with aiohttp.ClientSession(connector=connector) as session:
         while True:
-            (method, params), pool = random.choice(MISTAKES), random.choice(list(POOL_SIZES))
+            (method, params) = random.choice(MISTAKES)
+            pool = random.choice(list(POOL_SIZES))
             call = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
             async with session.post(
                 gateway.url, json=call, headers={"host": f"{pool}.example.org"}

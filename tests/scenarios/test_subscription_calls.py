@@ -24,7 +24,8 @@ UNKNOWN_BLOCK = hex(2**40)
 class Front:
     """A proxy in front of a node. It packs answers when asked, and gives whoever has none a cookie."""
 
-    id, kind = "front", "evm"
+    id = "front"
+    kind = "evm"
 
     def __init__(self, session: ClientSession, node: str) -> None:
         self.url = ""
@@ -32,7 +33,8 @@ class Front:
         """By method, those of batches too."""
         self.cookies: set[str] = set()
         """What came back."""
-        self._session, self._node = session, node
+        self._session = session
+        self._node = node
 
     async def answer(self, request: web.BaseRequest) -> web.Response:
         if request.method != "POST":

@@ -94,7 +94,9 @@ class Story:
     """What happens to the nodes while three libraries listen."""
 
     def __init__(self, chain: SharedChain, gateway: Gateway, heard: Heard) -> None:
-        self.chain, self.gateway, self.heard = chain, gateway, heard
+        self.chain = chain
+        self.gateway = gateway
+        self.heard = heard
         self.service = RelayProcess(Paths(directory=gateway.state / "haproxy"), lambda: True)
 
     async def state(self) -> Mapping[str, Any]:
@@ -176,13 +178,15 @@ async def test_three_libraries_hear_of_each_block_and_log_once_whatever_happens(
             await killed.start()
             await chain.catch_up(killed)
 
-            frozen, known = await story.source(), chain.height
+            frozen = await story.source()
+            known = chain.height
             frozen.freeze()
             await story.goes_on(without=frozen)
             frozen.thaw()
             await chain.catch_up(frozen, known)
 
-            behind, known = await story.source(), chain.height
+            behind = await story.source()
+            known = chain.height
             await story.goes_on(without=behind)
             await chain.catch_up(behind, known)
 

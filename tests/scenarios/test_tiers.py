@@ -23,7 +23,8 @@ FRESH = {"Cache-Control": "no-cache"}
 async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request_fails() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
-        own, paid = lab.nodes[:2], lab.nodes[2]
+        own = lab.nodes[:2]
+        paid = lab.nodes[2]
         async with Gateway(own, toml=TOML) as gateway:
             await gateway.until_serving(*ids(own))
             words = ("nodes", "add", paid.url, "--kind", paid.kind, "--id", paid.id, "--tier", "2", "--wait")
@@ -79,7 +80,8 @@ async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request
 
 
 async def test_who_sells_access_learns_of_a_request_what_other_nodes_do_but_not_where_it_comes_from() -> None:
-    sold, place = await Node(name="sold").start(), "203.0.113.77"
+    sold = await Node(name="sold").start()
+    place = "203.0.113.77"
     told = (
         "CF-Connecting-IP",
         "CF-Connecting-IPv6",

@@ -67,7 +67,8 @@ async def test_clients_speak_http_1_and_2_over_tls(
 async def test_a_changed_certificate_is_taken_over_unnoticed_and_a_bad_one_is_not(
     tmp_path: Path, new_certificate: NewCertificate, trusting: Trusting
 ) -> None:
-    one, two = tmp_path / "one.pem", tmp_path / "two.pem"
+    one = tmp_path / "one.pem"
+    two = tmp_path / "two.pem"
     one.write_bytes(new_certificate("one"))
     two.write_bytes(new_certificate("two"))
     file = tmp_path / "gateway.pem"
@@ -115,7 +116,8 @@ async def _listens(gateway: Gateway) -> bool:
 
 
 async def test_http_and_https_side_by_side_with_a_key_file_and_certificates_by_name() -> None:
-    authority, port = Authority(), free_port()
+    authority = Authority()
+    port = free_port()
     toml = f"""
         [gateway]
         tls_listen = ["127.0.0.1:{port}"]

@@ -16,7 +16,8 @@ from support.dataplane_support import Request, http
 from support.policy_rig import BEHIND
 from support.rpc_nodes import MISSING, NONCE, encoded, responding, rpc, rpc_pool
 
-RAW, LARGE_RAW = bytes.fromhex("02" + "ab" * 60), bytes.fromhex("02" + "cd" * 20_000)
+RAW = bytes.fromhex("02" + "ab" * 60)
+LARGE_RAW = bytes.fromhex("02" + "cd" * 20_000)
 
 
 def send(raw: bytes = RAW) -> dict[str, Any]:

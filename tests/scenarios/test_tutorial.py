@@ -31,7 +31,8 @@ pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
 TUTORIAL = Page.read("tutorial.md")
 NODES = ("192.0.2.1", "192.0.2.2")
 """The tutorial's addresses, which the test adds to the loopback interface of the host's own network namespace."""
-NAME, SECOND_NAME = "rpc.example.org", "second.example.org"
+NAME = "rpc.example.org"
+SECOND_NAME = "second.example.org"
 CONFIG = "/etc/nodegate/nodegate.toml"
 RESULT = '"result":"0x'
 

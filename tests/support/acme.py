@@ -22,7 +22,8 @@ from support.hostlab import Debian
 from support.netlab import Host
 
 NAME = "acme.example.org"
-PORT, ROOTS = 14000, 15000
+PORT = 14000
+ROOTS = 15000
 TRUSTED = "/usr/local/share/ca-certificates"
 
 

@@ -24,7 +24,8 @@ CHROMIUM = shutil.which("chromium-headless-shell")
 DEAF = ROOT / "tests" / "support" / "deafchromium.py"
 IN_TRANSITION = ".q-dialog[aria-modal=false], [class*=-enter-active], [class*=-leave-active]"
 """A dialog that is opening or closing: it is half transparent, or has lost its title already."""
-WIDE, PHONE = (1360, 900), (390, 844)
+WIDE = (1360, 900)
+PHONE = (390, 844)
 THEMES: tuple[Literal["dark", "light"], ...] = ("dark", "light")
 
 expect.set_options(timeout=1000 * PATIENCE)

@@ -37,7 +37,8 @@ from support import until
 from support.dataplane_support import Request, Response, http
 from support.policy_rig import BEHIND, PolicyRig, running_relay
 
-HEAD, FINALIZED = 5000, 4900
+HEAD = 5000
+FINALIZED = 4900
 TOKEN = "0x" + "ab" * 20
 
 
@@ -71,7 +72,8 @@ class ChainNode:
     def respond(self, call: Any) -> Any:
         if isinstance(call, list):
             return [self.respond(each) for each in call]
-        method, params = call["method"], call["params"]
+        method = call["method"]
+        params = call["params"]
         envelope = {"jsonrpc": "2.0", "id": call["id"]}
         if method == "eth_getLogs" and len(self._span(params[0])) > self.max_range:
             return {

@@ -17,7 +17,11 @@ from typing import NamedTuple
 
 PORT = 14265
 MSS = 1460
-FIN, SYN, RST, PSH, ACK = 1, 2, 4, 8, 16
+FIN = 1
+SYN = 2
+RST = 4
+PSH = 8
+ACK = 16
 
 
 class Packet(NamedTuple):
@@ -135,7 +139,8 @@ class Traffic:
 
     def connection(self, client: str, *, server: str = "192.0.2.1", server_port: int = PORT) -> Connection:
         self.port += 1
-        seq, ack = self.random.randrange(1 << 32), self.random.randrange(1 << 32)
+        seq = self.random.randrange(1 << 32)
+        ack = self.random.randrange(1 << 32)
         return Connection(client, self.port, server, server_port, seq, ack, self.packets)
 
     def exchange(
@@ -182,7 +187,8 @@ class Traffic:
 
 def ip(source: str, target: str, tcp: bytes) -> bytes:
     """An IP packet, of the version that the addresses have."""
-    one, other = ipaddress.ip_address(source), ipaddress.ip_address(target)
+    one = ipaddress.ip_address(source)
+    other = ipaddress.ip_address(target)
     if one.version == 6:
         return struct.pack("!IHBB", 6 << 28, len(tcp), 6, 64) + one.packed + other.packed + tcp
     head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(tcp), 1, 0x4000, 64, 6, 0) + one.packed + other.packed

@@ -174,7 +174,8 @@ async def new_cluster(folder: Path) -> AsyncIterator[Cluster]:
     with network(3, needs=("socat", "curl", "keepalived", "dig")) as net:
         async with AsyncExitStack() as stack:
             cluster = Cluster(net, token)
-            key, authority = base64.b64encode(secrets.token_bytes(32)).decode(), Authority()
+            key = base64.b64encode(secrets.token_bytes(32)).decode()
+            authority = Authority()
             for number, host in enumerate(net.hosts, start=1):
                 gateway = await stack.enter_async_context(HostGateway(host, net.address))
                 lab = HostLab(host, 1, folder, public=True)

@@ -34,7 +34,9 @@ class Pool:
     """Nodes `n0`, `n1`, … on one chain, which are probed and compared as by the daemon."""
 
     def __init__(self, size: int = 3, block_time: float = 2.0, tick: float = 0.25) -> None:
-        self.now, self.block_time, self.tick = START, block_time, tick
+        self.now = START
+        self.block_time = block_time
+        self.tick = tick
         self.chain = Chain(seed="test", now=START, step=block_time)
         self.lab = {f"n{n}": EvmNode(self.chain, name=f"n{n}", delay=Seconds(0.0)) for n in range(size)}
         self.nodes = {name: Node(id=name, url=f"http://{name}", kind="evm") for name in self.lab}

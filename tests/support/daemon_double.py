@@ -139,7 +139,8 @@ class MemoryRegistry:
         self.written()
 
     async def confirm(self) -> tuple[str, ...]:
-        gone, self.lost_nodes = tuple(self.lost_nodes), {}
+        gone = tuple(self.lost_nodes)
+        self.lost_nodes = {}
         return gone
 
     async def restore(self) -> tuple[str, ...]:
@@ -210,7 +211,8 @@ class MemoryPolicies:
         warnings = () if document is None else require_valid(load_policy(kind, document))
         if self.refusal is not None:
             raise Refused(self.refusal)
-        before, former = self.version(kind), self.loaded(kind).policy
+        before = self.version(kind)
+        former = self.loaded(kind).policy
         self.documents[kind] = document
         changes = differences(former, self.loaded(kind).policy)
         return PolicyApplied(
@@ -240,7 +242,8 @@ class MemoryAnswers:
     async def purge(self, method: str | None = None, text: str | None = None) -> int:
         self.purged.append((method, text))
         kept = [each for each in self.all if method not in {None, each.method}]
-        count, self.all = len(self.all) - len(kept), kept
+        count = len(self.all) - len(kept)
+        self.all = kept
         return count
 
 

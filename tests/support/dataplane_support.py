@@ -310,7 +310,8 @@ class Stream:
     def __init__(self, rig: Rig, connections: int = 4, body: bytes | None = None) -> None:
         self.ok = 0
         self.failed: list[str] = []
-        self._rig, self._body = rig, body or call("getNodeInfo")
+        self._rig = rig
+        self._body = body or call("getNodeInfo")
         self._stop = asyncio.Event()
         self._tasks = [asyncio.create_task(self._run()) for _ in range(connections)]
 

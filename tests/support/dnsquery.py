@@ -9,7 +9,8 @@ from contextlib import suppress
 
 from support import until_sync
 
-A, SRV = 1, 33
+A = 1
+SRV = 33
 
 
 def addresses(name: str, server: tuple[str, int]) -> list[str]:

@@ -117,7 +117,9 @@ class Answered:
     """What a client got: the node that answered with what had reached it, or HAProxy's own answer."""
 
     def __init__(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
-        self.status, self.headers, self.body = status, headers, body
+        self.status = status
+        self.headers = headers
+        self.body = body
         self.seen: dict[str, Any] = json.loads(body) if status == 200 and body.startswith(b"{") else {}
 
     @property

@@ -137,7 +137,8 @@ class Pair:
 
 def become_a_pair(bed: Bed, consul: Path) -> Pair:
     """Change the bed's documents, so that the reader's machine becomes a second host; and start Consul's server."""
-    server, folder = bed.net.hosts[2], bed.folder
+    server = bed.net.hosts[2]
+    folder = bed.folder
     bed.document(
         "fleet.toml",
         ("[node]", f'[[hosts]]\nname = "node2"\naddress = "{bed.own.address}"\n\n[node]'),

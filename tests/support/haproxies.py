@@ -27,7 +27,8 @@ def haproxy(name: str) -> Path:
     # Its libraries are newer than the system's, the C library and the loader too. HAProxy starts itself anew under
     # the name that it was called by, so that has to be this script's.
     (loader,) = (root / "usr/lib").glob("*/ld-linux-*.so.?")
-    program, libraries = root / "usr/sbin/haproxy", loader.parent
+    program = root / "usr/sbin/haproxy"
+    libraries = loader.parent
     script = root / "haproxy"
     words = f'--argv0 "$0" --library-path {shlex.quote(str(libraries))} {shlex.quote(str(program))} "$@"'
     draft = root / f"haproxy.{os.getpid()}"  # other test processes write the same

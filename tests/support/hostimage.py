@@ -92,7 +92,9 @@ def overlay(place: Path, lower: Path) -> Iterator[Path]:
     the mount's folder, and pytest fails later runs in which it tries to.
     """
     home = Path(tempfile.mkdtemp(prefix="nodegate-test-", dir="/run"))
-    up, work, mount = place / "up", place / "work", home / "mnt"
+    up = place / "up"
+    work = place / "work"
+    mount = home / "mnt"
     for folder in (up, work, mount):
         folder.mkdir(parents=True)
     run("mount", "-t", "overlay", "-o", f"lowerdir={lower},upperdir={up},workdir={work}", "none", str(mount))

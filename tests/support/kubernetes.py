@@ -44,7 +44,8 @@ class ApiServer:
 
     def __init__(self, host: str = "127.0.0.1") -> None:
         self._binaries = api_server_binary(), unpacked("etcd-server", "trixie") / "usr" / "bin" / "etcd"
-        self.host, self.port = host, free_port()
+        self.host = host
+        self.port = free_port()
         self.folder = Path(tempfile.mkdtemp(prefix="ngk-"))
         self.process: subprocess.Popen[bytes] | None = None
         self._etcd: subprocess.Popen[bytes] | None = None
@@ -179,10 +180,8 @@ class ApiServer:
     def cluster(self) -> KubernetesCluster:
         """A new nodegate cluster in the one namespace, whose service account has only the documented Role."""
         name = f"gateways-{secrets.token_hex(4)}"
-        metadata, rbac = (
-            {"metadata": {"name": name}},
-            f"/apis/rbac.authorization.k8s.io/v1/namespaces/{NAMESPACE}",
-        )
+        metadata = {"metadata": {"name": name}}
+        rbac = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{NAMESPACE}"
         accounts = f"/api/v1/namespaces/{NAMESPACE}/serviceaccounts"
         self.call("POST", accounts, metadata)
         self.call("POST", f"{rbac}/roles", {**metadata, "rules": role_rules(name)})
@@ -205,7 +204,9 @@ class KubernetesCluster:
     """How the gateways of one nodegate cluster reach their registry: as `settings`, or as the table `toml`."""
 
     def __init__(self, server: ApiServer, name: str, token: str) -> None:
-        self.server, self.name, self.token = server, name, token
+        self.server = server
+        self.name = name
+        self.token = token
         self.url = f"kubernetes://{NAMESPACE}/{name}"
         self.kubeconfig = self.kubeconfig_for(f"{server.host}:{server.port}")
         self.settings = RegistrySettings(url=(self.url,), kubeconfig=self.kubeconfig, timeout=30)

@@ -50,7 +50,8 @@ class KubernetesApi:
 @asynccontextmanager
 async def kubernetes_api(folder: Path) -> AsyncIterator[KubernetesApi]:
     """It runs meanwhile, and `folder` has a `kubeconfig` that leads there, with the `token`."""
-    api, app = KubernetesApi(), web.Application()
+    api = KubernetesApi()
+    app = web.Application()
     app.router.add_get(_PATH, api.answer)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
@@ -99,7 +100,8 @@ class DockerEngine:
 @asynccontextmanager
 async def docker_engine(folder: Path) -> AsyncIterator[DockerEngine]:
     """It listens on `docker.sock` in `folder` meanwhile."""
-    engine, app = DockerEngine(folder), web.Application()
+    engine = DockerEngine(folder)
+    app = web.Application()
     app.router.add_get("/containers/json", engine.list)
     app.router.add_get("/containers/{id}/json", engine.inspect)
     app.router.add_get("/events", engine.tell)
@@ -132,7 +134,8 @@ class NameServer:
         while size := await reader.read(2):
             question = message.from_wire(await reader.readexactly(int.from_bytes(size)))
             (asked,) = question.question
-            name, kind = str(asked.name), rdatatype.to_text(asked.rdtype)
+            name = str(asked.name)
+            kind = rdatatype.to_text(asked.rdtype)
             reply = message.make_response(question)
             if records := self.records.get((name, kind)):
                 reply.answer.append(rrset.from_text(name, 5, "IN", kind, *records))

@@ -132,7 +132,8 @@ async def watching(url: str, *, every: float = 0.02, timeout: float = 0.4) -> As
             return
         if seen.last_ok:
             seen.longest = max(seen.longest, now - seen.last_ok)
-        seen.answered, seen.last_ok = seen.answered + 1, now
+        seen.answered = seen.answered + 1
+        seen.last_ok = now
 
     async def stream() -> None:
         connector = aiohttp.TCPConnector(force_close=True, limit=0)
@@ -157,7 +158,8 @@ async def watching(url: str, *, every: float = 0.02, timeout: float = 0.4) -> As
 async def flows(seen: Watching, count: int = 20, *, within: float = 20.0) -> None:
     """Wait until `count` further requests are answered, none of them failing in between."""
     while True:
-        goal, failed = seen.answered + count, len(seen.failed)
+        goal = seen.answered + count
+        failed = len(seen.failed)
         await until(
             lambda: seen.answered >= goal or len(seen.failed) > failed,  # noqa: B023 -- asked at once
             within=within,

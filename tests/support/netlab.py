@@ -155,7 +155,8 @@ def network(count: int, *, needs: Sequence[str] = ()) -> Iterator[Net]:
     tag = secrets.token_hex(3)
     subnet = _free_subnet()
     addresses = [str(address) for address in subnet.hosts()]
-    switch, outside = f"ng-{tag}-sw", f"ng{tag}o"
+    switch = f"ng-{tag}-sw"
+    outside = f"ng{tag}o"
     hosts = tuple(
         Host(name=f"ng-{tag}-{place + 1}", address=addresses[place], switch=switch, port=f"p{place + 1}")
         for place in range(count)

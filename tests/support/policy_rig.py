@@ -32,7 +32,8 @@ VERSION = {"X-IOTA-API-Version": "1"}
 @asynccontextmanager
 async def running_relay(state: Path) -> AsyncIterator[None]:
     """The relay for the HAProxy of `state`, in this process."""
-    paths, stop = Paths(directory=state / "haproxy"), asyncio.Event()
+    paths = Paths(directory=state / "haproxy")
+    stop = asyncio.Event()
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(paths.new_subscriptions_socket))
         service = asyncio.create_task(serve(paths.directory, listener, stop))

@@ -48,7 +48,8 @@ class _Controller(Controller):
             super()._trigger_server()
             return
         trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
+        trusting.check_hostname = False
+        trusting.verify_mode = ssl.CERT_NONE
         with (
             socket.create_connection(("127.0.0.1", self.port), 60) as plain,
             trusting.wrap_socket(plain) as secret,

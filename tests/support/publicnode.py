@@ -10,7 +10,10 @@ from nodegate.tools.host.provision.variables import GATEWAY
 from support import PATIENCE, until_sync
 from support.provisionbed import Bed
 
-SSH_PORT, API, CLIENTS, ADMIN = 19522, 14265, 14267, 9780
+SSH_PORT = 19522
+API = 14265
+CLIENTS = 14267
+ADMIN = 9780
 
 
 def ssh_has_moved_and_root_is_refused(bed: Bed) -> None:
@@ -51,7 +54,8 @@ def only_the_gateway_is_open(bed: Bed) -> None:
 
 def traffic_outlives_nodegate(bed: Bed) -> None:
     """The two units of the gateway, each restarted by systemd alone."""
-    control, traffic = pid_of(bed, "nodegate"), pid_of(bed, "nodegate-haproxy")
+    control = pid_of(bed, "nodegate")
+    traffic = pid_of(bed, "nodegate-haproxy")
     bed.host.must("systemctl", "restart", "nodegate")
     assert pid_of(bed, "nodegate") != control
     assert _asked(bed.host.address)  # while nodegate starts
@@ -100,7 +104,8 @@ def _asked(address: str) -> bool:
 
 def a_bundle_has_the_nodes_own_words(bed: Bed) -> None:
     """And none of the secrets in its environment. The node that tells one is another: a bundle takes what `--unit` names."""
-    host, bundle = bed.host, "/root/bundle.tar.gz"
+    host = bed.host
+    bundle = "/root/bundle.tar.gz"
     host.put("/etc/default/leaky", "API_TOKEN=planted-4711\n", 0o600)
     words = (
         "--quiet",

@@ -38,7 +38,8 @@ def shared(folder: Path, start: Callable[[Path], Facts], stop: Callable[[Facts],
     """The facts that `start(folder)` gave (JSON), in whichever process it ran; `stop(facts)` is called when the last
     user is gone. A start that failed is not tried again: everyone gets the same message."""
     me = os.getpid()
-    book, lock = folder / ".users.json", folder / ".lock"
+    book = folder / ".users.json"
+    lock = folder / ".lock"
     with locked(lock):
         state = json.loads(book.read_text()) if book.exists() else {"users": [], "facts": None, "error": None}
         if state["facts"] is None and state["error"] is None:

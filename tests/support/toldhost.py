@@ -22,7 +22,8 @@ class Told:
     """Commands are real programs in a folder of their own, which is all of the PATH."""
 
     def __init__(self, folder: Path) -> None:
-        self.programs, self._units = folder / "bin", folder / "units"
+        self.programs = folder / "bin"
+        self._units = folder / "units"
         self.programs.mkdir()
         self._units.mkdir()
         self.files: dict[str, str] = {}

@@ -48,7 +48,8 @@ def third_party() -> set[str]:
 
 
 def test_every_imported_package_is_declared() -> None:
-    providers, declared = metadata.packages_distributions(), names(RUNTIME)
+    providers = metadata.packages_distributions()
+    declared = names(RUNTIME)
     packages = {name.split(".")[0] for name in third_party()}
     assert {name for name in packages if not names(providers.get(name, [name])) & declared} == set()
 

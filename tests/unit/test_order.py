@@ -53,9 +53,12 @@ def test_every_test_is_there_once_and_short_ones_keep_their_order(tests: list[Te
 def test_every_worker_begins_with_long_tests_and_one_has_all_of_the_cloud() -> None:
     short = [Test(f"short::{number}") for number in range(12)]
     cloud = [Test(f"cloud::{number}", 900.0, ("cloud",)) for number in range(2)]
-    longest, long = Test("longest::it", 2 * LONG), Test("long::it", LONG)
+    longest = Test("longest::it", 2 * LONG)
+    long = Test("long::it", LONG)
     ordered = in_order([*short, long, cloud[0], longest, cloud[1]], 3)
-    first, second, third = ordered[:5], ordered[5:10], ordered[10:]
+    first = ordered[:5]
+    second = ordered[5:10]
+    third = ordered[10:]
     assert first[:2] == cloud
     assert second[0] is longest
     assert third[0] is long

@@ -64,7 +64,8 @@ def test_state_and_configuration_are_restored_privately_without_caches_and_logs(
     (tmp_path / "kinds").mkdir()
     (tmp_path / "kinds/near.toml").write_text("[probe]")
     (state / "stolen").symlink_to(tmp_path / "nodegate.toml")
-    file, new = tmp_path / "b.tar.gz", tmp_path / "new"
+    file = tmp_path / "b.tar.gz"
+    new = tmp_path / "new"
     assert (
         command("backup", str(file), "--state", str(state), "-c", str(tmp_path / "nodegate.toml")).code == 0
     )
@@ -89,7 +90,8 @@ def test_a_file_that_the_gateway_deletes_during_a_backup_is_left_out(state, tmp_
 
 
 def test_databases_are_saved_as_of_one_instant(state, tmp_path, command):
-    stop, started = threading.Event(), threading.Event()
+    stop = threading.Event()
+    started = threading.Event()
 
     def write():
         with (
@@ -160,7 +162,8 @@ def test_an_unusable_backup_changes_nothing(file, state, command, damage, messag
 def test_existing_state_is_replaced_only_on_request_and_never_while_a_gateway_runs(file, state, command):
     (state / "token").write_text("newer")
     (state / "registry.db-wal").write_text("belongs to the old database")
-    before, restore = contents(state), ("restore", str(file), "--state", str(state))
+    before = contents(state)
+    restore = ("restore", str(file), "--state", str(state))
     with StateDir(state).locked():
         assert (command(*restore, "--replace").code, contents(state)) == (7, before)
     assert (command(*restore).code, contents(state)) == (7, before)

@@ -33,7 +33,8 @@ def test_a_command_without_sudo_points_to_the_service(
 def test_a_package_for_the_services_copy_is_added_to_its_original(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    packages, copy = tmp_path / "packages", tmp_path / "copy"
+    packages = tmp_path / "packages"
+    copy = tmp_path / "copy"
     packages.mkdir()
     monkeypatch.setattr("nodegate.tools.host.services.installer_command", lambda: "pipx inject nodegate")
     monkeypatch.setattr("nodegate.tools.host.services.own_program", lambda: Path("/home/a b/nodegate"))

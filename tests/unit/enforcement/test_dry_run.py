@@ -133,7 +133,8 @@ def test_unlisted_methods_share_one_name_when_they_are_let_through() -> None:
 def test_calls_about_the_past_go_where_it_is_kept_to_the_very_block(
     method: str, params: str, rule: str, lane: str
 ) -> None:
-    policy, past = load_policy("evm").policy, Retention(old=880, first=300)
+    policy = load_policy("evm").policy
+    past = Retention(old=880, first=300)
     found = []
     for number in (299, 300, 879, 880):
         body = f'{{"jsonrpc":"2.0","id":1,"method":"{method}","params":[{params % number}]}}'.encode()

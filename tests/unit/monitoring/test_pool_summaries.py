@@ -27,7 +27,8 @@ from nodegate.monitoring.telemetry.logs import MAX_FIRST_FAILURES, log_reconcili
 from support.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 START = Snapshot(at=T0, started_at=T0)
-OWN, DEAD = a_verdict("own"), a_verdict("dead", Status.DOWN, reasons=("gone",))
+OWN = a_verdict("own")
+DEAD = a_verdict("dead", Status.DOWN, reasons=("gone",))
 BACKUP = a_verdict("backup", standing=Standing.STANDBY)
 
 
@@ -49,7 +50,8 @@ def startup_log(healths: list[NodeHealth], caplog: pytest.LogCaptureFixture) -> 
         for server in servers
         for backend in ("pool_main", "pool_main:heavy")
     )
-    adding, done = replace(snapshot(healths, []), plan=Plan(changes=changes)), snapshot(healths, servers)
+    adding = replace(snapshot(healths, []), plan=Plan(changes=changes))
+    done = snapshot(healths, servers)
     with caplog.at_level(logging.INFO, "nodegate"):
         for before, after in ((START, adding), (adding, done), (done, done)):
             log_reconciliation(before, after)

@@ -224,7 +224,8 @@ def test_calls_to_providers_are_counted_with_what_is_left_and_what_they_cost():
 
 
 def test_two_daemons_in_one_process_do_not_share_metrics():
-    first, second = Telemetry(clock=SetClock(), version="1"), Telemetry(clock=SetClock(), version="1")
+    first = Telemetry(clock=SetClock(), version="1")
+    second = Telemetry(clock=SetClock(), version="1")
     first.task_restarts.labels("passes").inc()
     assert "nodegate_task_restarts_total{task=passes}" not in samples(second)
 

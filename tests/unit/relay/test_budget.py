@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from nodegate.relay.memory import budget as module
 from nodegate.relay.memory.budget import MAX_WAITERS_PER_CLIENT, MemoryBudget, OverBudget
 
-TOTAL, SHARE = 3200, 1280
+TOTAL = 3200
+SHARE = 1280
 
 
 @given(st.lists(st.tuples(st.integers(0, 19), st.integers(0, TOTAL))))

@@ -93,7 +93,8 @@ class Site:
         return {**response, "result": [{"data": "x" * self.padding, "topics": [first]}]}
 
     async def node(self, request: web.BaseRequest) -> web.StreamResponse:
-        fault, document = next(self.faults), await request.json()
+        fault = next(self.faults)
+        document = await request.json()
         is_batch = isinstance(document, list)
         good = [self.result(call) for call in (document if is_batch else [document]) if "id" in call]
         responses = {
@@ -170,7 +171,8 @@ class Relay:
 
     def ask(self, document: object, faults: list[str], padding: int, *, websocket: bool = False) -> Any:
         async def ask() -> Any:
-            self.site.faults, self.site.padding = itertools.cycle(faults), padding
+            self.site.faults = itertools.cycle(faults)
+            self.site.padding = padding
             async with asyncio.timeout(PATIENCE):
                 found = await (self.site.by_websocket if websocket else self.site.by_http)(document)
             await until(lambda: not self.site.server._budget.used, what="all memory is released")

@@ -41,7 +41,8 @@ async def test_it_ends_when_haproxys_directory_is_gone_already(tmp_path: Path) -
 async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_come_back(
     tmp_path: Path,
 ) -> None:
-    server, place = Server(Paths(directory=tmp_path)), str(tmp_path / "socket")
+    server = Server(Paths(directory=tmp_path))
+    place = str(tmp_path / "socket")
     client = {CLIENT_NETWORK: "ann", POOL: "main", ROUTE: "/evm", WORKER: "1", CLIENT: "192.0.2.1", ID: "x"}
     async with (
         await asyncio.get_running_loop().create_unix_server(server.http, place),
@@ -71,7 +72,8 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
 
 async def asked(directory: Path, call: dict[str, Any]) -> Any:
     """The code of the error with which the service answers a call that HAProxy hands to it."""
-    server, place = Server(Paths(directory=directory)), str(directory / "socket")
+    server = Server(Paths(directory=directory))
+    place = str(directory / "socket")
     headers = {CLIENT: "192.0.2.1", CLIENT_NETWORK: "somebody", POOL: "main", SUBSCRIPTION_LIMIT: "1"}
     try:
         async with (

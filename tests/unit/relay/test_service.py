@@ -122,7 +122,8 @@ class Client:
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     monkeypatch.setattr(follower, "POLL_INTERVAL", 0.02)
-    site, loop = Site(), asyncio.get_running_loop()
+    site = Site()
+    loop = asyncio.get_running_loop()
     paths = site.paths
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket))
     async with (

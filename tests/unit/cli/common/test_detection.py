@@ -13,7 +13,8 @@ from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import free_port
 
-TYPED, KEPT = "0123456789abcdef", "fedcba9876543210"
+TYPED = "0123456789abcdef"
+KEPT = "fedcba9876543210"
 
 
 async def test_headers_join_those_of_the_address_and_only_a_key_replaces_its_key(tmp_path: Path) -> None:

@@ -20,10 +20,16 @@ class World:
 
     def __init__(self, *names: str) -> None:
         self.rows = {name: self.row(name) for name in names}
-        self.pid, self.pid_after, self.late, self.over, self.calls, self.ok = 7, 7, 0, 0, 300, 0
+        self.pid = 7
+        self.pid_after = 7
+        self.late = 0
+        self.over = 0
+        self.calls = 300
+        self.ok = 0
         self.by_node = dict.fromkeys((*names, PROVIDER, "added", "auto"), 500)
         self.nodes = [SimpleNamespace(id=name, kind="iri") for name in names]
-        self.remote, self.control = self, "http://lab"
+        self.remote = self
+        self.control = "http://lab"
         self.url = "http://gateway"
 
     def row(self, name: str) -> Any:
@@ -39,7 +45,8 @@ class World:
         )
 
     async def fault(self, name: str, *_: object, **__: object) -> None:
-        self.rows[name].status, self.rows[name].serving = Status.DOWN, False
+        self.rows[name].status = Status.DOWN
+        self.rows[name].serving = False
 
     async def heal(self, name: str) -> None:
         self.rows[name] = self.row(name)

@@ -79,7 +79,8 @@ def test_an_option_of_ssh_is_no_host(arguments: tuple[str, ...], asked: list[Any
 
 
 def test_the_rules_are_listed_and_nothing_is_audited(asked: list[Any], command: Command):
-    listed, document = command("doctor", "--rules"), json.loads(command("doctor", "--rules", "--json").out)
+    listed = command("doctor", "--rules")
+    document = json.loads(command("doctor", "--rules", "--json").out)
     assert [line.split()[0] for line in listed.out.splitlines()] == ["RULE", *(rule.id for rule in RULES)]
     assert [each["id"] for each in document["rules"]] == [rule.id for rule in RULES]
     assert (listed.code, asked) == (0, [])

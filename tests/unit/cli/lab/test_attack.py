@@ -61,10 +61,8 @@ def test_connections_that_did_no_harm_were_borne() -> None:
     assert text_of(AttackCounters(sent=800, max_open=800)) == "tolerated, 800 concurrent connections"
 
 
-REFUSED, HARM = (
-    report(AttackCounters(sent=3, by_status={403: 3})),
-    report(AttackCounters(sent=3, cut=1), during=HARMED),
-)
+REFUSED = report(AttackCounters(sent=3, by_status={403: 3}))
+HARM = report(AttackCounters(sent=3, cut=1), during=HARMED)
 
 
 @pytest.mark.parametrize(

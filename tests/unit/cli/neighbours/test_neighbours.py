@@ -171,7 +171,8 @@ async def test_a_neighbour_that_iri_refuses_is_an_error_and_stays_out_of_the_fil
 
 
 async def test_an_unresolvable_neighbour_hides_no_other_and_leaves_only_the_file(neighbours, tmp_path):
-    gone, file = "tcp://gone.invalid:15600", tmp_path / "iri"
+    gone = "tcp://gone.invalid:15600"
+    file = tmp_path / "iri"
     file.write_text("IRI_NEIGHBORS=\n")
     async with lab() as running:
         (node,) = await running.start(1)

@@ -27,7 +27,8 @@ def track(
     return Track(neighbour=neighbour, samples=samples, state=state, quiet=Seconds(quiet))
 
 
-LIVE, DEAD = track("a"), track("b", State.DEAD, 3600.0)
+LIVE = track("a")
+DEAD = track("b", State.DEAD, 3600.0)
 
 
 def seen(*turned: Track, removed: tuple[str, ...] = (), trouble: str = "") -> PollResult:

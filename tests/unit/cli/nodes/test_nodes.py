@@ -567,7 +567,8 @@ def test_an_exported_file_is_replaced_whole_and_keeps_its_mode(
     daemon: DaemonDouble, command: Command, tmp_path: Path
 ):
     daemon.add(an_iri("a"))
-    file, link = tmp_path / "real.txt", tmp_path / "nodes.txt"
+    file = tmp_path / "real.txt"
+    link = tmp_path / "nodes.txt"
     file.write_text("a much longer text than the one that is to come\n" * 9)
     file.chmod(0o600)
     link.symlink_to(file)

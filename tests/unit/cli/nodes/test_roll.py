@@ -78,7 +78,8 @@ def test_a_command_that_fails_stops_the_roll_and_its_node_stays_drained(
 def test_ctrl_c_during_the_command_leaves_a_state_that_is_said(
     daemon: DaemonDouble, command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    waited_for, wait = tmp_path / "waited-for", subprocess.Popen.wait
+    waited_for = tmp_path / "waited-for"
+    wait = subprocess.Popen.wait
 
     def tell_and_wait(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
         waited_for.touch()
@@ -122,7 +123,8 @@ def test_the_roll_stops_when_the_node_does_not_come_back_or_another_one_goes_dow
     left_drained: list[str],
     words: str,
 ) -> None:
-    running, leaps = tmp_path / "running", count(step=0)
+    running = tmp_path / "running"
+    leaps = count(step=0)
 
     def fall() -> None:
         nonlocal leaps

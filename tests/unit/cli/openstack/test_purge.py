@@ -84,7 +84,8 @@ def test_things_go_only_when_the_projects_name_is_typed(
 def test_what_stays_is_named_with_its_reason_and_makes_the_exit_code_1(
     cloud: Cloud, purge: Callable[..., Any]
 ):
-    cloud.networks, cloud.stays = (network("free"), network("busy")), {"busy"}
+    cloud.networks = (network("free"), network("busy"))
+    cloud.stays = {"busy"}
     done = purge("--yes")
     assert done.code == 1
     assert done.out.splitlines()[-2:] == [

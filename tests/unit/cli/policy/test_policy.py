@@ -285,7 +285,8 @@ def test_every_command_of_the_page_exists_with_its_options(text: str):
     found: Any = load(words[0])
     rest = words[1:]
     while rest and rest[0] in getattr(found, "commands", {}):
-        found, rest = found.commands[rest[0]], rest[1:]
+        found = found.commands[rest[0]]
+        rest = rest[1:]
     assert not getattr(found, "no_args_is_help", False) or rest, "a group alone shows its help"
     known = {option for parameter in found.params for option in parameter.opts}
     assert {word for word in rest if word.startswith("--")} <= known

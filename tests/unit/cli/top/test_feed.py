@@ -46,7 +46,8 @@ def test_rates_are_per_second_and_survive_a_restart_of_the_counters() -> None:
 
 
 def test_looks_have_rates_from_the_second_on_and_say_what_is_missing() -> None:
-    daemon, clock = DaemonDouble(), iter((10.0, 12.0))
+    daemon = DaemonDouble()
+    clock = iter((10.0, 12.0))
     daemon.add(an_iri("iri-1"), a_verdict("iri-1"), a_server("iri-1"))
     daemon.traffic["iri-1"] = ServerTraffic(**{**_no_traffic(), "requests": 100})
     daemon.refresh()

@@ -161,7 +161,8 @@ _place = st.builds(
 )
 def test_the_order_of_the_table_is_the_order_of_the_trials(places: list[str], host: str, path: str) -> None:
     """Whatever was registered in which order, the first route in order that matches is taken."""
-    routes, rules = table(*places), MatchOptions(exact_port=True)
+    routes = table(*places)
+    rules = MatchOptions(exact_port=True)
     assert lookup(routes, host, path, rules) == lookup(list(reversed(routes)), host, path, rules)
     ordered = in_order(routes, rules)
     found = lookup(routes, host, path, rules)

@@ -73,7 +73,8 @@ def test_authorities_may_be_as_old_as_they_are(tmp_path: Path) -> None:
     made = certificates(tmp_path)  # has none
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(made.certificate, made.key)
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     ends = (
         client_context(made.ca).wrap_bio(to_client, to_server, server_hostname="localhost"),
         server.wrap_bio(to_server, to_client, server_side=True),

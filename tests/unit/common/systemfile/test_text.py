@@ -146,7 +146,8 @@ def test_an_edited_file_stays_its_owners(tmp_path: Path) -> None:
 def test_a_file_that_cannot_be_replaced_is_as_before_but_for_a_mounted_one_which_is_written_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, error: type[NodegateError] | None
 ) -> None:
-    path, rename = tmp_path / "x", os.replace
+    path = tmp_path / "x"
+    rename = os.replace
 
     def refused(source: str, target: Path) -> None:
         if target == path:

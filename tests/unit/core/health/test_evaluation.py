@@ -174,7 +174,8 @@ def test_two_slow_answers_and_one_lost_packet_do_not_take_a_node_out(fleet: Buil
 
 def test_the_wrong_chain_is_down_at_once_and_needs_rise_to_come_back(fleet: Build) -> None:
     pool = fleet(1, rise=2, fall=3, chain="main")
-    right, wrong = Reading(height=1, chain="main"), Reading(height=1, chain="other")
+    right = Reading(height=1, chain="main")
+    wrong = Reading(height=1, chain="other")
     pool.see(1.0, a=right)
     pool.see(2.0, a=wrong)
     assert (pool["a"].status, pool["a"].rules) == (Status.DOWN, ("chain",))
@@ -337,13 +338,17 @@ def model_status(outcomes: list[str], rise: int, fall: int) -> Status:
             continue
         run = seen[start:]
         if seen[-fall:] == ["down"] * fall and status is not Status.DOWN:
-            status, start = Status.DOWN, len(seen)
+            status = Status.DOWN
+            start = len(seen)
         elif status is Status.UP and len(run) >= fall and all(o != "up" for o in run[-fall:]):
-            status, start = Status.DEGRADED, len(seen)
+            status = Status.DEGRADED
+            start = len(seen)
         elif status is Status.DEGRADED and len(run) >= rise and all(o == "up" for o in run[-rise:]):
-            status, start = Status.UP, len(seen)
+            status = Status.UP
+            start = len(seen)
         elif status is Status.DOWN and len(run) >= rise and all(o != "down" for o in run[-rise:]):
-            status, start = {"up": Status.UP, "slow": Status.DEGRADED}[outcome], len(seen)
+            status = {"up": Status.UP, "slow": Status.DEGRADED}[outcome]
+            start = len(seen)
     return status
 
 

@@ -495,7 +495,9 @@ def test_the_heights_of_a_former_chain_are_forgotten(fleet: Build) -> None:
 def test_only_one_chain_is_ever_healthy_in_a_pool(
     fleet: Build, refused: Failure, size: int, passes: list[dict[str, str | None]]
 ) -> None:
-    pool, reported, served = fleet(size), {}, set()
+    pool = fleet(size)
+    reported = {}
+    served = set()
     for at, probes in enumerate(passes):
         chains = {name: chain for name, chain in probes.items() if name in pool.nodes}
         pool.see(20.0 * at, **{name: reading(chain) if chain else refused for name, chain in chains.items()})

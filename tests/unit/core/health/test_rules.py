@@ -194,7 +194,8 @@ def test_a_minimum_that_is_no_version_is_said_and_not_passed() -> None:
     ],
 )  # fmt: skip
 def test_versions_are_compared_as_versions(older: str, newer: str) -> None:
-    first, second = parse_version(older), parse_version(newer)
+    first = parse_version(older)
+    second = parse_version(newer)
     assert first is not None
     assert second is not None
     assert first < second

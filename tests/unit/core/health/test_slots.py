@@ -9,15 +9,19 @@ from nodegate.core.health import evaluate_health
 from nodegate.nodes.kinds.beacon import FINALITY, PEERS, SYNCING, Beacon
 from support.planning import facts_of
 
-HEAD, EPOCH = 6400, 198
-UP, DEGRADED, DOWN = Status.UP, Status.DEGRADED, Status.DOWN
+HEAD = 6400
+EPOCH = 198
+UP = Status.UP
+DEGRADED = Status.DEGRADED
+DOWN = Status.DOWN
 
 
 def statuses(*states: tuple[int, int, int], syncing: str = "") -> list[Status]:
     """The first health of beacon nodes with these head slots, distances from the clock, and finalized epochs.
     `syncing` names a node that sets that flag."""
     nodes = [Node(id=f"n{index}", url=f"http://n{index}", kind="beacon") for index in range(len(states))]
-    now, observations = facts_of().now, {}
+    now = facts_of().now
+    observations = {}
     for node, (head, distance, epoch) in zip(nodes, states, strict=True):
         documents = {
             SYNCING: {

@@ -8,7 +8,9 @@ from typing import Any
 from nodegate.common.model import Instant, ServerState
 from nodegate.core.planner.tiers import update_overflow
 
-PLACES, WAIT, RECOVERY = 10, 5, 30
+PLACES = 10
+WAIT = 5
+RECOVERY = 30
 
 
 def pool(gateway: Callable[..., Any]) -> Any:
@@ -36,7 +38,8 @@ def test_the_next_tier_serves_while_all_better_nodes_are_full_and_no_longer(
     gateway: Callable[..., Any],
 ) -> None:
     made = pool(gateway)
-    own, all_of_them = {"n1", "n2"}, {"n1", "n2", "paid"}
+    own = {"n1", "n2"}
+    all_of_them = {"n1", "n2", "paid"}
     assert passes(made, 60, n1=1, n2=1) == own
     assert passes(made, 60, n1=PLACES, n2=PLACES - 1) == own, "there is a place"
     assert passes(made, WAIT, n1=PLACES, n2=PLACES) == own
@@ -59,7 +62,8 @@ def test_the_next_tier_serves_too_while_providers_refuse_what_no_better_node_can
     made = gateway(2, pools={"main": {"tier_recovery": RECOVERY}})
     made.node("paid", tier=2)
     made.settle()
-    own, all_of_them = {"n1", "n2"}, {"n1", "n2", "paid"}
+    own = {"n1", "n2"}
+    all_of_them = {"n1", "n2", "paid"}
     assert passes(made, 9, frozenset({"n1"})) == own, "the other one takes it"
     assert passes(made, 3, frozenset(own)) == all_of_them
     assert passes(made, RECOVERY, frozenset({"n1"})) == all_of_them

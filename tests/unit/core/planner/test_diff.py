@@ -129,7 +129,8 @@ def test_requests_as_clients_send_them_are_told_too(server: Build) -> None:
 
 
 def test_tls_of_a_serving_server_is_swapped_by_a_reload_that_says_why(server: Build) -> None:
-    running, wanted = routing(server()), routing(server(tls=True, sni="node.example"))
+    running = routing(server())
+    wanted = routing(server(tls=True, sni="node.example"))
     changes = diff(running, wanted)
     assert [str(change.kind) for change in changes] == ["reload", "delete", "add"]
     assert changes[0].why == "n1 in pool main: TLS enabled, which requires a new server"

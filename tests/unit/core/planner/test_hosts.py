@@ -85,7 +85,8 @@ def test_names_are_always_unique_and_right_and_change_for_nobody_else(
         nodes.pop(moved, None)
         if url is not None:
             nodes[moved] = Node(id=moved, url=url, kind="evm")
-        hosts, before = Hosts({"main"}, running), running
+        hosts = Hosts({"main"}, running)
+        before = running
         running = {}
         for node in nodes.values():
             key = ("pool_main", node.id)

@@ -100,7 +100,8 @@ def test_a_nodes_websocket_port_applies_to_the_upgrade_lane_alone(
     option: int | str, port: int | None
 ) -> None:
     nodes = [Node(id="a", url="http://192.0.2.1:8545", kind="evm", options={"websocket_port": option})]
-    lanes, main = lanes_with(read=None, heavy=3, upgrade=None), server("a")
+    lanes = lanes_with(read=None, heavy=3, upgrade=None)
+    main = server("a")
     after = applied(routing(main), mirrored(routing(main), lanes=lanes, nodes=nodes).changes)
     assert {backend: (each.address, each.port) for (backend, _), each in after.servers.items()} == {
         "pool_main": (main.address, main.port),

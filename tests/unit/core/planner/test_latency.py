@@ -35,7 +35,8 @@ class Pool:
         self.providers: dict[str, Provider] = {}
         self.votes: Mapping[str, ClientVotes] = {}
         self.slow: dict[str, str] = {}
-        self._server, self._now = server, NOW
+        self._server = server
+        self._now = NOW
         self._states: Mapping[str, Slowness] = {}
 
     def run(self, seconds: float) -> set[str]:
@@ -143,7 +144,8 @@ def test_clients_move_only_while_the_peers_have_capacity(pool: Pool) -> None:
 
 
 def test_clients_do_not_move_to_a_peer_that_lacks_their_nodes_block(pool: Pool) -> None:
-    pool.latency["c"], pool.height["b"] = 0.15, 99
+    pool.latency["c"] = 0.15
+    pool.height["b"] = 99
     assert not pool.run(20)
     pool.height["b"] = 100
     assert pool.run(1) == {"c"}

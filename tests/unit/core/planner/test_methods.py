@@ -50,14 +50,16 @@ def test_a_lane_has_the_nodes_that_serve_any_of_its_methods(
 
 
 def test_feature_only_takes_no_node_on_trust() -> None:
-    preferred, only = replace(LANE, feature="private"), replace(LANE, feature="private", feature_only=True)
+    preferred = replace(LANE, feature="private")
+    only = replace(LANE, feature="private", feature_only=True)
     nodes = node("unknown"), node("relay", features="fast, private")
     assert (members(preferred, *nodes), members(only, *nodes)) == ({"unknown", "relay"}, {"relay"})
     assert members(only, nodes[0]) == set()
 
 
 def test_old_traces_go_to_the_least_pruned_of_the_nodes_that_trace() -> None:
-    lane, nodes = replace(LANE, feature="trace", history=OLD_STATE), [node(name) for name in "abc"]
+    lane = replace(LANE, feature="trace", history=OLD_STATE)
+    nodes = [node(name) for name in "abc"]
     archive, short, long = (
         Reading(features=("archive",), pruned=0),
         *(Reading(features=("trace",), pruned=pruned) for pruned in (9000, 1000)),
@@ -67,7 +69,8 @@ def test_old_traces_go_to_the_least_pruned_of_the_nodes_that_trace() -> None:
 
 
 def test_a_longer_index_decides_only_among_the_nodes_with_most_receipts() -> None:
-    lane, nodes = replace(LANE, feature=OLD_RECEIPTS), [node(name) for name in "abc"]
+    lane = replace(LANE, feature=OLD_RECEIPTS)
+    nodes = [node(name) for name in "abc"]
     readings = {
         "a": Reading(first_indexed=9000),
         "b": Reading(first_indexed=5000),

@@ -31,7 +31,8 @@ from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIP
 from nodegate.core.planner.features import heights_of_pools, nodes_with_history
 from support.planning import facts_of
 
-LANE, HEAD = "pool_main:archive", 10_000
+LANE = "pool_main:archive"
+HEAD = 10_000
 LOST = Failure(kind=FailureKind.TIMEOUT, text="no answer")
 
 

@@ -202,7 +202,8 @@ def test_the_nodes_of_a_renamed_pool_serve_on_before_they_are_probed(
     gate = gateway(3)
     gate.set_running("n2", state=ServerState.MAINT)
     urls = {name: node.url for name, node in gate.nodes.items()}
-    gate.nodes, gate.verdicts = {}, {}
+    gate.nodes = {}
+    gate.verdicts = {}
     gate.node("n1", status, pool="new", url=urls["n1"])
     gate.node("n2", status, pool="new", url=urls["n2"])
     gate.node("n3", status, pool="new", url="http://192.0.2.99:14265")  # it proves nothing of another address

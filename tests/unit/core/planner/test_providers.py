@@ -136,7 +136,8 @@ def test_headers_have_the_key_and_basic_authentication_its_own_form() -> None:
 
 
 def test_a_node_is_in_the_map_before_its_server_and_until_that_is_gone() -> None:
-    node, shape = a_node(), a_shape(traffic={"main": EVM})
+    node = a_node()
+    shape = a_shape(traffic={"main": EVM})
     add = Plan(changes=(Change(kind=ChangeKind.ADD, why="", server=a_server(node)),))
     plan = with_upstreams(add, facts_of([node]), shape)
     assert [change.kind for change in plan.changes] == [ChangeKind.SET_MAP, ChangeKind.ADD]

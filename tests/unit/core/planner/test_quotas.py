@@ -43,7 +43,8 @@ def paid(**terms: int) -> Node:
 
 
 def test_clients_may_use_a_quota_except_for_a_reserve_per_gateway() -> None:
-    node, used = paid(requests_per_day=1000), {"paid": Usage().plus(300, NOON)}
+    node = paid(requests_per_day=1000)
+    used = {"paid": Usage().plus(300, NOON)}
     assert granted([node], used, SharedUsage(), {"paid": 37}, {}, NOON).limits == {"paid": 37 + 700 - 40}
     two = granted([node], used, SharedUsage(own=used, gateways=2), {"paid": 37}, {}, NOON)
     assert two.limits == {"paid": round_limit(37 + 350 - 40, 37)} != {"paid": 37 + 350 - 40}
@@ -60,7 +61,8 @@ def test_the_daemons_own_calls_between_two_reconciliations_stay_within_the_quota
     quota: int, steps: list[tuple[int, int]]
 ) -> None:
     """In each step clients take as much as HAProxy allows, while the daemon checks the node unless it is paused."""
-    node, usage = paid(requests_per_day=quota), Usage().at(NOON)
+    node = paid(requests_per_day=quota)
+    usage = Usage().at(NOON)
     for demand, checks in steps:
         found = granted([node], {"paid": usage}, SharedUsage(), {}, {}, NOON)
         usage = usage.plus(min(demand, found.limits["paid"]) + (0 if found.cooldowns else checks), NOON)
@@ -74,13 +76,15 @@ def test_a_providers_terms_say_what_it_takes_at_once() -> None:
 
 
 def test_a_method_that_only_one_gateway_has_used_adds_up() -> None:
-    own, other = {"paid/eth_call": Usage().plus(3, NOON)}, {"paid/eth_getLogs": Usage().plus(2, NOON)}
+    own = {"paid/eth_call": Usage().plus(3, NOON)}
+    other = {"paid/eth_getLogs": Usage().plus(2, NOON)}
     usage = granted([paid()], own, SharedUsage(others=(other,), gateways=2), {}, {}, NOON).usage
     assert (usage["paid/eth_call"].today, usage["paid/eth_getLogs"].today) == (3, 2)
 
 
 def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
-    node, spent = paid(requests_per_day=1000), {"paid": Usage().plus(1000 - MAX_RESERVED_CALLS, NOON)}
+    node = paid(requests_per_day=1000)
+    spent = {"paid": Usage().plus(1000 - MAX_RESERVED_CALLS, NOON)}
     found = granted([node], spent, SharedUsage(), {"paid": 400}, {}, NOON)
     assert found.limits == {"paid": 400}
     verdict = NodeHealth(node_id="paid", status=Status.UP, since=NOON)
@@ -105,7 +109,8 @@ def test_a_node_of_ones_own_is_counted_only_while_it_refuses_requests() -> None:
 
 def test_a_provider_rests_at_once_where_another_tier_is_on_standby() -> None:
     """HAProxy tries no backup while it has a usual server."""
-    soon, better = {"paid": Instant(NOON + 1)}, paid()
+    soon = {"paid": Instant(NOON + 1)}
+    better = paid()
     for other, rests in (
         ({"tier": 2}, True),
         ({"tier": 1}, False),
@@ -136,7 +141,8 @@ def test_gateways_together_never_take_more_than_the_quota(
     quota: int, demand: list[tuple[int, int, bool]]
 ) -> None:
     """Each takes as many calls as it is asked for and may; now and then all tell each other what they have taken."""
-    node, own = paid(requests_per_day=quota), [{"paid": Usage().at(NOON)} for _ in range(3)]
+    node = paid(requests_per_day=quota)
+    own = [{"paid": Usage().at(NOON)} for _ in range(3)]
     told = list(own)
     for gateway, calls, exchange in demand:
         shared = SharedUsage(

@@ -427,7 +427,8 @@ def test_every_interrupted_prefix_leads_to_a_state_that_rests(
     gateway: Build, server: Build, situation: dict[str, Any]
 ) -> None:
     gate = built(gateway, server, situation)
-    start, plan = gate.running, gate.plan()
+    start = gate.running
+    plan = gate.plan()
     for length in range(len(plan.changes) + 1):
         gate.running = applied(start, plan.changes[:length])
         gate.settle()

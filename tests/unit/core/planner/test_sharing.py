@@ -56,7 +56,8 @@ def test_a_node_of_another_pool_that_has_a_targets_name_is_another_one() -> None
 def test_a_pool_of_two_services_is_called_by_both_if_that_is_no_name_too_long(
     length: int, is_whole: bool
 ) -> None:
-    first, second = "a" * 40, "b" * length
+    first = "a" * 40
+    second = "b" * length
     found = plan({f"{first}-1": ["urlprefix-/ weight=0.2"], f"{second}-1": ["urlprefix-/"]})
     (name,) = set(pools(found)) - {first, second}
     assert (name == f"{first}.{second}") is is_whole

@@ -244,7 +244,8 @@ def test_whoever_fails_and_returns_the_pool_serves_and_hands_back_only_to_proven
                 made.judged(name, status)
                 well_since[name] = made.now
         made.settle()
-        before, served = served, gets_requests(made)
+        before = served
+        served = gets_requests(made)
         well = {name for name in made.nodes if made.verdicts[name].status in HEALTHY}
         own = {name for name in well if made.nodes[name].tier == 1}
         proven = {name for name in own if made.now - well_since[name] >= RECOVERY}

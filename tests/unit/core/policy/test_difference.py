@@ -154,7 +154,8 @@ def test_a_method_that_is_no_longer_named_is_open_where_the_rest_is_allowed():
     )
 )
 def test_the_way_back_has_as_many_differences_and_the_opposite_effects(changes: list[str]):
-    there, base = policy("\n".join(changes)), policy("")
+    there = policy("\n".join(changes))
+    base = policy("")
     opposite = {"opens": "closes", "closes": "opens", "loosens": "tightens", "tightens": "loosens"}
     forth = [(each.place, each.effect.value) for each in differences(base, there)]
     back = [(each.place, each.effect.value) for each in differences(there, base)]

@@ -28,7 +28,9 @@ def call(at: float, name: str = "getTips", client: str = "192.0.2.1", **fields: 
 @settings(max_examples=150)
 @given(steps=st.lists(st.tuples(st.floats(0, 15), st.integers(0, 100)), max_size=30))
 def test_a_window_lies_between_what_came_in_one_period_and_in_two(steps: list[tuple[float, int]]):
-    window, now, events = Window(10.0), 1000.0, []
+    window = Window(10.0)
+    now = 1000.0
+    events = []
     for pause, amount in steps:
         now += pause
         window.add(now, amount)

@@ -222,7 +222,8 @@ def test_a_record_that_was_asked_to_go_and_went_leaves_the_stop_owed() -> None:
 
 
 def test_a_phase_has_the_time_at_which_it_began() -> None:
-    leaving, known = member(OWN, intent=Intent.REMOVE), ledger(own(OWN))
+    leaving = member(OWN, intent=Intent.REMOVE)
+    known = ledger(own(OWN))
     for now, members, since in ((5, [leaving], 5), (9, [leaving], 5), (12, [], 12), (20, [], 12)):
         known = settled(known, *members, now=NOW + now)
         assert known.own[OWN].at == NOW + since

@@ -41,7 +41,9 @@ def test_a_call_in_a_websocket_names_it_and_sums_up_the_others():
 
 
 def test_of_a_batch_the_first_that_was_refused_is_explained_else_what_failed_else_the_newest():
-    served, failed, refused_one = line(1), line(2, verdict="failed"), parse_line(refused(3))
+    served = line(1)
+    failed = line(2, verdict="failed")
+    refused_one = parse_line(refused(3))
     later = parse_line(refused(4))
     assert main_line((later, refused_one, failed, served)) == (refused_one, (served, failed, later))
     assert main_line((served, failed)) == (failed, (served,))

@@ -30,7 +30,8 @@ def test_two_gateways_of_one_host_have_different_names() -> None:
     assert default_name("host.example.org", Path("/a")).startswith("host-")
 
 
-LOCAL, REMOTE = "http://127.0.0.1:8500", "http://192.0.2.9:8500"
+LOCAL = "http://127.0.0.1:8500"
+REMOTE = "http://192.0.2.9:8500"
 
 
 def registered(

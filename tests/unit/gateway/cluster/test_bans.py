@@ -54,7 +54,8 @@ def shared(firewall: MemoryFirewall, keys: Any, clock: SetClock, file: Path | No
 async def follow(records: dict[str, bytes], *own: Ban) -> tuple[MemoryFirewall, Keys]:
     clock = SetClock()
     clock.forward(NOW - clock.now())
-    firewall, keys = MemoryFirewall(clock), Keys(records, 3)
+    firewall = MemoryFirewall(clock)
+    keys = Keys(records, 3)
     firewall.counts = Tables(bans=own)
     job = asyncio.create_task(shared(firewall, keys, clock).follow())
     await keys.done.wait()
@@ -90,7 +91,8 @@ async def test_a_missed_change_of_a_ban_is_applied_but_spares_a_newer_automatic_
 
 async def test_a_lifted_ban_that_a_peer_brings_back_is_lifted_again(tmp_path: Path) -> None:
     clock = SetClock()
-    firewall, keys = MemoryFirewall(clock), ReplicatedKeys(tmp_path / "keys", clock)
+    firewall = MemoryFirewall(clock)
+    keys = ReplicatedKeys(tmp_path / "keys", clock)
     bans = shared(firewall, keys, clock)
     ban = await bans.ban(CLIENT, 86_400)
     assert await bans.unban(CLIENT)
@@ -105,8 +107,10 @@ async def test_a_lifted_ban_that_a_peer_brings_back_is_lifted_again(tmp_path: Pa
 async def test_an_unwritten_ban_survives_a_restart_and_yields_to_a_later_unban(
     tmp_path: Path, is_overtaken: bool
 ) -> None:
-    clock, file = SetClock(), tmp_path / "pending"
-    firewall, keys = MemoryFirewall(clock), ReplicatedKeys(tmp_path / "keys", clock)
+    clock = SetClock()
+    file = tmp_path / "pending"
+    firewall = MemoryFirewall(clock)
+    keys = ReplicatedKeys(tmp_path / "keys", clock)
     cut_off = shared(firewall, ReplicatedKeys(tmp_path, clock), clock, file)  # a directory cannot be opened
     await cut_off.ban(CLIENT, 900)
     assert cut_off.warning

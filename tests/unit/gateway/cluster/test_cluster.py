@@ -40,8 +40,11 @@ class Gateway:
     """One gateway and what its cluster asks of the rest of it. All nodes are up there but those that are `down`."""
 
     def __init__(self, name: str, folder: Path, places: Sequence[str], place: str, *down: str) -> None:
-        self.clock, self.keys = SetClock(), ReplicatedKeys(folder / f"{name}.db", SetClock())
-        self.policies, self.seen, self.to_probe = MemoryPolicies("iri"), list[Observation](), list[str]()
+        self.clock = SetClock()
+        self.keys = ReplicatedKeys(folder / f"{name}.db", SetClock())
+        self.policies = MemoryPolicies("iri")
+        self.seen = list[Observation]()
+        self.to_probe = list[str]()
         (folder / "secret").write_text("s")
         (folder / name).mkdir()
         cluster = {"name": name, "exchange": place, "peers": "*:7", "secret_file": str(folder / "secret")}
@@ -58,7 +61,8 @@ class Gateway:
         )
         settings = Settings.model_validate({"cluster": cluster, "registry": registry})
         daemon = DaemonDouble(settings, self.clock, policies=self.policies, directory=folder / name)
-        self.firewall, context = daemon.firewall, daemon.context()
+        self.firewall = daemon.firewall
+        context = daemon.context()
         context.snapshot = lambda: self.snapshot
         self.cluster = Cluster(
             context=context,

@@ -42,7 +42,8 @@ class Api:
 
 @pytest.fixture
 async def api(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Api]:
-    api, app = Api(), web.Application()
+    api = Api()
+    app = web.Application()
     app.router.add_route("*", PATH, api.answer)
     app.router.add_route("*", f"{PATH}/nodegate", api.answer)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
@@ -63,7 +64,8 @@ async def api(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[
 
 
 async def test_one_holds_the_lease_until_it_is_gone_for_its_time(api: Api) -> None:
-    one, two = Lease("gw/nodegate", "one"), Lease("gw/nodegate", "two")
+    one = Lease("gw/nodegate", "one")
+    two = Lease("gw/nodegate", "two")
     async with running(two.follow()):
         async with running(one.follow()):
             await until(lambda: one.holder and one.holder == two.holder, what="both know who holds it")

@@ -53,7 +53,8 @@ async def test_each_gateway_knows_what_the_others_have_used_and_what_they_know_o
         await until(lambda: shared_usage(a, 2).others == (used["b"],), what="a knows of b")
         shared = shared_usage(a, 2)
         assert (shared.own, shared.gateways) == (used["a"], 2)
-        keys.lost, before = True, used["a"]
+        keys.lost = True
+        before = used["a"]
         used["a"] = {"paid": Usage(day=19_000, today=9, this_month=56)}
         await until(lambda: a.fault is not None, what="Consul is missed")
         assert shared_usage(a, 2).own == before, "the others know no more"

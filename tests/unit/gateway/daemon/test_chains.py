@@ -18,7 +18,8 @@ class Run:
     """One run of a gateway on `file`, with `setting` as the chain of its pools."""
 
     def __init__(self, file: Path, setting: str | None = None) -> None:
-        self.memory, self.setting = ChainMemory(file), setting
+        self.memory = ChainMemory(file)
+        self.setting = setting
         self.memory.load()
 
     def hears(self, *others: Run) -> None:
@@ -116,7 +117,8 @@ async def test_only_so_many_former_pools_are_remembered(file: Path, monkeypatch:
 
 
 async def test_a_new_gateway_waits_for_the_others_and_takes_their_chain(tmp_path: Path) -> None:
-    old, new = Run(tmp_path / "old"), Run(tmp_path / "new")
+    old = Run(tmp_path / "old")
+    new = Run(tmp_path / "new")
     await old.serves("x")
     new.memory.peers = lambda: None
     assert await new.serves("yyx") == ""
@@ -125,7 +127,8 @@ async def test_a_new_gateway_waits_for_the_others_and_takes_their_chain(tmp_path
 
 
 async def test_gateways_agree_on_the_earliest_election_and_then_on_the_latest_setting(tmp_path: Path) -> None:
-    first, second = Run(tmp_path / "1"), Run(tmp_path / "2")
+    first = Run(tmp_path / "1")
+    second = Run(tmp_path / "2")
     await first.serves("y", at=10)
     await second.serves("x", at=20)
     first.hears(second)
@@ -139,7 +142,8 @@ async def test_gateways_agree_on_the_earliest_election_and_then_on_the_latest_se
 
 
 async def test_gateways_with_different_settings_keep_them_and_report_it(tmp_path: Path) -> None:
-    first, second = Run(tmp_path / "1", "x"), Run(tmp_path / "2", "y")
+    first = Run(tmp_path / "1", "x")
+    second = Run(tmp_path / "2", "y")
     first.hears(second)
     second.hears(first)
     for at in range(3):

@@ -44,7 +44,8 @@ def test_it_is_the_wall_time_and_goes_on_with_it(machine: Machine) -> None:
 def test_a_step_of_the_system_clock_is_followed_without_a_step(machine: Machine, step: float) -> None:
     steady = SteadyClock()
     machine.wall += step
-    last, passed = steady.now(), 0
+    last = steady.now()
+    passed = 0
     assert last == pytest.approx(1.7e9)
     while abs(last - machine.wall) > 0.001:
         machine.goes_on(1.0)

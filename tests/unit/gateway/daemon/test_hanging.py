@@ -97,7 +97,8 @@ async def test_a_node_is_suspected_for_as_long_as_its_probe_has_no_response(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(hanging, "POLL_INTERVAL", 0.01)
-    responds, snapshot = asyncio.Event(), snapshot_of(*map(a_node, "abc"))
+    responds = asyncio.Event()
+    snapshot = snapshot_of(*map(a_node, "abc"))
     changes: list[Set[str]] = []
 
     async def suspected(nodes: Set[str]) -> None:
@@ -152,7 +153,8 @@ async def test_providers_who_count_each_call_are_asked_where_there_is_nobody_els
 async def test_a_look_at_many_silent_nodes_compares_each_of_the_others_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    compared, asked = Counter[str](), set[str]()
+    compared = Counter[str]()
+    asked = set[str]()
 
     def counted(before: Mapping[str, NodeActivity], now: Mapping[str, NodeActivity], node_id: str) -> int:
         compared[node_id] += 1

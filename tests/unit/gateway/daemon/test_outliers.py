@@ -87,7 +87,8 @@ class Pool:
         up = {node.id: NodeHealth(node_id=node.id, status=Status.UP, since=NOW) for node in self.nodes}
         facts = facts_of(self.nodes, self.routing, now=self.time, judgement=FleetHealth(verdicts=up))
         facts = with_ejections(facts, self.outliers.ejections)
-        self.judgement, self.inventory = facts.judgement, facts.inventory
+        self.judgement = facts.judgement
+        self.inventory = facts.inventory
         self.routing = applied(self.routing, plan_changes(facts, a_shape()).changes)
 
     def _snapshot(self) -> Snapshot:
@@ -134,7 +135,8 @@ async def test_a_broken_node_stays_out_until_it_works_and_then_returns_gradually
 
 @pytest.mark.parametrize("outcome", [each for each in CallOutcome if each is not CallOutcome.OK])
 async def test_clients_that_provoke_errors_for_half_an_hour_get_no_node_ejected(outcome: CallOutcome) -> None:
-    pool, calls = Pool(), failing("n0", outcome)
+    pool = Pool()
+    calls = failing("n0", outcome)
     for _ in range(1800):
         await pool.run(1, calls, replace(calls, confirmed=True))
         assert not pool.down
@@ -162,7 +164,8 @@ async def test_ejection_needs_a_node_that_works_and_keeps_within_the_safety_limi
 
 
 async def test_a_flapping_node_stays_out_longer_each_time() -> None:
-    pool, ejected_at = Pool(), set[float]()
+    pool = Pool()
+    ejected_at = set[float]()
     pool.broken["n2"] = lambda: "n2" in pool.weights  # it fails only under load
     for _ in range(1000):
         await pool.run(1, failing("n2"))

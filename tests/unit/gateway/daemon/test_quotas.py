@@ -85,7 +85,8 @@ async def look(quotas: Quotas, pid: int, after: float = 0.0, node: Node = NODE) 
 
 
 async def test_the_count_outlives_both_programs(tmp_path: Path) -> None:
-    haproxy, file = Haproxy(), tmp_path / "usage.json"
+    haproxy = Haproxy()
+    file = tmp_path / "usage.json"
     haproxy.calls = {"paid|7": 30}
     assert (await look(Quotas(file, haproxy), 7)).limits == {"paid": 100}
     await until(file.exists)
@@ -148,7 +149,8 @@ async def test_a_damaged_file_costs_the_count_alone(tmp_path: Path, caplog: pyte
 async def test_a_disk_that_hangs_delays_no_pass_and_gets_the_count_now_and_then(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    works, written = threading.Event(), list[int]()
+    works = threading.Event()
+    written = list[int]()
 
     def write(file: Path, text: str) -> None:
         assert works.wait(PATIENCE)

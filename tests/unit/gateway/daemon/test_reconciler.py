@@ -137,7 +137,8 @@ class Bed:
     """Passes by hand: nodes are declared, observations are heard, nothing runs by itself."""
 
     def __init__(self) -> None:
-        self.clock, self.data = SteadyClock(), Data()
+        self.clock = SteadyClock()
+        self.data = Data()
         self.registry = MemoryRegistry(self.clock)
         context = DaemonDouble(clock=self.clock).context()
         context.registry = self.registry
@@ -195,7 +196,8 @@ async def test_a_node_that_moved_is_judged_anew_and_its_server_stays_until_the_n
 async def test_a_dead_node_asks_for_a_pass_until_it_is_down_and_again_when_it_answers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bed, woken = Bed(), []
+    bed = Bed()
+    woken = []
     await bed.declare(node("a"))
     refused = Failure(kind=FailureKind.REFUSED, text="connection refused")
     monkeypatch.setattr(bed.control, "wake", lambda: woken.append(len(woken)))
@@ -213,7 +215,8 @@ async def test_a_dead_node_asks_for_a_pass_until_it_is_down_and_again_when_it_an
 async def test_a_node_whose_connections_fail_haproxy_is_probed_at_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bed, soon = Bed(), list[str]()
+    bed = Bed()
+    soon = list[str]()
     for name in ("a", "b"):
         await bed.declare(node(name))
         bed.observe(name, "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))
@@ -244,7 +247,8 @@ async def test_a_node_of_another_kind_does_not_turn_its_pool_into_something_else
 async def test_a_new_node_needs_two_passes_one_that_adds_it_and_one_that_sees_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bed, woken = Bed(), []
+    bed = Bed()
+    woken = []
     await bed.declare(node("a"))
     await bed.control.reconcile()
     monkeypatch.setattr(bed.control, "wake", lambda: woken.append("pass"))

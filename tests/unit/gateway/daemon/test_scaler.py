@@ -41,7 +41,8 @@ class Scene:
         settings = Settings.model_validate({"pools": {"main": {"kind": "iri", "scaling": scaling}}})
         daemon = DaemonDouble(settings, self.clock, directory=self.directory)
         self.events, context = daemon.alerting.emitted, daemon.context()
-        context.registry, context.snapshot = self.registry, self.snapshot
+        context.registry = self.registry
+        context.snapshot = self.snapshot
         self.scaler = Scaler(context)
 
     def snapshot(self) -> Snapshot:

@@ -101,7 +101,9 @@ class Alerts:
 
 
 async def test_alerting_hears_of_bans_while_haproxy_can_be_asked(tmp_path: Path) -> None:
-    daemon, alerts, log = DaemonDouble(), Alerts(), tmp_path / "access.log"
+    daemon = DaemonDouble()
+    alerts = Alerts()
+    log = tmp_path / "access.log"
     firewall = daemon.firewall
     daemon.alerting, daemon.snapshot = alerts, Snapshot(at=T0, started_at=T0)
     log.touch()

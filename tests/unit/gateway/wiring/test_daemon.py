@@ -36,7 +36,8 @@ async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_ha
             "nodes": [{"id": "n1", "url": f"http://{node}", "kind": "http"}],
         }
     )
-    directory, said = StateDir(folder / "s"), list[str]()
+    directory = StateDir(folder / "s")
+    said = list[str]()
     directory.prepare()
 
     async def fail(*_: object) -> None:

@@ -56,7 +56,8 @@ async def test_a_bad_certificate_is_told_once_and_again_after_a_good_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(jobs, "CERTIFICATE_CHECK_INTERVAL", 0.0)
-    bad, events = BadDocument.at("c.pem", "no key"), NoEvents()
+    bad = BadDocument.at("c.pem", "no key")
+    events = NoEvents()
     driver = Driver(bad, Unavailable("HAProxy is away"), bad, True, bad)
     async with running(watch_certificate(driver, events, SetClock())):
         await until(lambda: not driver.steps)

@@ -53,7 +53,8 @@ async def supervised(
 async def test_a_job_that_fails_is_started_again_and_counted_and_the_others_run_on(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    bad, good = Runs(ZeroDivisionError("a bug"), Unavailable("the disk is full")), Runs()
+    bad = Runs(ZeroDivisionError("a bug"), Unavailable("the disk is full"))
+    good = Runs()
     with caplog.at_level(logging.ERROR, logger="nodegate.daemon"):
         restarts = await supervised(lambda: len(bad.began) == 3, ("bad", bad.run), ("good", good.run))
     assert restarts == ["bad", "bad"]

@@ -52,7 +52,8 @@ def a_server(**more: Any) -> Server:
 
 def test_every_timeout_is_set_so_that_nobody_can_wait_for_ever() -> None:
     text = text_of()
-    defaults, pool = block(text, "defaults"), block(text, "backend pool_main")
+    defaults = block(text, "defaults")
+    pool = block(text, "backend pool_main")
     for name in (
         "client",
         "http-request",

@@ -10,7 +10,8 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.contract.variables import Var
 from support.guarded import gateway, guarded, policy
 
-IRI, EVM = policy("iri"), policy("evm")
+IRI = policy("iri")
+EVM = policy("evm")
 
 
 def test_a_gateway_is_uniform_when_one_policy_holds_for_all_its_pools() -> None:
@@ -26,7 +27,8 @@ def test_a_gateway_is_uniform_when_one_policy_holds_for_all_its_pools() -> None:
 
 
 def test_clients_behind_trusted_proxies_are_counted_by_what_these_say() -> None:
-    direct, behind = gateway(guarded(IRI)), gateway(guarded(replace(IRI, proxied=True)))
+    direct = gateway(guarded(IRI))
+    behind = gateway(guarded(replace(IRI, proxied=True)))
     assert (direct.client, direct.client_network) == (Var.SESS_CLIENT, Var.SESS_CLIENT_NETWORK)
     assert (behind.client, behind.client_network) == (Var.CLIENT, Var.CLIENT_NETWORK)
 

@@ -41,10 +41,8 @@ def test_only_a_node_that_had_requests_all_the_time_and_answered_none_is_silent(
 
 
 def test_one_long_call_is_looked_into_once_and_again_when_more_requests_wait() -> None:
-    one, more = (
-        NodeActivity(requests=5, responses=4, in_flight=1),
-        NodeActivity(requests=6, responses=4, in_flight=2),
-    )
+    one = NodeActivity(requests=5, responses=4, in_flight=1)
+    more = NodeActivity(requests=6, responses=4, in_flight=2)
     assert silent_nodes({"a": one}, {"a": one}, {}) == ["a"]
     assert silent_nodes({"a": one}, {"a": one}, {"a": 5}) == []
     assert silent_nodes({"a": one}, {"a": more}, {"a": 5}) == []

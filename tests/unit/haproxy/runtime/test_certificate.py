@@ -18,7 +18,8 @@ def test_a_certificate_with_its_key_is_read(tmp_path: Path) -> None:
 
 
 def test_what_haproxy_could_not_serve_with_is_a_fault_of_the_setting(tmp_path: Path) -> None:
-    one, two = Authority().issue("a.example"), Authority().issue("a.example")
+    one = Authority().issue("a.example")
+    two = Authority().issue("a.example")
     key = one.index("-----BEGIN PRIVATE KEY-----")
     bad = {
         "no key": one[:key],

@@ -71,7 +71,8 @@ def test_sentences_name_what_was_to_be_done() -> None:
 
 def test_an_haproxy_that_did_not_take_a_new_shape_knows_its_servers_by_the_names_they_had() -> None:
     known = {("pool_main", "n"): SERVER}
-    named, other = replace(SERVER, host="n.example:1"), replace(SERVER, name="new", host="new.example:1")
+    named = replace(SERVER, host="n.example:1")
+    other = replace(SERVER, name="new", host="new.example:1")
     changes = (
         change(ChangeKind.SET_HOST, named),
         change(ChangeKind.SET_WEIGHT, named),

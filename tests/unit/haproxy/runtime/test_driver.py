@@ -46,7 +46,8 @@ class Rig:
     def __init__(self, haproxy: HaproxyDouble) -> None:
         self.haproxy = haproxy
         haproxy.maps["routes"] = {"/": "main/0"}
-        state, refusing = haproxy.paths.directory.parent, Binary(path=Path("/bin/false"), version="2.8.25")
+        state = haproxy.paths.directory.parent
+        refusing = Binary(path=Path("/bin/false"), version="2.8.25")
         self.driver = HaproxyDriver(Settings(), state, refusing)
         self.shape = self.driver.static_config(["main"], {})
 

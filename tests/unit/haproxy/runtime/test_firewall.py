@@ -27,7 +27,8 @@ class Runtime(RuntimeSocket):
 
     async def send(self, commands: Sequence[str]) -> tuple[str, ...]:
         replies = await super().send(commands)
-        happening, self.meanwhile = self.meanwhile, None
+        happening = self.meanwhile
+        self.meanwhile = None
         if happening is not None:
             await happening()
         return replies
@@ -51,7 +52,8 @@ async def test_without_a_policy_nobody_can_be_banned_and_haproxy_is_not_asked(ha
 
 async def test_a_new_process_refuses_whom_the_last_one_refused(haproxy: HaproxyDouble) -> None:
     await a_firewall(haproxy).ban(CLIENT, 60, node="n")
-    before, haproxy.tables = haproxy.tables["st_bans"], {"st_bans": {"192.0.2.2": {"gpt0": 1, "gpc0": 1}}}
+    before = haproxy.tables["st_bans"]
+    haproxy.tables = {"st_bans": {"192.0.2.2": {"gpt0": 1, "gpc0": 1}}}
     firewall = a_firewall(haproxy)
     await firewall.restore_bans(8)
     assert haproxy.tables["st_bans"].items() >= before.items()

@@ -65,7 +65,8 @@ class Process(HaproxyProcess):
         return self.found
 
     async def stop(self, grace: float) -> bool:
-        was, self.found = self.found, None
+        was = self.found
+        self.found = None
         return was is not None
 
 
@@ -73,7 +74,8 @@ class Rig:
     """A HAProxy that had a server `old`."""
 
     def __init__(self, haproxy: HaproxyDouble, *, version: str = "2.8.25", **gateway: object) -> None:
-        self.haproxy, paths = haproxy, haproxy.paths
+        self.haproxy = haproxy
+        paths = haproxy.paths
         self.place = f"127.0.0.1:{free_port()}"
         self.settings = Settings.model_validate({"gateway": {"listen": [self.place]} | gateway})
         binary = Binary(path=Path("/none"), version=version, released=date(2020, 1, 1))
@@ -217,7 +219,8 @@ async def test_as_it_was_means_the_last_configuration_with_its_maps_if_there_is_
 
 
 async def test_what_haproxy_does_not_take_is_left_out_step_by_step(rig: Rig) -> None:
-    before, shape = rig.had(), rig.a_shape("main", "new")
+    before = rig.had()
+    shape = rig.a_shape("main", "new")
     rig.process.refused = ("server old",)
     await rig.life.start(shape, unchanged=False)
     assert rig.store.config() == shape.text()
@@ -255,7 +258,8 @@ async def test_a_service_does_not_start_a_second_haproxy(rig: Rig) -> None:
 
 
 async def test_a_reload_that_is_refused_leaves_all_files_as_they_were(rig: Rig) -> None:
-    before, maps = rig.had(), {"routes": {"/": "before/0"}}
+    before = rig.had()
+    maps = {"routes": {"/": "before/0"}}
     wanted = Routing(
         config_hash="", servers={("pool_main", "new"): a_server("new")}, maps={"routes": {"/": "new/0"}}
     )

@@ -45,7 +45,8 @@ def haproxy(place: Path, *sockets: socket.socket) -> Iterator[None]:
 
 
 async def test_clients_can_wait_on_what_is_held_and_the_next_haproxy_gets_it(tmp_path: Path) -> None:
-    runtime, offer = tmp_path / "runtime", tmp_path / "offer"
+    runtime = tmp_path / "runtime"
+    offer = tmp_path / "offer"
     listeners = Listeners(runtime, offer)
     with ExitStack() as stack:
         four = stack.enter_context(listening(socket.AF_INET, "127.0.0.1"))

@@ -28,7 +28,8 @@ def older(log: Path, names: str = "access.log.*") -> list[bytes]:
 
 @pytest.mark.parametrize("follows", [True, False], ids=["writer", "writer of an earlier release"])
 def test_a_log_is_put_aside_once_it_is_too_large_and_the_oldest_goes(tmp_path: Path, follows: bool) -> None:
-    log, lost = tmp_path / "access.log", tmp_path / "lost"
+    log = tmp_path / "access.log"
+    lost = tmp_path / "lost"
     assert not rotate(log, 10, lost)
     with log.open("ab") as plain:
         writer = Log(str(log), str(lost)) if follows else None
@@ -68,7 +69,8 @@ def paths(tmp_path: Path) -> Paths:
 
 
 def test_lost_lines_are_told_for_a_while(tmp_path: Path, paths: Paths) -> None:
-    log, lost = AccessLog(paths, 1000), paths.lost_lines
+    log = AccessLog(paths, 1000)
+    lost = paths.lost_lines
     log.look()
     assert (log.faults, log.lost_lines()) == ((), 0)
     lost.write_text("00000000000000000007\n")
@@ -123,7 +125,8 @@ def test_a_frozen_writer_is_replaced_once_lines_wait_for_it(paths: Paths) -> Non
 
 
 def test_a_writer_is_known_by_its_lock(tmp_path: Path) -> None:
-    log, lost = tmp_path / "access.log", tmp_path / "lost"
+    log = tmp_path / "access.log"
+    lost = tmp_path / "lost"
     Log(str(log), str(lost)).append(LINE)
     with lost.open("rb") as file, pytest.raises(BlockingIOError):
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -61,7 +61,8 @@ def test_it_goes_on_in_a_new_file_when_the_log_was_renamed(tmp_path: Path) -> No
 def test_a_disk_that_fills_up_costs_whole_lines_and_they_are_counted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    path, lost = tmp_path / "access.log", tmp_path / "lost"
+    path = tmp_path / "access.log"
+    lost = tmp_path / "lost"
     log = logwriter.Log(str(path), str(lost))
     room = len(LINE) * 2 + 5
     write = os.write

@@ -52,7 +52,8 @@ async def test_a_bad_configuration_is_refused_with_haproxys_words(tmp_path: Path
 
 
 async def test_a_process_that_ends_at_its_start_is_told_with_its_words_and_a_hint(tmp_path: Path) -> None:
-    paths, installed = Paths(directory=tmp_path), find_haproxy()
+    paths = Paths(directory=tmp_path)
+    installed = find_haproxy()
     paths.config.write_text(
         f"global\n    maxconn 4000\n    stats socket {paths.runtime_socket} level admin\n"
     )
@@ -64,7 +65,8 @@ async def test_a_process_that_ends_at_its_start_is_told_with_its_words_and_a_hin
 
 
 async def test_a_haproxy_is_started_reloaded_and_stopped_with_all_its_processes(tmp_path: Path) -> None:
-    paths, port = Paths(directory=tmp_path), free_port()
+    paths = Paths(directory=tmp_path)
+    port = free_port()
 
     def configure(more: str = "") -> None:
         socket = f"stats socket {paths.runtime_socket} level admin expose-fd listeners"

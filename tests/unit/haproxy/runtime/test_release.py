@@ -76,7 +76,8 @@ def rig(haproxy: HaproxyDouble) -> Rig:
     return Rig(haproxy)
 
 
-OUT, OTHER = a_server("a", ServerState.MAINT), a_server("b")
+OUT = a_server("a", ServerState.MAINT)
+OTHER = a_server("b")
 
 
 async def test_requests_leave_a_node_that_does_not_answer_where_another_one_can_take_them(rig: Rig) -> None:

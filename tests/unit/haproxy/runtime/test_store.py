@@ -108,7 +108,8 @@ def test_the_key_of_aliases_is_made_once_and_outlives_nodegate(store: Store) -> 
 
 
 def test_a_start_tries_the_present_servers_then_none_then_what_haproxy_took_last(store: Store) -> None:
-    old, server = SKELETON.replace("first", "random"), "    server n 192.0.2.1:1\n"
+    old = SKELETON.replace("first", "random")
+    server = "    server n 192.0.2.1:1\n"
     assert list(store.candidates(SKELETON, {}, unchanged=True)) == [SKELETON]
     store.put(old)
     store.approve()

@@ -135,13 +135,16 @@ def test_the_master_of_this_haproxy_ends_with_its_worker(tmp_path: Path) -> None
 
 def test_haproxy_is_replaced_after_two_requests_without_an_answer_if_it_hangs() -> None:
     def fate(*found: Liveness) -> list[bool]:
-        misses, hung = 0, []
+        misses = 0
+        hung = []
         for each in found:
             misses, now = count_misses(misses, each)
             hung.append(now)
         return hung
 
-    late, stuck, loops = Liveness.LATE, Liveness.FROZEN, Liveness.SPINNING
+    late = Liveness.LATE
+    stuck = Liveness.FROZEN
+    loops = Liveness.SPINNING
     assert fate(stuck, stuck, stuck, loops) == [False, True, False, True]
     assert fate(late, late, late, stuck) == [False, False, False, True]
     assert fate(stuck, Liveness.RESPONDED, stuck, Liveness.GONE, stuck) == [False] * 5
@@ -174,7 +177,8 @@ async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_start
     told: list[str] = []
     monkeypatch.setattr(Watched, "check", lambda watched: found[watched.pid].pop(0))
     monkeypatch.setattr(watchdog, "kill", lambda *which: killed.append(which))
-    gone, paths = asyncio.Event(), Paths(directory=tmp_path)
+    gone = asyncio.Event()
+    paths = Paths(directory=tmp_path)
 
     def worker() -> int | None:
         return next((pid for pid, left in found.items() if left), None)

@@ -293,10 +293,8 @@ def test_an_alert_is_an_event_when_it_begins_to_fire_and_when_it_is_over() -> No
         old, new = ({one.key: one} if one else {} for one in (before, after))
         return [(each.kind, each.text) for each in alert_changes(old, new, old.keys() - new.keys(), T0)]
 
-    begins, over = (
-        (Kind.ALERT_FIRING, "alert down: a is down"),
-        (Kind.ALERT_RESOLVED, "alert down is resolved"),
-    )
+    begins = (Kind.ALERT_FIRING, "alert down: a is down")
+    over = (Kind.ALERT_RESOLVED, "alert down is resolved")
     assert told(None, firing) == told(pending, firing) == told(ended, firing) == [begins]
     assert told(firing, ended) == told(firing, None) == [over]
     for before, after in ((None, pending), (firing, firing), (ended, ended), (pending, None), (ended, None)):

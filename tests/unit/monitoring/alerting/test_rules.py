@@ -295,7 +295,8 @@ def test_a_restart_at_any_moment_changes_no_notice(steps: list[tuple[float, set[
     from nodegate.monitoring.alerting.store import read_alert, write_alert
 
     def run(restart: bool) -> list[tuple[float, list[str], list[str]]]:
-        rules, now = Rules(rule(hold=Seconds(10.0))), 0.0
+        rules = Rules(rule(hold=Seconds(10.0)))
+        now = 0.0
         for number, (step, sick) in enumerate(steps):
             if restart and number == cut:
                 read = [read_alert(write_alert(alert)) for alert in rules.alerts.values()]
@@ -417,7 +418,8 @@ STORAGE = Rule(name="storage", on=("storage-fault",), group=Seconds(0.0), clear=
 def test_each_storage_fault_is_sent_as_soon_as_it_first_occurs_and_a_repeated_one_sends_nothing(
     evaluations: list[list[str]],
 ) -> None:
-    rules, known = Rules(STORAGE), set[str]()
+    rules = Rules(STORAGE)
+    known = set[str]()
     for second, faults in enumerate(evaluations):
         notices = rules.at(second, *map(storage_fault, faults))
         sent = [set(alert.text.split("; ")) for notice in notices for alert in notice.firing]

@@ -199,7 +199,9 @@ def test_a_record_that_cannot_be_understood_counts_for_nothing() -> None:
 
 def test_ends_are_published_for_a_day_and_only_the_newest(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharing, "MAX_RESOLUTIONS", 2)
-    rule, channels, ends = Rule(name="down", on=("node-down",)), {"down": ("mail",)}, {}
+    rule = Rule(name="down", on=("node-down",))
+    channels = {"down": ("mail",)}
+    ends = {}
     for place, name in enumerate("abca"):
         alert = Alert(
             rule="down",

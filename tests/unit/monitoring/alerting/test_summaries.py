@@ -123,7 +123,8 @@ def test_every_alert_has_a_next_command_that_nodegate_takes() -> None:
 
 
 def test_requests_are_counted_from_the_beginning_of_the_trouble() -> None:
-    outcomes, pools = RequestCounts(), ("main", "evm", "quiet")
+    outcomes = RequestCounts()
+    pools = ("main", "evm", "quiet")
     assert outcomes.since(Instant(T0), pools) == {}
     outcomes.add({"main": 5}, {"main": 5}, Instant(T0))
     for second in range(60, 70):

@@ -15,7 +15,8 @@ def test_a_first_change_is_read_at_once() -> None:
 
 
 def test_changes_that_follow_each_other_after_a_quiet_time_do_not_wait_either() -> None:
-    budget, now = CpuBudget(), 0.0
+    budget = CpuBudget()
+    now = 0.0
     for _ in range(15):
         now += 0.1
         assert budget.delay(Instant(now)) == 0
@@ -23,7 +24,9 @@ def test_changes_that_follow_each_other_after_a_quiet_time_do_not_wait_either() 
 
 
 def test_an_index_that_never_settles_cannot_spin() -> None:
-    budget, now, reads = CpuBudget(), 0.0, 0
+    budget = CpuBudget()
+    now = 0.0
+    reads = 0
     while now < 60:
         now += budget.delay(Instant(now)) + 0.0001
         budget.spend(Seconds(0.0), Instant(now))
@@ -32,7 +35,8 @@ def test_an_index_that_never_settles_cannot_spin() -> None:
 
 
 def test_after_quiet_the_whole_burst_is_there_again() -> None:
-    budget, now = CpuBudget(), 0.0
+    budget = CpuBudget()
+    now = 0.0
     for _ in range(100):
         now += budget.delay(Instant(now)) + 0.2
         budget.spend(Seconds(0.2), Instant(now))
@@ -45,7 +49,9 @@ def test_after_quiet_the_whole_burst_is_there_again() -> None:
 @given(st.lists(st.tuples(st.floats(0, 5), st.floats(0, MAX_DELAY * CPU_SHARE)), min_size=1, max_size=50))
 @settings(max_examples=100)
 def test_work_takes_no_more_than_its_share_in_the_long_run(rounds: list[tuple[float, float]]) -> None:
-    budget, now, spent = CpuBudget(), 0.0, 0.0
+    budget = CpuBudget()
+    now = 0.0
+    spent = 0.0
     for pause, cost in rounds:
         now += pause
         now += budget.delay(Instant(now))
@@ -61,7 +67,8 @@ def test_work_takes_no_more_than_its_share_in_the_long_run(rounds: list[tuple[fl
 @given(st.lists(st.floats(0, 100), max_size=30))
 @settings(max_examples=100)
 def test_however_dear_a_round_was_the_next_one_waits_no_longer_than_the_bound(costs: list[float]) -> None:
-    budget, now = CpuBudget(), 0.0
+    budget = CpuBudget()
+    now = 0.0
     for cost in costs:
         now += cost
         budget.spend(Seconds(cost), Instant(now))

@@ -122,7 +122,8 @@ def test_instances_get_their_own_checks_and_those_of_their_node() -> None:
         ("n", "serfHealth"): Check(id="serfHealth", name="serf", status="passing"),
         ("m", "serfHealth"): Check(id="serfHealth", name="serf", status="critical"),
     }
-    bare, memo = {("n", "a"): instance("a"), ("n", "b"): instance("b")}, Memo[CatalogKey, Instance]()
+    bare = {("n", "a"): instance("a"), ("n", "b"): instance("b")}
+    memo = Memo[CatalogKey, Instance]()
     full = attach_checks(bare, checks, memo)
     assert [check.id for check in full["n", "a"].checks] == ["c"]
     assert full["n", "b"].checks == ()

@@ -208,7 +208,8 @@ async def test_a_consul_that_gets_too_many_requests_is_asked_the_same_again_afte
 ) -> None:
     monkeypatch.setattr("nodegate.nodes.consul.client.RETRY_DELAYS", (Seconds(0.2), Seconds(0.3)))
     async with scripted(ok(), busy, busy, ok("[1]"), busy, ok("true"), busy) as server:
-        client, clock = new(server.url), asyncio.get_running_loop()
+        client = new(server.url)
+        clock = asyncio.get_running_loop()
         await client.get("/v1/x")
         began = clock.time()
         assert (await client.get("/v1/x", stale=True)).value == [1]

@@ -69,7 +69,9 @@ def test_three_of_four_are_kept_for_a_while_and_then_go() -> None:
 
 
 def test_what_vanishes_one_after_the_other_vanishes_together() -> None:
-    shown, held, now = dict(EIGHT), Held(), 0.0
+    shown = dict(EIGHT)
+    held = Held()
+    now = 0.0
     for count in range(1, 9):
         shown, held = vanish(shown, without(EIGHT, "abcdefgh"[:count]), held, now)
         assert shown == EIGHT
@@ -78,7 +80,8 @@ def test_what_vanishes_one_after_the_other_vanishes_together() -> None:
 
 
 def test_what_is_taken_out_one_by_one_is_not_held_back_however_much_it_is() -> None:
-    shown, held = dict(EIGHT), Held()
+    shown = dict(EIGHT)
+    held = Held()
     for count in range(1, 9):
         left = without(EIGHT, "abcdefgh"[:count])
         shown, held = vanish(shown, left, held, 2.0 * count)
@@ -88,7 +91,10 @@ def test_what_is_taken_out_one_by_one_is_not_held_back_however_much_it_is() -> N
 
 def test_where_services_always_go_none_waits_for_the_others_for_ever() -> None:
     many = {str(number): number for number in range(1000)}
-    shown, held, now, left = dict(many), Held(), 0.0, dict(many)
+    shown = dict(many)
+    held = Held()
+    now = 0.0
+    left = dict(many)
     for number in range(30):
         del left[str(number)]
         shown, held = vanish(shown, left, held, now)
@@ -139,7 +145,8 @@ def test_what_is_there_is_shown_and_nothing_is_kept_longer_than_the_hold(
     reads: list[tuple[set[int], float]],
 ) -> None:
     shown: dict[int, int] = {}
-    held, now = Held(), 0.0
+    held = Held()
+    now = 0.0
     missing_since: dict[int, float] = {}
     for present, pause in reads:
         now += pause
@@ -168,7 +175,8 @@ def statuses(shown: dict[tuple[str, str], Check]) -> list[str]:
 
 
 def test_checks_that_an_agent_has_reset_keep_their_state_until_they_run() -> None:
-    before, reset = fleet("passing"), fleet("critical", "")
+    before = fleet("passing")
+    reset = fleet("critical", "")
     shown, restarts = hold_restarted(before, reset, Restarts(), Instant(0.0), hold=HOLD)
     assert statuses(shown) == ["passing"] * 3
     ran = {
@@ -238,7 +246,8 @@ def test_of_an_agent_that_discards_outputs_one_failed_check_counts_at_once_and_a
 def test_a_check_that_always_has_an_output_may_take_longer_than_the_hold_to_run() -> None:
     before = {("n", "c0"): check("c0", "passing", kind="http")}
     reset = {("n", "c0"): check("c0", "critical", "", kind="http")}
-    shown, restarts = before, Restarts()
+    shown = before
+    restarts = Restarts()
     for now in (0.0, 30.0, 60.0):
         shown, restarts = hold_restarted(shown, reset, restarts, Instant(now), hold=HOLD)
         assert statuses(shown) == ["passing"]

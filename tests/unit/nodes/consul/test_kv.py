@@ -86,7 +86,9 @@ class Forgetful:
         is_write = request.method == "PUT" and b'"get"' not in body
         how, reached = self.losses.pop(0) if self.losses and is_write else ("", True)
         self.writes += is_write
-        status, answer, headers = 500, b"", {}
+        status = 500
+        answer = b""
+        headers = {}
         if reached:
             url = f"{self.agent.url}{request.path_qs}"
             token = {"X-Consul-Token": self.agent.acl or ""}
@@ -94,7 +96,8 @@ class Forgetful:
                 ClientSession() as session,
                 session.request(request.method, url, data=body, headers=token) as response,
             ):
-                status, answer = response.status, await response.read()
+                status = response.status
+                answer = await response.read()
                 headers = {"X-Consul-Index": response.headers.get("X-Consul-Index", "0")}
         if how == "closed":
             assert request.transport is not None
@@ -173,7 +176,9 @@ async def test_writes_go_on_while_leaders_die_and_none_loses_against_itself() ->
     consul_binary()
     with ConsulServers() as servers:
         async with ConsulClient(tuple(servers.urls)) as client:
-            keys, written, unknown = KeyValues(client), {}, 0
+            keys = KeyValues(client)
+            written = {}
+            unknown = 0
 
             async def write(writer: int) -> None:
                 nonlocal unknown

@@ -290,10 +290,8 @@ def test_whatever_is_registered_never_touches_another_service(
         )
         for name, tags, port in others
     ]
-    alone, together = (
-        convert_instances([mine], FabioSettings()),
-        convert_instances([mine, *strangers], FabioSettings()),
-    )
+    alone = convert_instances([mine], FabioSettings())
+    together = convert_instances([mine, *strangers], FabioSettings())
     assert alone.nodes[0] in together.nodes
     assert alone.routes[0] in together.routes
     assert len({node.id for node in together.nodes}) == len(together.nodes)

@@ -122,7 +122,8 @@ REFUSED = {"jsonrpc": "2.0", "id": None, "error": {"code": -32600, "message": "b
     ],
 )
 def test_falls_back_to_single_calls_however_a_batch_is_refused(refusal: Answer) -> None:
-    asked, answers = [], (refusal,)
+    asked = []
+    answers = (refusal,)
     while questions := evm.ask(a_node(), answers):
         asked += [method for question in questions for method in methods(question.body)]
         answers = (refusal, *singles()[: len(asked)])

@@ -183,7 +183,8 @@ def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
 
 
 def test_short_indexes_do_not_count_as_missing_receipts() -> None:
-    everything, index = {"oldestBlock": "0x0"}, {"oldestBlock": hex(HEAD - 500)}
+    everything = {"oldestBlock": "0x0"}
+    index = {"oldestBlock": hex(HEAD - 500)}
     told = {"state": everything, "blocks": everything, "receipts": everything, "tx": index, "logs": index}
     reading, _, _ = probed(lambda method, _: {"result": told if method == "eth_capabilities" else None})
     assert (reading.first_receipt, reading.first_indexed) == (0, HEAD - 500)

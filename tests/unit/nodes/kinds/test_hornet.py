@@ -90,7 +90,8 @@ def test_a_node_of_the_second_generation_tells_its_info_and_its_routes() -> None
 
 
 def test_only_its_info_is_needed() -> None:
-    node, silent = a_node(check_exposed=True), an_answer(b"", 0)
+    node = a_node(check_exposed=True)
+    silent = an_answer(b"", 0)
     assert [question.optional for question in hornet.ask(node, (an_answer(),))] == [True, True]
     reading = hornet.read(node, (an_answer(), silent, silent))
     assert (reading.height, reading.exposed, reading.features) == (1204, (), None)

@@ -196,7 +196,8 @@ def test_an_unknown_command_is_not_exposed() -> None:
 
 @pytest.mark.parametrize("status", [0, 301, 429, 502, 503, 504])
 def test_a_node_is_no_worse_for_a_command_whose_answer_does_not_tell(status: int) -> None:
-    silent, neighbours = an_answer(b"", status), an_answer({"neighbors": [], "duration": 0})
+    silent = an_answer(b"", status)
+    neighbours = an_answer({"neighbors": [], "duration": 0})
     node = a_node(check_exposed=True)
     assert iri.read(node, (an_answer(), *[silent] * 4)) == iri.read(a_node(), (an_answer(),))
     assert iri.read(node, (an_answer(), neighbours, *[silent] * 3)).exposed == ("getNeighbors",)

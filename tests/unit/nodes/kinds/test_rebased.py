@@ -87,7 +87,8 @@ def test_only_the_newest_checkpoint_is_needed(odd: Any) -> None:
 def test_only_a_network_that_is_not_known_has_to_be_told() -> None:
     questions = rebased.ask(a_node(version=True), (newest(),))
     assert [question.optional for question in questions] == [False, True, True]
-    known, due = a_node(known_chain="6364aad5", known_history=True), newest(sequenceNumber="90210344")
+    known = a_node(known_chain="6364aad5", known_history=True)
+    due = newest(sequenceNumber="90210344")
     assert [question.optional for question in rebased.ask(known, (due,))] == [True]
     assert rebased.read(known, (due, an_answer({}, status=0))).chain == "6364aad5"
 
@@ -103,7 +104,8 @@ def test_a_pruned_node_has_no_history() -> None:
 
 
 def test_a_node_that_does_not_know_the_first_method_is_asked_for_its_list() -> None:
-    unknown, listed = an_answer(UNKNOWN), result({"methods": [{"name": "iota_getCheckpointsV2"}, {}]})
+    unknown = an_answer(UNKNOWN)
+    listed = result({"methods": [{"name": "iota_getCheckpointsV2"}, {}]})
     assert asked(a_node(), unknown) == [("rpc.discover", [])]
     assert asked(a_node(), unknown, listed) == [("iota_getCheckpointsV2", [None, 1, True])]
     for nothing in (unknown, result({"methods": [{"name": "sui_getCheckpoints"}]})):
@@ -205,10 +207,8 @@ def test_any_answers_are_a_reading_or_malformed(said: list[Any]) -> None:
 
 
 def test_a_node_that_has_the_method_under_another_name_is_read_and_asked_by_it() -> None:
-    unknown, listed = (
-        an_answer(UNKNOWN),
-        result({"methods": [{"name": "iotax_getCheckpoints"}], "info": {"version": "2"}}),
-    )
+    unknown = an_answer(UNKNOWN)
+    listed = result({"methods": [{"name": "iotax_getCheckpoints"}], "info": {"version": "2"}})
     answers = (unknown, listed, newest(), result("6364aad5"), result(CHECKPOINT))
     assert (rebased.read(a_node(), answers).height, rebased.read(a_node(), answers).version) == (
         90210345,

@@ -120,7 +120,8 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> Certificate:
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
-    chain, secret = folder / "chain.pem", folder / "key.pem"
+    chain = folder / "chain.pem"
+    secret = folder / "key.pem"
     chain.write_bytes(cert.public_bytes(serialization.Encoding.PEM))
     secret.write_bytes(
         key.private_bytes(

@@ -47,11 +47,14 @@ def test_probes_take_one_percent_of_a_quota_with_those_that_ask_everything(
     provider: Provider, days: int, quota: int
 ) -> None:
     learned = subject(replace(NODE, provider=provider))
-    interval, periods = probe_interval(provider, Seconds(2.0)), 40
-    now, calls = NOW, 0
+    interval = probe_interval(provider, Seconds(2.0))
+    periods = 40
+    now = NOW
+    calls = 0
     while now < NOW + periods * days * 86_400:
         if learned.with_learned_options(now) == learned.node:
             learned.learn({"batch": False}, now)
             calls += 14
-        now, calls = Instant(now + interval), calls + 1
+        now = Instant(now + interval)
+        calls = calls + 1
     assert calls / periods <= 0.01 * quota

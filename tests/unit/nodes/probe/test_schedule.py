@@ -246,7 +246,8 @@ def test_the_longest_overdue_goes_first() -> None:
 
 
 def test_changes_leave_the_others_times_alone() -> None:
-    plain, changed = Schedule(ProbeSettings()), Schedule(ProbeSettings())
+    plain = Schedule(ProbeSettings())
+    changed = Schedule(ProbeSettings())
     plain.update(names(10), T0)
     changed.update(names(10), T0)
     changed.update([*names(10), *(f"extra-{number}" for number in range(30))], at(0.01))

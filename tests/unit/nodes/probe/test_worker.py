@@ -156,7 +156,8 @@ CALLS = {
 
 
 async def test_single_calls_do_not_wait_for_each_other(serve: Any) -> None:
-    open_now, most = 0, 0
+    open_now = 0
+    most = 0
 
     async def far(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal open_now, most
@@ -249,7 +250,8 @@ async def test_calls_that_reach_nobody_are_not_counted() -> None:
 async def test_a_proven_node_with_a_quota_is_asked_seldom_and_the_others_as_usual(
     serve: Any, sending: Any
 ) -> None:
-    own, sold = await serve(sending(response(INFO))), await serve(sending(response(INFO)))
+    own = await serve(sending(response(INFO)))
+    sold = await serve(sending(response(INFO)))
     prober = Prober(QUICK, CLOCK)
     provided = replace(a_node(sold.url, "sold"), provider=Provider(requests_per_day=1000))
     prober.update(an_inventory(a_node(own.url), provided))
@@ -351,7 +353,8 @@ async def test_probe_soon_does_not_wait_for_the_interval(serve: Any, sending: An
 
 
 async def test_never_more_in_flight_than_allowed_and_never_two_of_one_node(serve: Any) -> None:
-    open_now, most = 0, 0
+    open_now = 0
+    most = 0
 
     async def slow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal open_now, most

@@ -30,7 +30,8 @@ def gateway(memory: Memory, directory: Path, *declared: Node) -> KeyedRegistry:
 
 
 async def test_a_key_that_was_typed_is_in_a_private_file_and_the_node_names_that(tmp_path: Path) -> None:
-    memory, keys = Memory(), tmp_path / "keys"
+    memory = Memory()
+    keys = tmp_path / "keys"
     registry = gateway(memory, keys, keyed("file", TYPED))
     stored = await registry.put(keyed("eth", TYPED))
     for node in (stored, *(await registry.read()).nodes):
@@ -53,7 +54,8 @@ async def test_a_declared_node_with_a_key_can_be_drained(tmp_path: Path) -> None
 
 
 async def test_peoples_own_files_beside_those_of_typed_keys_stay_and_are_read(tmp_path: Path) -> None:
-    memory, keys = Memory(), tmp_path / "keys"
+    memory = Memory()
+    keys = tmp_path / "keys"
     file = keys / "example"
     (keys / "folder").mkdir(parents=True)
     file.write_text("first")

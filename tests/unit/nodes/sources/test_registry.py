@@ -39,7 +39,8 @@ def registry(memory: Memory) -> SourcedRegistry:
 
 
 async def test_declared_nodes_stand_beside_the_registrys_in_order_of_id(registry: SourcedRegistry) -> None:
-    before, after = await registry.put(a_node("a")), await registry.put(a_node("z"))
+    before = await registry.put(a_node("a"))
+    after = await registry.put(a_node("z"))
     inventory = await registry.read()
     assert inventory.nodes == (before, FILE, after)
     assert [node.source for node in inventory.nodes] == [Source.REGISTRY, Source.FILE, Source.REGISTRY]

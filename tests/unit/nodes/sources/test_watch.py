@@ -19,7 +19,8 @@ from nodegate.tools.host.support import state_files
 from support import running, until
 
 SETTINGS = SourceSettings(url="example://x", pool="p", kind="evm")
-A, B = {"id": "a", "url": "http://192.0.2.1:1"}, {"id": "b", "url": "http://192.0.2.2:1"}
+A = {"id": "a", "url": "http://192.0.2.1:1"}
+B = {"id": "b", "url": "http://192.0.2.2:1"}
 
 Found = Sequence[Mapping[str, object]]
 
@@ -200,7 +201,8 @@ async def test_of_many_faults_of_a_list_the_first_is_said_and_the_others_counted
 async def test_the_last_nodes_of_a_pool_go_after_a_while_though_the_source_says_nothing_new(
     tmp_path: Path,
 ) -> None:
-    source, clock = watch(tmp_path), FixedClock(1000.0)
+    source = watch(tmp_path)
+    clock = FixedClock(1000.0)
     source._clock = clock
     for found in ([{**A, "intent": "drain"}], [], []):
         source._apply(found)

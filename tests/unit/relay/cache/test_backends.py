@@ -156,7 +156,8 @@ def test_the_cache_leaves_a_reserve_on_the_disk() -> None:
 def test_the_cache_gives_space_back_when_others_fill_the_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    file, real = tmp_path / FILE_NAME, shutil.disk_usage(tmp_path)
+    file = tmp_path / FILE_NAME
+    real = shutil.disk_usage(tmp_path)
     room = sqlite.MIN_RESERVE_BYTES + 20 * MIB
     monkeypatch.setattr(
         shutil, "disk_usage", lambda _: real._replace(total=1000 * MIB, free=room - file.stat().st_size)
@@ -174,7 +175,8 @@ def test_the_cache_gives_space_back_when_others_fill_the_disk(
 @pytest.mark.parametrize("damage", ["garbage", "half", "pages", "deleted", "directory"])
 def test_a_damaged_file_is_replaced(tmp_path: Path, damage: str) -> None:
     directory = tmp_path / "cache"
-    file, names = directory / FILE_NAME, [str(number) for number in range(200)]
+    file = directory / FILE_NAME
+    names = [str(number) for number in range(200)]
     with closing(SqliteBackend(directory, 100 * MIB)) as backend:
         backend.put([entry(name, os.urandom(2000)) for name in names])
         if damage in {"deleted", "directory"}:

@@ -209,7 +209,8 @@ def test_segments_and_gaps_add_up_to_the_nodes_logs(
         for span, value in logs.segments_of(json.dumps(from_node(each), indent=1).encode(), each) or ()
     }
     low, high = asked.key_range
-    combined, fetched = [], set()
+    combined = []
+    fetched = set()
     for span, segment in logs.plan(asked, (key for key in stored if low <= key < high)):
         if segment is None:
             combined += from_node(span)

@@ -34,7 +34,9 @@ from nodegate.relay.memory import uploads
 from nodegate.relay.memory.budget import MemoryBudget
 from support import remove_folder, until
 
-WEB, TEXT, PLAIN = "application/grpc-web+proto", "application/grpc-web-text", "application/grpc"
+WEB = "application/grpc-web+proto"
+TEXT = "application/grpc-web-text"
+PLAIN = "application/grpc"
 
 
 def framed(message: bytes) -> bytes:
@@ -89,8 +91,10 @@ class Haproxy:
 
 @pytest.fixture
 async def haproxy() -> AsyncIterator[Haproxy]:
-    haproxy, loop = Haproxy(), asyncio.get_running_loop()
-    paths, calls = haproxy.paths, GrpcProxy(haproxy.paths, haproxy.budget)
+    haproxy = Haproxy()
+    loop = asyncio.get_running_loop()
+    paths = haproxy.paths
+    calls = GrpcProxy(haproxy.paths, haproxy.budget)
     service = web.Server(calls.handle, handler_cancellation=True)
     connector = aiohttp.UnixConnector(str(paths.subscriptions_socket), force_close=True)
     async with (
@@ -166,7 +170,8 @@ def chunked(*chunks: bytes) -> bytes:
 async def test_a_stream_that_is_cut_anywhere_ends_with_whole_messages_and_a_status(
     haproxy: Haproxy, end: bytes
 ) -> None:
-    first, second = framed(b"one"), framed(b"two")
+    first = framed(b"one")
+    second = framed(b"two")
     for cut in range(1, len(second)):
         haproxy.answers = [chunked(first[:cut], first[cut:] + second[:cut]) + end, chunked(first[:cut]) + end]
         async with haproxy.call(WEB, way=STREAM) as response:

@@ -95,7 +95,8 @@ def call(method: str, *params: str) -> bytes:
     )
 
 
-READ, WRITE = call("eth_getBalance", "0x" + "ab" * 20, "latest"), call("eth_sendRawTransaction", "0x00")
+READ = call("eth_getBalance", "0x" + "ab" * 20, "latest")
+WRITE = call("eth_sendRawTransaction", "0x00")
 
 
 async def begin(

@@ -31,8 +31,10 @@ OBJECTS = (
 def test_the_scanner_agrees_with_a_json_parser(
     objects: list[dict[str, Any]], indent: int | None, size: int
 ) -> None:
-    body, scanner = json.dumps(objects, indent=indent, ensure_ascii=False).encode(), Scanner()
-    found, text = [], b""
+    body = json.dumps(objects, indent=indent, ensure_ascii=False).encode()
+    scanner = Scanner()
+    found = []
+    text = b""
     for chunk in (*(body[at : at + size] for at in range(0, len(body), size)), b""):
         for piece in scanner.feed(chunk):
             text += piece.data
@@ -44,7 +46,8 @@ def test_the_scanner_agrees_with_a_json_parser(
 
 @pytest.mark.parametrize("start", [b'{"id":1,"result":"', b'{"result":"', b'{"result":[{"a":"'])
 def test_a_long_string_is_passed_on_as_it_is_scanned(start: bytes) -> None:
-    scanner, chunk = Scanner(), b'a\\"' * 20_000
+    scanner = Scanner()
+    chunk = b'a\\"' * 20_000
     assert [piece.data for piece in scanner.feed(start + chunk)] == [start + chunk]
     assert [piece.data for piece in scanner.feed(chunk)] == [chunk]
 
@@ -100,7 +103,8 @@ async def test_an_id_is_recognised_in_another_spelling() -> None:
 
 
 async def test_a_response_that_cannot_be_held_is_streamed_in_its_turn_and_refused_out_of_turn() -> None:
-    large, small = {"id": 1, "result": "x" * 500_000}, {"id": 2, "result": 0}
+    large = {"id": 1, "result": "x" * 500_000}
+    small = {"id": 2, "result": 0}
     body = json.dumps([large, small]).encode()
     assert await matched(body, ["1", "2"]) == [large, small]
     first, second = await matched(body, ["2", "1"])

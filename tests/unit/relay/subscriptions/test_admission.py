@@ -70,7 +70,8 @@ class Haproxy:
 async def haproxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Haproxy]:
     """Admission looks after its connections all the time."""
     monkeypatch.setattr(admission, "CHECK_INTERVAL", 0.001)
-    paths, haproxy = Paths(directory=tmp_path), Haproxy()
+    paths = Paths(directory=tmp_path)
+    haproxy = Haproxy()
     loop = asyncio.get_running_loop()
     exporter = await loop.create_unix_server(web.Server(haproxy.exporter), paths.exporter_socket)
     async with await asyncio.start_unix_server(haproxy.runtime, paths.runtime_socket), exporter:
@@ -95,7 +96,8 @@ async def test_clients_are_told_of_a_worker_that_ends(
 
 @pytest.mark.parametrize("connections", [1, 50, 10_000])
 def test_they_are_told_one_after_the_other(connections: int) -> None:
-    most, left = count_to_drop(connections, OLD_WORKER_SPREAD_SECONDS), connections
+    most = count_to_drop(connections, OLD_WORKER_SPREAD_SECONDS)
+    left = connections
     for seconds in range(int(OLD_WORKER_SPREAD_SECONDS), 0, -1):
         told = count_to_drop(left, seconds)
         assert told <= most

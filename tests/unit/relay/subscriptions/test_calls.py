@@ -28,7 +28,8 @@ class Pool:
     """A follower of no nodes."""
 
     def __init__(self) -> None:
-        self.feed, self.offered = Feed(), True
+        self.feed = Feed()
+        self.offered = True
         self.announced: list[str] = []
 
     async def ready(self) -> None:
@@ -45,7 +46,9 @@ class Socket:
     """A client's WebSocket, of which only its subscriptions count here."""
 
     def __init__(self) -> None:
-        self.network, self.pool, self.dropped = "x", "main", False
+        self.network = "x"
+        self.pool = "main"
+        self.dropped = False
         self.held: dict[str, list[bytes]] = {}
         self.subscriptions: dict[str, Subscription] = {}
         self.queries: set[str] = set()
@@ -109,7 +112,8 @@ async def test_a_filter_tells_each_change_once_and_only_in_its_pool(
 
 
 async def test_only_a_filter_of_logs_has_logs_of_the_past(calls: SubscriptionCalls) -> None:
-    blocks, logs = await answer(calls, "eth_newBlockFilter"), await answer(calls, "eth_newFilter", {})
+    blocks = await answer(calls, "eth_newBlockFilter")
+    logs = await answer(calls, "eth_newFilter", {})
     assert await answer(calls, "eth_getFilterLogs", blocks) == SERVER_ERROR
     assert await answer(calls, "eth_getFilterLogs", logs) == ["eth_getLogs", {}]
 
@@ -211,7 +215,8 @@ async def test_changes_are_charged_until_they_are_polled_and_a_filter_with_too_m
     calls: SubscriptionCalls, pools: dict[str, Pool], budget: MemoryBudget
 ) -> None:
     name = await answer(calls, "eth_newPendingTransactionFilter", True)
-    empty, transaction = budget.used, b'"%b"' % (b"0" * 100_000)
+    empty = budget.used
+    transaction = b'"%b"' % (b"0" * 100_000)
     pools["main"].feed.publish(Topic(PENDING, full=True), transaction)
     assert budget.used > empty + len(transaction)
     assert await answer(calls, "eth_getFilterChanges", name) == [json.loads(transaction)]

@@ -12,7 +12,8 @@ from nodegate.relay.jsonrpc import to_bytes
 from nodegate.relay.subscriptions.feed import MAX_FILTER_ITEMS, Feed, Filter, Subscription
 from nodegate.relay.subscriptions.topics import LogFilter, Topic, parse_topic, subscription_id
 
-ONE, TWO = "0x" + "aA" * 20, "0x" + "bb" * 20
+ONE = "0x" + "aA" * 20
+TWO = "0x" + "bb" * 20
 A, B, C = ("0x" + digit * 64 for digit in "abc")
 
 
@@ -45,7 +46,8 @@ def log(address: str, *topics: str) -> dict[str, Any]:
     ],
 )
 def test_logs_are_chosen_by_address_and_topics(criteria: object, taken: str) -> None:
-    feed, client = Feed(), Client()
+    feed = Feed()
+    client = Client()
     feed.add(client.wish(parse_topic(["logs", criteria])))
     for number, each in enumerate((log(ONE), log(ONE, A), log(ONE, A, B), log(TWO, A)), start=1):
         feed.publish_log({**each, "logIndex": str(number)})
@@ -57,7 +59,9 @@ def test_logs_are_chosen_by_address_and_topics(criteria: object, taken: str) -> 
 def test_a_log_is_tried_on_few_of_the_filters_of_many_wallets(
     contract: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    feed, client, tried = Feed(), Client(), []
+    feed = Feed()
+    client = Client()
+    tried = []
     takes = LogFilter.matches
     monkeypatch.setattr(
         LogFilter, "matches", lambda filter_, log: tried.append(filter_) or takes(filter_, log)
@@ -72,7 +76,8 @@ def test_a_log_is_tried_on_few_of_the_filters_of_many_wallets(
 
 
 def test_nothing_is_left_of_who_has_gone() -> None:
-    feed, client = Feed(), Client()
+    feed = Feed()
+    client = Client()
     topic = parse_topic(["logs", {"address": ONE}])
     filter_ = Filter(pool="main", network="x", topic=topic, used=0)
     subscription = client.wish(topic)
@@ -118,7 +123,8 @@ def test_what_cannot_be_subscribed_to_is_malformed(params: object) -> None:
 
 
 def test_nodes_are_asked_for_what_cannot_be_fetched() -> None:
-    feed, client = Feed(), Client()
+    feed = Feed()
+    client = Client()
     names = (("newPendingTransactions", True), ("syncing",), ("newHeads",))
     pending, syncing, heads = (client.wish(parse_topic([*params])) for params in names)
     for wish in (pending, syncing, heads):

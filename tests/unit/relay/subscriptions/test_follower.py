@@ -108,7 +108,9 @@ async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
 async def test_log_subscribers_are_ended_instead_of_missing_logs(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heads, logs, closed = wish(follower, "newHeads"), wish(follower, "logs"), list[str]()
+    heads = wish(follower, "newHeads")
+    logs = wish(follower, "logs")
+    closed = list[str]()
     follower.feed.add(Subscription(id="0x1", topic=logs.topic, notify=lambda *_: None, close=closed.append))
     await look(follower, monkeypatch, 100, 105)
     assert (logs.lost, closed) == (False, [])
@@ -125,7 +127,8 @@ async def test_log_subscribers_are_ended_instead_of_missing_logs(
 async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_was_away_for_long_is(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heads, away = wish(follower, "newHeads"), range(5000, 5000 + JUMP_CONFIRMATIONS)
+    heads = wish(follower, "newHeads")
+    away = range(5000, 5000 + JUMP_CONFIRMATIONS)
     await look(
         follower, monkeypatch, 100, 101, 1_000_102, 102, 1_000_102, 1_000_103, 1_000_104, 103, *away[:-1]
     )

@@ -20,7 +20,9 @@ async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", PATIENCE)
-    reads, feed, pending = NodeClient("main", tmp_path / "reads"), Feed(), Topic(PENDING)
+    reads = NodeClient("main", tmp_path / "reads")
+    feed = Feed()
+    pending = Topic(PENDING)
 
     async def nodes(request: web.BaseRequest) -> web.StreamResponse:
         """Only the fourth one takes WebSockets."""
@@ -70,12 +72,15 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
 ) -> None:
     monkeypatch.setattr(node_socket, "POLL_INTERVAL", 0.01)
-    reads, feed, topic = NodeClient("main", tmp_path / "reads"), Feed(), Topic(PENDING, full=full)
+    reads = NodeClient("main", tmp_path / "reads")
+    feed = Feed()
+    topic = Topic(PENDING, full=full)
     installed: dict[str, list[object]] = {}
 
     async def nodes(request: web.BaseRequest) -> web.StreamResponse:
         """Only the second one has filters."""
-        call, result = await request.json(), None
+        call = await request.json()
+        result = None
         if request.headers[CLIENT] == reads.headers(2)[CLIENT]:
             if call["method"] == "eth_newPendingTransactionFilter" and call["params"] == [True] * full:
                 installed["0x1"] = []
@@ -83,7 +88,8 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
             elif call["method"] == "eth_uninstallFilter":
                 del installed[call["params"][0]]
             elif call["method"] == "eth_getFilterChanges" and installed:
-                result, installed["0x1"] = installed[call["params"][0]], []
+                result = installed[call["params"][0]]
+                installed["0x1"] = []
         return web.json_response({"result": result}, headers={NODE: request.headers[CLIENT]})
 
     async def offer(*_: Any) -> None:

@@ -9,8 +9,10 @@ import pytest
 from nodegate.common.errors import Malformed
 from nodegate.relay.subscriptions.topics import MAX_INDEX_KEYS, LogFilter, index_keys_of, parse_filter
 
-A, B = "0x" + "aa" * 20, "0x" + "bb" * 20
-ONE, TWO = "0x" + "01" * 32, "0x" + "02" * 32
+A = "0x" + "aa" * 20
+B = "0x" + "bb" * 20
+ONE = "0x" + "01" * 32
+TWO = "0x" + "02" * 32
 LOG = {"address": A, "topics": [ONE, TWO], "blockNumber": "0x10"}
 
 

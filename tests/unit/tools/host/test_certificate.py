@@ -37,7 +37,8 @@ def test_chain_and_key_may_be_in_files_of_their_own(tmp_path: Path) -> None:
 def test_the_gateways_user_can_read_it_although_nobody_named_the_state_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    chain, target = tmp_path / "chain.pem", tmp_path / "gateway.pem"
+    chain = tmp_path / "chain.pem"
+    target = tmp_path / "gateway.pem"
     chain.write_text(Authority().issue("a.example"))
     target.write_text("damaged")
     os.chown(target, 0, 65534)

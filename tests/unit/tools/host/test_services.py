@@ -92,7 +92,8 @@ def test_an_installation_that_the_services_run_in_place_is_compiled(
 
 
 def test_a_copy_runs_without_what_it_was_made_from(tmp_path: Path) -> None:
-    packages, place = tmp_path / "packages", tmp_path / "nodegate"
+    packages = tmp_path / "packages"
+    place = tmp_path / "nodegate"
     for path in (packages, place):
         path.mkdir()
     (packages / "pipx_shared.pth").write_text("/home/ops/shared")
@@ -130,7 +131,8 @@ def test_without_systemd_it_says_what_runs_nodegate_instead(monkeypatch: pytest.
 def test_another_configuration_is_not_lost_and_the_same_one_is_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    there, given = ready(tmp_path, monkeypatch), tmp_path / "mine.toml"
+    there = ready(tmp_path, monkeypatch)
+    given = tmp_path / "mine.toml"
     monkeypatch.setattr(services, "_runnable_program", lambda say: sys.exit("it goes on"))
     given.write_text("[gateway]\n")
     for text, replace, goes_on in (
@@ -151,7 +153,8 @@ def test_a_unit_is_written_once_and_another_command_of_that_name_stays(
     unit = Rendered(path="x", install=str(tmp_path / "a/x"), text="text\n", mode=0o640)
     assert (services._write(unit), services._write(unit)) == (True, False)
     assert (tmp_path / "a/x").stat().st_mode & 0o777 == 0o640
-    command, said = tmp_path / "nodegate", list[str]()
+    command = tmp_path / "nodegate"
+    said = list[str]()
     monkeypatch.setattr(services, "COMMAND", str(command))
     services._write_command(Path("/opt/a"), said.append)
     services._write_command(Path("/opt/b"), said.append)

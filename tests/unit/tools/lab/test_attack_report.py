@@ -120,7 +120,8 @@ def test_harm_that_an_earlier_attack_did_is_not_this_ones_but_leaves_it_unproven
 
 
 def test_one_harmful_attack_makes_the_run_harmful() -> None:
-    good, bad = report(), report(during={"reads": seen(p99=3.0)})
+    good = report()
+    bad = report(during={"reads": seen(p99=3.0)})
     assert Campaign(url="u", quiet={"reads": QUIET}, reports=(good,)).harmless
     campaign = Campaign(url="u", quiet={"reads": QUIET}, reports=(good, bad))
     document = campaign.document()

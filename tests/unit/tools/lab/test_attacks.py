@@ -88,7 +88,8 @@ def test_some_of_these_disguises_are_the_stalling_call_to_a_bare_node(
 
 
 def test_the_known_stall_has_the_reference_of_2018_and_the_unlisted_one_has_not(read: Read) -> None:
-    (known,), (unlisted,) = scripts("stall"), scripts("stall-unlisted")
+    (known,) = scripts("stall")
+    (unlisted,) = scripts("stall-unlisted")
     assert json.loads(read(*known.pieces)[0][0].body)["reference"] == OLD_REFERENCE
     assert json.loads(read(*unlisted.pieces)[0][0].body)["reference"] == AIM.reference
 

@@ -20,7 +20,8 @@ from nodegate.tools.lab.tangle import FIRST_INDEX, Tangle
 from nodegate.tools.lab.transaction import fake_trytes
 
 NOW = Instant(1_600_000_000.0)
-OLD, NEW = "1.4.1.7", "1.8.6"
+OLD = "1.4.1.7"
+NEW = "1.8.6"
 INFO = b'{"command":"getNodeInfo"}'
 
 
@@ -227,7 +228,8 @@ def test_faults_of_speech_show_in_the_view(tangle: Tangle) -> None:
 
 
 def test_another_network_has_another_coordinator(asked: Callable[..., Any]) -> None:
-    ask, old = asked(), asked(OLD)
+    ask = asked()
+    old = asked(OLD)
     right = ask(command="getNodeInfo")[1]["coordinatorAddress"]
     for each in (ask, old):
         each.node.set_fault(fault("wrong-chain"), NOW)

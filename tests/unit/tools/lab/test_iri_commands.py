@@ -92,7 +92,8 @@ def test_the_latest_milestone_can_be_fetched_and_hashes_to_its_name(asked: Ask) 
 
 
 def test_remote_pow_is_a_feature_exactly_when_attaching_is_open(asked: Ask) -> None:
-    closed, opened = asked(), asked(remote_limited=RELEASES["1.8.6"].remote_limited - POW_COMMANDS)
+    closed = asked()
+    opened = asked(remote_limited=RELEASES["1.8.6"].remote_limited - POW_COMMANDS)
     assert "RemotePOW" not in closed(command="getNodeInfo")[1]["features"]
     assert "RemotePOW" in opened(command="getNodeInfo")[1]["features"]
 
@@ -154,7 +155,8 @@ def test_a_silent_neighbour_brings_nothing_more_and_a_new_one_starts_at_zero(
 
 
 def test_only_the_old_release_has_a_rate_limit_and_tips(asked: Ask, tangle: Tangle) -> None:
-    name, old = stored(tangle, "tip"), asked("1.4.1.7")
+    name = stored(tangle, "tip")
+    old = asked("1.4.1.7")
     assert old(command="setApiRateLimit", limit=5) == (200, {})
     assert name in old(command="getTips")[1]["hashes"]
     assert asked()(command="setApiRateLimit", limit=5)[0] == 400
@@ -224,7 +226,8 @@ def test_balances_as_seen_from_a_tip_count_what_it_approves(asked: Ask, tangle: 
     tail = tangle.add(
         with_fields(empty, **parts, address=fake_trytes("shop"), value=number(9, 27), trunk=spend.hash)
     )
-    ask, question = asked(), {"command": "getBalances", "addresses": [fake_trytes("shop")]}
+    ask = asked()
+    question = {"command": "getBalances", "addresses": [fake_trytes("shop")]}
     assert ask(**question)[1]["balances"] == ["0"]
     assert ask(**question, tips=[tail.hash])[1]["balances"] == ["9"]
     assert ask(**question, tips=[fake_trytes("no")]) == (
@@ -246,7 +249,8 @@ def test_the_old_release_wants_a_threshold(asked: Ask, threshold: int, status: i
 def test_a_transaction_is_included_once_a_milestone_the_node_has_solid_confirms_it(
     asked: Ask, tangle: Tangle
 ) -> None:
-    name, ask = stored(tangle, "one"), asked()
+    name = stored(tangle, "one")
+    ask = asked()
     question = {"command": "getInclusionStates", "transactions": [name, fake_trytes("unknown")]}
     assert ask(**question) == (200, {"states": [False, False]})
     tangle.extend(Instant(NOW + 2))
@@ -256,7 +260,8 @@ def test_a_transaction_is_included_once_a_milestone_the_node_has_solid_confirms_
 
 
 def test_the_old_release_asks_for_tips_to_look_from(asked: Ask, tangle: Tangle) -> None:
-    name, old = stored(tangle, "one"), asked("1.4.1.7")
+    name = stored(tangle, "one")
+    old = asked("1.4.1.7")
     question = {"command": "getInclusionStates", "transactions": [name]}
     assert old(**question)[0] == 400
     assert old(**question, tips=[fake_trytes("no")]) == (400, {"error": "One of the tips is absent"})
@@ -292,7 +297,9 @@ def test_without_a_milestone_since_its_snapshot_a_node_looks_well_and_refuses_wh
 
 
 def test_consistency_is_told_with_the_reason(asked: Ask, tangle: Tangle) -> None:
-    ask, base, empty = asked(), tangle.hash_of(tangle.height(NOW)), "9" * TRANSACTION_TRYTES
+    ask = asked()
+    base = tangle.hash_of(tangle.height(NOW))
+    empty = "9" * TRANSACTION_TRYTES
     good = stored(tangle, "good")
     assert ask(command="checkConsistency", tails=[good]) == (200, {"state": True, "info": ""})
     unknown = ask(command="checkConsistency", tails=[fake_trytes("x")])[1]

@@ -35,7 +35,8 @@ EMPTY = "9" * TRANSACTION_TRYTES
 def test_a_transaction_goes_the_whole_way_from_tips_to_confirmation(asked: Ask, tangle: Tangle) -> None:
     ask = asked(remote_limited=frozenset())
     _, tips = ask(command="getTransactionsToApprove", depth=3)
-    trunk, branch = tips["trunkTransaction"], tips["branchTransaction"]
+    trunk = tips["trunkTransaction"]
+    branch = tips["branchTransaction"]
     body = with_fields(EMPTY, address=fake_trytes("me"), obsolete_tag="HELLO", bundle=fake_trytes("b"))
     _, answer = ask(
         command="attachToTangle",
@@ -59,7 +60,8 @@ def test_a_transaction_goes_the_whole_way_from_tips_to_confirmation(asked: Ask, 
 
 
 def test_only_what_is_broadcast_is_known_to_other_nodes(asked: Ask) -> None:
-    one, other = asked(remote_limited=frozenset()), asked()
+    one = asked(remote_limited=frozenset())
+    other = asked()
     other.node.name = "other"
     trytes = with_fields(EMPTY, trunk=fake_trytes("trunk"), address=fake_trytes("me"))
     name = parse(trytes).hash
@@ -72,7 +74,9 @@ def test_only_what_is_broadcast_is_known_to_other_nodes(asked: Ask) -> None:
 
 
 def test_a_bundle_is_chained_head_first_and_returned_tail_first(asked: Ask) -> None:
-    ask, trunk, branch = asked(remote_limited=frozenset()), fake_trytes("trunk"), fake_trytes("branch")
+    ask = asked(remote_limited=frozenset())
+    trunk = fake_trytes("trunk")
+    branch = fake_trytes("branch")
     bodies = [with_fields(EMPTY, current_index=number(at, 9), last_index=number(1, 9)) for at in (1, 0)]
     _, answer = ask(
         command="attachToTangle",
@@ -185,7 +189,8 @@ def test_exactly_the_synchronized_commands_share_the_lock(asked: Ask) -> None:
     }
     works = {}
     for release, name in product(RELEASES, COMMANDS):
-        body, headers = json.dumps({**params, "command": name}).encode(), {"x-iota-api-version": "1"}
+        body = json.dumps({**params, "command": name}).encode()
+        headers = {"x-iota-api-version": "1"}
         request = Request(method="POST", target="/", headers=headers, body=body, keep_alive=True)
         _, work = asked(release, remote_limited=frozenset()).node.dispatch(request, NOW)
         works |= {name: work} if isinstance(work, Work) else {}

@@ -76,9 +76,11 @@ async def test_kinds_mix_in_one_lab_and_nodes_come_and_go(lab: Lab, connect: Con
 
 def two_ports() -> tuple[socket.socket, int]:
     """A socket that holds a port, and the port before it, which is free."""
-    base, taken = free_port(), free_port()
+    base = free_port()
+    taken = free_port()
     while taken != base + 1:
-        base, taken = taken, free_port()
+        base = taken
+        taken = free_port()
     rival = socket.socket()
     rival.bind(("127.0.0.1", taken))
     return rival, base
@@ -103,7 +105,8 @@ async def test_nodes_on_addresses_share_one_port_and_are_told_apart(connect: Con
         assert len({node.host for node in nodes}) == 600
         assert {node.host for node in nodes[:2]} == {"127.1.0.1", "127.1.0.2"}
         await lab.fault(nodes[599].id, "lag", milestones=9)
-        last, first = await info(connect, nodes[599]), await info(connect, nodes[0])
+        last = await info(connect, nodes[599])
+        first = await info(connect, nodes[0])
         assert last["latestMilestoneIndex"] - last["latestSolidSubtangleMilestoneIndex"] == 9
         assert first["latestMilestoneIndex"] == first["latestSolidSubtangleMilestoneIndex"]
         assert [node.requests.total() for node in nodes].count(1) == 2

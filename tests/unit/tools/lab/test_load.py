@@ -249,7 +249,8 @@ def test_nothing_has_no_percentile() -> None:
 
 
 def test_a_target_is_all_that_its_url_says() -> None:
-    plain, deep = target_of("http://localhost:81"), target_of("http://[::1]/a/b?x=1&y", ("http",))
+    plain = target_of("http://localhost:81")
+    deep = target_of("http://[::1]/a/b?x=1&y", ("http",))
     assert (plain.host, plain.port, plain.path, plain.name) == ("127.0.0.1", 81, "/", "localhost:81")
     assert (deep.host, deep.port, deep.path, deep.tls) == ("::1", 80, "/a/b?x=1&y", None)
     assert target_of("https://127.0.0.1/").tls is not None

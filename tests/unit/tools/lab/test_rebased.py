@@ -27,7 +27,8 @@ from nodegate.tools.lab.rebased_transaction import base58, decode, from_base58, 
 NOW = Instant(1_780_000_000.0)
 LATER = Instant(NOW + 2)
 """When the next checkpoint is there."""
-SENDER, RECIPIENT = "0x" + "aa" * 32, "0x" + "bb" * 32
+SENDER = "0x" + "aa" * 32
+RECIPIENT = "0x" + "bb" * 32
 ALL = {"showInput": True, "showRawInput": True, "showEffects": True, "showBalanceChanges": True}
 ANSWERS: dict[str, Any] = json.loads(Path(__file__).with_name("iota_rebased_answers.json").read_text())[
     "answers"
@@ -117,7 +118,8 @@ def test_answers_have_the_form_of_the_specifications_examples(ledger: Ledger) ->
 
 
 def test_a_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoint(ledger: Ledger) -> None:
-    one, other = a_node(ledger, "one"), a_node(ledger, "other")
+    one = a_node(ledger, "one")
+    other = a_node(ledger, "other")
     done = execute(one, transaction := transfer(one))
     assert done["effects"]["status"] == {"status": "success"}
     assert decode(base64.b64decode(transaction)).digest == done["digest"]
@@ -139,7 +141,8 @@ def test_a_payment_is_known_to_its_node_at_once_and_to_others_with_the_checkpoin
 
 def test_a_coin_is_spent_once(ledger: Ledger) -> None:
     node = a_node(ledger)
-    first, second = transfer(node), transfer(node, budget=20_000_000)
+    first = transfer(node)
+    second = transfer(node, budget=20_000_000)
     effects = execute(node, first)["effects"]
     assert execute(node, first)["effects"] == effects
     refused = execute(node, second)
@@ -155,7 +158,8 @@ def test_a_transaction_that_fails_costs_its_budget_and_changes_nothing_else(ledg
 
 def reading(node: RebasedNode, now: Instant = NOW) -> Reading:
     """What a probe makes of the node."""
-    adapter, declared = Rebased(), Node(id="n", url="http://192.0.2.1:9000", kind="rebased")
+    adapter = Rebased()
+    declared = Node(id="n", url="http://192.0.2.1:9000", kind="rebased")
     answers: tuple[Answer, ...] = ()
     while questions := adapter.ask(declared, answers):
         for question in questions:
@@ -192,7 +196,8 @@ def test_a_probe_finds_a_renamed_method(ledger: Ledger, monkeypatch: pytest.Monk
 
 
 def test_health_is_about_the_newest_checkpoints_age(ledger: Ledger) -> None:
-    node, late = a_node(ledger), Instant(NOW + 60)
+    node = a_node(ledger)
+    late = Instant(NOW + 60)
     assert sent(node, b"", "/health", "GET", late) == (200, b"up")
     assert sent(node, b"", "/health?threshold_seconds=60", "GET", late) == (200, b"up")
     assert sent(node, b"", "/health?threshold_seconds=59", "GET", late) == (503, b"down")

@@ -104,7 +104,8 @@ async def test_a_batch_as_large_as_the_node_takes_has_a_result_for_each_transact
 
 async def test_the_adapter_reads_what_a_simulated_node_says(lab: Lab) -> None:
     (node,) = await lab.start(1, "rebased-grpc")
-    adapter, declared = RebasedGrpc(), Node(id="n", url=node.url, kind="rebased-grpc")
+    adapter = RebasedGrpc()
+    declared = Node(id="n", url=node.url, kind="rebased-grpc")
     (question,) = adapter.ask(declared, ())
     async with channel(node) as client:
         message = await client.unary_unary(question.path)(question.body[5:])

@@ -24,9 +24,14 @@ from nodegate.tools.lab.rebased_ledger import (
 from nodegate.tools.lab.rebased_transaction import Transaction
 
 NOW = Instant(1_780_000_000.0)
-SENDER, RECIPIENT = "0x" + "aa" * 32, "0x" + "bb" * 32
-TO, AMOUNT = bytes.fromhex("bb" * 32), (700).to_bytes(8, "little")
-GAS, FIRST, SECOND, THIRD = "GasCoin", {"Input": 0}, {"Input": 1}, {"Input": 2}
+SENDER = "0x" + "aa" * 32
+RECIPIENT = "0x" + "bb" * 32
+TO = bytes.fromhex("bb" * 32)
+AMOUNT = (700).to_bytes(8, "little")
+GAS = "GasCoin"
+FIRST = {"Input": 0}
+SECOND = {"Input": 1}
+THIRD = {"Input": 2}
 COMPUTATION, STORAGE = 1_000 * GAS_PRICE, 980_400
 """Nanos for a transaction, and for each coin that it leaves."""
 
@@ -68,7 +73,8 @@ def left(effects: Effects, identity: str) -> tuple[str | None, int]:
 
 
 def test_a_split_coin_goes_to_whom_it_is_given(ledger: Ledger) -> None:
-    split, give = {"SplitCoins": (GAS, [FIRST])}, {"TransferObjects": ([{"Result": 0}], SECOND)}
+    split = {"SplitCoins": (GAS, [FIRST])}
+    give = {"TransferObjects": ([{"Result": 0}], SECOND)}
     effects = done(ledger, split, give, inputs=(AMOUNT, TO))
     (new,) = effects.after.keys() - effects.before.keys()
     assert (effects.error, left(effects, new)) == (None, (RECIPIENT, 700))
@@ -131,7 +137,8 @@ def test_without_a_payment_a_transaction_is_tried_out_with_a_coin_of_nobodys(led
 
 
 def test_what_no_node_would_sign_is_refused(ledger: Ledger) -> None:
-    transaction, theirs = made(ledger), own(ledger, RECIPIENT)[0]
+    transaction = made(ledger)
+    theirs = own(ledger, RECIPIENT)[0]
     for changes, words in (
         ({"price": GAS_PRICE - 1}, "under reference gas price"),
         ({"budget": GENESIS_BALANCE + 1}, "is lower than the needed amount"),

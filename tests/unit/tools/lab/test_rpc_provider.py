@@ -77,7 +77,8 @@ async def test_a_spent_quota_is_told_with_the_time_to_wait(provider: LabProvider
 
 
 def test_budgets_are_new_each_second_and_each_day() -> None:
-    budget, terms = Budget(), Terms(requests_per_second=2, requests_per_day=4)
+    budget = Budget()
+    terms = Terms(requests_per_second=2, requests_per_day=4)
 
     def reason(calls: int, now: float) -> str | None:
         refusal = budget.spend(terms, calls, now)
@@ -88,8 +89,10 @@ def test_budgets_are_new_each_second_and_each_day() -> None:
 
 
 async def test_with_tls_it_has_one_name(lab: Lab, tmp_path: Path) -> None:
-    node, authority = await lab.add("evm"), Authority()
-    own, trusted = authority.context(tmp_path, "localhost"), ssl.create_default_context(cadata=authority.pem)
+    node = await lab.add("evm")
+    authority = Authority()
+    own = authority.context(tmp_path, "localhost")
+    trusted = ssl.create_default_context(cadata=authority.pem)
     async with (
         LabProvider(node.url, Terms(host="localhost"), tls=own) as provider,
         httpx.AsyncClient(trust_env=False, verify=trusted) as client,

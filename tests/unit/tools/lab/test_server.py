@@ -67,8 +67,10 @@ async def test_lag_keeps_the_solid_milestone_behind_at_once_on_an_open_connectio
 async def test_frozen_stands_still_while_the_others_go_on(lab: Lab, connect: Connect) -> None:
     one, two = await lab.start(2)
     await lab.fault(one.id, "frozen")
-    frozen, healthy = await connect(one), await connect(two)
-    before, start = await height(frozen), await height(healthy)
+    frozen = await connect(one)
+    healthy = await connect(two)
+    before = await height(frozen)
+    start = await height(healthy)
 
     async def moved() -> bool:
         return (await height(healthy))[1] > start[1] + 1
@@ -81,8 +83,11 @@ async def test_frozen_stands_still_while_the_others_go_on(lab: Lab, connect: Con
 async def test_lie_claims_a_huge_height(lab: Lab, connect: Connect) -> None:
     one, two = await lab.start(2)
     await lab.fault(one.id, "lie", milestones=5000)
-    liar, honest = await connect(one), await connect(two)
-    before, claimed, after = await height(honest), await height(liar), await height(honest)
+    liar = await connect(one)
+    honest = await connect(two)
+    before = await height(honest)
+    claimed = await height(liar)
+    after = await height(honest)
     assert claimed[0] == claimed[1]
     assert before[0] - 1 <= claimed[0] - 5000 <= after[0] + 1
 
@@ -243,7 +248,8 @@ async def test_a_client_that_leaves_does_not_end_its_request_and_its_socket_stay
 ) -> None:
     (node,) = await lab.start(1)
     await lab.fault(node.id, "stall")
-    attacker, other = await connect(node), await connect(node)
+    attacker = await connect(node)
+    other = await connect(node)
     attacker.send(json.dumps(APPROVE).encode())
     await until(node.lock.locked)
     attacker.writer.close()
@@ -275,7 +281,8 @@ async def test_when_all_workers_wait_for_the_lock_the_node_answers_nothing(conne
 async def test_attaching_can_be_interrupted(connect: Connect) -> None:
     async with Lab(LabOptions(interval=Seconds(60.0), pow=True, work=Seconds(60.0))) as lab:
         (node,) = await lab.start(1)
-        worker, other = await connect(node), await connect(node)
+        worker = await connect(node)
+        other = await connect(node)
         worker.send(json.dumps(ATTACH).encode())
         await until(node.lock.locked)
         assert (await other.ask(command="interruptAttachingToTangle"))[0] == 200
@@ -286,7 +293,8 @@ async def test_attaching_can_be_interrupted(connect: Connect) -> None:
 async def test_an_interrupt_does_not_shorten_tip_selection(connect: Connect) -> None:
     async with Lab(LabOptions(interval=Seconds(60.0), pow=True, stall=Seconds(0.3))) as lab:
         (node,) = await lab.start(1)
-        chooser, other = await connect(node), await connect(node)
+        chooser = await connect(node)
+        other = await connect(node)
         chooser.send(json.dumps({**APPROVE, "reference": OLD_REFERENCE}).encode())
         await until(node.lock.locked)
         assert (await other.ask(command="interruptAttachingToTangle"))[0] == 200

@@ -211,7 +211,8 @@ def test_an_unplugged_node_has_no_indexer(node: StardustNode) -> None:
     assert asked(node, outputs)[0] == 404
 
 
-ID, TAG = "0x" + "01" * 32, {"type": 5, "tag": "0x01"}
+ID = "0x" + "01" * 32
+TAG = {"type": 5, "tag": "0x01"}
 
 
 @pytest.mark.parametrize(

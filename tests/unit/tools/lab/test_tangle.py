@@ -40,7 +40,8 @@ def newest(tangle: Tangle) -> str:
 
 def transfer(tangle: Tangle, source: str, target: str, value: int, *, given: str = "") -> list[Transaction]:
     """A bundle of two: `value` from the address `source` to the one made up from `target`. Tail first."""
-    base, bundle = newest(tangle), f"{source[:9]} to {target} {value}"
+    base = newest(tangle)
+    bundle = f"{source[:9]} to {target} {value}"
     spend = tangle.add(
         with_fields(
             trytes("spend", trunk=base, branch=base, value=-value, index=1, last=1, bundle=bundle),
@@ -60,7 +61,8 @@ def test_history_ends_now_at_the_first_index(tangle: Tangle) -> None:
 
 
 def test_the_same_seed_makes_the_same_network(tangle: Tangle) -> None:
-    again, other = Tangle(seed="test", now=NOW), Tangle(seed="other", now=NOW)
+    again = Tangle(seed="test", now=NOW)
+    other = Tangle(seed="other", now=NOW)
     assert again.hash_of(FIRST_INDEX) == tangle.hash_of(FIRST_INDEX)
     assert again.coordinator == tangle.coordinator != other.coordinator
 

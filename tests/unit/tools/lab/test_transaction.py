@@ -115,9 +115,11 @@ def curl_by_definition(text: str) -> str:
         block = trits[start : start + 243]
         state[: len(block)] = block
         for _ in range(81):
-            old, place = state[:], 0
+            old = state[:]
+            place = 0
             for at in range(729):
-                before, place = place, place + (364 if place < 365 else -365)
+                before = place
+                place = place + (364 if place < 365 else -365)
                 state[at] = table[old[before] + (old[place] << 2) + 5]
     return "".join(letter_of(state[at : at + 3]) for at in range(0, 243, 3))
 

@@ -163,7 +163,8 @@ def graphs(draw: st.DrawFn) -> list[Resource]:
     count = draw(st.integers(1, 12))
     made = []
     for number in range(count):
-        part, along = draw(st.none() | st.integers(number + 1, count)), draw(st.booleans())
+        part = draw(st.none() | st.integers(number + 1, count))
+        along = draw(st.booleans())
         least = part if along and part is not None else number + 1
         uses = draw(st.sets(st.integers(least, count), max_size=4))
         made.append(thing(number, uses=tuple(uses), part_of=part, along=along))
@@ -180,8 +181,10 @@ def test_what_is_used_goes_after_its_users() -> None:
 
 def test_what_a_thing_uses_that_goes_along_waits_for_the_whole() -> None:
     """A subnet (2) vanishes with its network (1), which a router (0) still uses: its pool (3) comes last."""
-    router, network = thing(0, uses=(1,)), thing(1)
-    subnet, pool = thing(2, uses=(3,), part_of=1, along=True), thing(3)
+    router = thing(0, uses=(1,))
+    network = thing(1)
+    subnet = thing(2, uses=(3,), part_of=1, along=True)
+    pool = thing(3)
     assert numbers(levels([pool, subnet, network, router]))[-1] == [3]
 
 

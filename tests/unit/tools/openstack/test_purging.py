@@ -30,7 +30,8 @@ class Neutron:
     """Takes everything away, except where `answers` has errors for it, by id: one for each try."""
 
     def __init__(self, **answers: list[type[Exception]]) -> None:
-        self.answers, self.asked = answers, list[str]()
+        self.answers = answers
+        self.asked = list[str]()
 
     def __getattr__(self, method: str) -> Callable[..., None]:
         def call(name: str, **_: object) -> None:
@@ -111,7 +112,8 @@ def test_things_of_one_router_are_taken_away_in_turn() -> None:
 
 
 def test_only_what_goes_along_with_something_of_the_plan_is_left_to_that() -> None:
-    router, alone = made(Kind.ROUTER, "r"), made(Kind.RBAC, "b", part_of=("network", "kept"), cascades=True)
+    router = made(Kind.ROUTER, "r")
+    alone = made(Kind.RBAC, "b", part_of=("network", "kept"), cascades=True)
     route = made(Kind.ROUTE, "routes", uses=(router,), part_of=router.key)
     neutron = Neutron()
     run(neutron, router, route, alone)

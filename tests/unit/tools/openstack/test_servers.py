@@ -95,7 +95,9 @@ class Nova:
     """Makes servers at once, unless `failure` comes of waiting for one."""
 
     def __init__(self, *servers: Any, failure: Exception | None = None) -> None:
-        self.there, self.failure, self.made = list(servers), failure, dict[str, Any]()
+        self.there = list(servers)
+        self.failure = failure
+        self.made = dict[str, Any]()
 
     def servers(self, *, details: bool) -> list[Any]:
         return self.there
@@ -167,7 +169,8 @@ def test_without_an_image_a_server_has_an_empty_disk() -> None:
 
 
 def test_a_server_that_fails_is_deleted_and_one_that_is_late_stays() -> None:
-    failed, late = Nova(failure=exceptions.ResourceFailure()), Nova(failure=exceptions.ResourceTimeout())
+    failed = Nova(failure=exceptions.ResourceFailure())
+    late = Nova(failure=exceptions.ResourceTimeout())
     with pytest.raises(Unavailable, match="was deleted: no host has room"):
         start(around(failed), "a", SMALL, timeout=SERVER_TIMEOUT)
     with pytest.raises(Unavailable, match="not ACTIVE after 5 s; a retry continues to wait"):

@@ -25,7 +25,8 @@ async def api(daemon: DaemonDouble, tmp_path: Path) -> AsyncIterator[httpx.Async
     """A caller with the token, on a gateway with the key `acme`."""
     context = daemon.context()
     context.api_keys = service = ApiKeyService(context, Paths(directory=tmp_path / "haproxy"), None)
-    transport, headers = httpx.ASGITransport(create_app(context)), {"Authorization": f"Bearer {TOKEN}"}
+    transport = httpx.ASGITransport(create_app(context))
+    headers = {"Authorization": f"Bearer {TOKEN}"}
     async with httpx.AsyncClient(
         transport=transport, base_url="http://127.0.0.1:9780", headers=headers
     ) as client:

@@ -238,7 +238,8 @@ async def main(directory: Path, paths: list[str]) -> None:
         context.history.add_snapshot(daemon.snapshot, Instant(T0 + second - 120))
     site.PRELOADED_PAGES = ()
     dashboard = Dashboard(context)
-    app, hub = await dashboard.load(), dashboard._hub
+    app = await dashboard.load()
+    hub = dashboard._hub
     found = {}
     for role in Role.OPERATOR, Role.VIEWER:
         session = hub.sessions.begin(role, INTERNAL_PROOF, hub.now())

@@ -109,7 +109,8 @@ async def test_a_look_that_fails_is_said_and_the_next_one_is_shown(
 ) -> None:
     monkeypatch.setattr(hubs, "UPDATE_INTERVAL", 0.01)
     seen: list[LiveData] = []
-    real, faults = hub.refresh, [KeyError("x"), Unavailable("away")]
+    real = hub.refresh
+    faults = [KeyError("x"), Unavailable("away")]
 
     async def refresh() -> LiveData:
         if faults:
@@ -130,7 +131,8 @@ async def test_a_look_that_fails_is_said_and_the_next_one_is_shown(
 async def test_a_look_that_began_before_an_action_does_not_hide_what_that_changed(
     hub: Hub, daemon: DaemonDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reads, read = asyncio.Event(), daemon.firewall.tables
+    reads = asyncio.Event()
+    read = daemon.firewall.tables
 
     async def slow() -> Tables:
         found = await read()
@@ -154,7 +156,9 @@ async def test_a_periodic_update_that_overtakes_an_action_does_not_hide_what_tha
 ) -> None:
     monkeypatch.setattr(hubs, "UPDATES_PER_TABLE_READ", 1000)
     await hub.refresh()
-    reading, overtaken, read = asyncio.Event(), asyncio.Event(), daemon.firewall.tables
+    reading = asyncio.Event()
+    overtaken = asyncio.Event()
+    read = daemon.firewall.tables
 
     async def slow() -> Tables:
         reading.set()

@@ -154,7 +154,8 @@ def test_the_overview_lists_the_most_urgent_nodes_of_a_large_pool_and_links_to_t
 
 
 def test_the_overview_limits_pools_and_problems_and_begins_with_the_worst(pages: Pages) -> None:
-    page, whole = pages["viewer /"], pages["viewer /?problems=all"]
+    page = pages["viewer /"]
+    whole = pages["viewer /?problems=all"]
     assert list(page["rows"]) == [f"Nodes of pool {name}" for name in ("main", "p0", "p1", "p2", "p3", "p4")]
     assert "Show the nodes of all 9 pools" in page["links"]
     assert page["texts"][page["texts"].index("critical") + 1] == "bad is down: refused"
@@ -215,7 +216,8 @@ def test_a_policy_has_one_row_for_all_methods_that_it_does_not_list(pages: Pages
 
 
 def test_the_page_of_a_node_shows_its_traffic_events_and_methods(pages: Pages) -> None:
-    good, bad = pages["viewer /nodes/good"], pages["viewer /nodes/bad"]
+    good = pages["viewer /nodes/good"]
+    bad = pages["viewer /nodes/bad"]
     columns = ("place", "state", "requests", "errors")
     assert cells(good, "Traffic by backend", *columns) == [["192.0.2.1:14265", "ready", "12,345", "6"]]
     assert cells(good, "Traffic by method", "method", "requests") == [["getNodeInfo", 1]]
@@ -243,7 +245,8 @@ def test_a_node_has_its_height_beside_that_of_its_pool_and_a_chart_of_one_line_h
     pages: Pages,
 ) -> None:
     charts = pages["viewer /nodes/good"]["charts"]
-    height, latency = charts["Height of the node, last hour"], next(reversed(charts.values()))
+    height = charts["Height of the node, last hour"]
+    latency = next(reversed(charts.values()))
     assert [(line["name"], line["data"][-1][1]) for line in height["series"]] == [
         ("pool", 1_234_657),
         ("this node", 1_234_567),

@@ -144,7 +144,9 @@ def test_a_success_without_a_failure_is_nothing() -> None:
 @given(steps=st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, 20), st.booleans()), max_size=80))
 @settings(max_examples=100)
 def test_never_more_failures_in_a_window_than_allowed(steps: list[tuple[str, float, bool]]) -> None:
-    throttle, now, tried = Throttle(), 0.0, []
+    throttle = Throttle()
+    now = 0.0
+    tried = []
     for client, later, good in steps:
         now += later
         if throttle.wait(client, now) > 0:

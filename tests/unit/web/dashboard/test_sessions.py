@@ -6,7 +6,8 @@ from hypothesis import strategies as st
 from nodegate.core.access import Role
 from nodegate.web.dashboard.sessions import MAX_SESSIONS, Sessions
 
-IDLE, LONGEST = 60.0, 600.0
+IDLE = 60.0
+LONGEST = 600.0
 
 
 def make(known: dict[Role, str] | None = None) -> Sessions:

@@ -175,7 +175,8 @@ def test_a_slow_index_is_no_fault() -> None:
 
 
 def test_a_node_that_flaps_stays_out_longer_each_time() -> None:
-    pool, waits = Pool(), []
+    pool = Pool()
+    waits = []
     for _ in range(5):
         pool.fault("wrong-state", "n0")
         pool.run(20, until=lambda: pool.ejected)
@@ -252,7 +253,8 @@ def test_a_chain_without_the_tag_is_final_at_a_depth() -> None:
             )
         )
     pool.run(10)
-    head, finalized = pool.consensus.head, pool.consensus.finalized
+    head = pool.consensus.head
+    finalized = pool.consensus.finalized
     assert head is not None
     assert finalized is not None
     assert 10 <= head.height - finalized.height <= 11
@@ -260,7 +262,8 @@ def test_a_chain_without_the_tag_is_final_at_a_depth() -> None:
 
 @pytest.mark.parametrize("restart", [False, True])
 def test_the_identity_changes_only_when_a_finalized_block_is_replaced(restart: bool) -> None:
-    pool, other_gateway = Pool(), Pool()
+    pool = Pool()
+    other_gateway = Pool()
     other_gateway.run(5)
     pool.run(5)
     first = pool.consensus.identity

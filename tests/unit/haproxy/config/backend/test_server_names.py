@@ -103,10 +103,8 @@ NAMES = st.sets(st.text(st.sampled_from("abc-19."), min_size=1, max_size=8), max
 
 
 def test_an_id_depends_on_the_name_alone_so_that_every_gateway_gives_the_same() -> None:
-    alone, among = (
-        server_names.server_ids(["node-7"]),
-        server_names.server_ids(f"node-{number}" for number in range(500)),
-    )
+    alone = server_names.server_ids(["node-7"])
+    among = server_names.server_ids(f"node-{number}" for number in range(500))
     assert alone["node-7"] == among["node-7"]
 
 

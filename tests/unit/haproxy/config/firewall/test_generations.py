@@ -41,7 +41,8 @@ def test_a_chain_that_goes_back_or_is_another_one_ends_all_and_nothing_of_before
 
 
 def test_a_reorg_at_the_same_height_and_a_reset_chain_begin_a_generation_and_a_new_block_does_not() -> None:
-    state, generations = START, []
+    state = START
+    generations = []
     for height, hash, identity in (
         (5, "a", None),
         (6, "b", "x"),

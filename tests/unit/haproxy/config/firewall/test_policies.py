@@ -18,7 +18,8 @@ from nodegate.haproxy.config.firewall.policies import (
 )
 from support.guarded import guarded, policy
 
-IRI, EVM = policy("iri"), policy("evm")
+IRI = policy("iri")
+EVM = policy("evm")
 
 
 def test_the_lanes_of_a_pool_are_those_of_its_policy_unless_its_nodes_are_too_many() -> None:

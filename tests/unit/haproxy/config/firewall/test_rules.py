@@ -14,7 +14,8 @@ from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
 from support.guarded import gateway, guarded, policy
 
-IRI, EVM = policy("iri"), policy("evm")
+IRI = policy("iri")
+EVM = policy("evm")
 ONE = gateway(guarded(IRI))
 TWO = gateway(GuardedPools(names={"a": "iri", "b": "evm"}, policies={"iri": IRI, "evm": EVM}))
 SHARED = Sharing(me="a", listen="127.0.0.1:1", others=(PeerGateway(name="b", address="127.0.0.1:2"),))
@@ -112,7 +113,8 @@ def test_a_clients_key_reaches_the_gateways_own_service_and_no_node() -> None:
 
 
 def test_rates_are_added_up_over_gateways_that_share_limits() -> None:
-    alone, shared = text(rules.rate_limit_lines(Sharing())), text(rules.rate_limit_lines(SHARED))
+    alone = text(rules.rate_limit_lines(Sharing()))
+    shared = text(rules.rate_limit_lines(SHARED))
     assert "table_gpc0_rate(st_rates)" not in alone
     assert shared.count("table_gpc0_rate(st_rates)") == shared.count("table_gpc1_rate(st_rates)") == 2
 

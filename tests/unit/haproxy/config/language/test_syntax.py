@@ -46,7 +46,8 @@ def haproxy_words(line: str) -> list[str]:
             at += 1
             word = (word or "") + line[at]
         elif char in "'\"":
-            quoted, word = char, word or ""
+            quoted = char
+            word = word or ""
         elif char in " \t":
             if word is not None:
                 found.append(word)

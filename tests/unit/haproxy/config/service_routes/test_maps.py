@@ -40,7 +40,8 @@ def by_maps(routes: list[PlacedRoute], host: str, path: str, settings: Settings)
     """What HAProxy's lookups give: the longest prefix, then the first expression, then the path alone."""
     services = services_of(routes, settings)
     maps = maps_of(services, GuardedPools())
-    plain, globs = maps.get(SERVICES, {}), maps.get(SERVICE_GLOBS, {})
+    plain = maps.get(SERVICES, {})
+    globs = maps.get(SERVICE_GLOBS, {})
 
     def longest(place: str) -> str | None:
         keys = [key for key in plain if place.startswith(key)]
@@ -93,7 +94,8 @@ def test_nothing_of_it_stands_in_the_configuration_without_services(tmp_path: Pa
 
 
 def test_options_that_no_route_uses_cost_nothing(tmp_path: Path) -> None:
-    document, paths = Settings(), Paths(directory=tmp_path)
+    document = Settings()
+    paths = Paths(directory=tmp_path)
     plain = to_text(
         build(
             GatewaySpec(document, ("p",), {}, paths, services=services_of([route("a.com/", "p")], document))
@@ -153,15 +155,15 @@ def test_an_address_is_found_in_the_smallest_network_that_any_list_knows() -> No
     }
     networks, access = access_entries(lists)
     assert set(networks) == {"10.0.0.0/8", "10.1.0.0/16", "::1/128"}
-    inner, outer, six = networks["10.1.0.0/16"], networks["10.0.0.0/8"], networks["::1/128"]
+    inner = networks["10.1.0.0/16"]
+    outer = networks["10.0.0.0/8"]
+    six = networks["::1/128"]
     assert set(access) == {f"wide/{inner}", f"wide/{outer}", f"narrow/{inner}", f"narrow/{six}"}
 
 
 def test_a_treatment_is_named_by_what_it_does() -> None:
     assert RouteActions().id == ""
     assert RouteActions(strip="/a").id == RouteActions(strip="/a").id != RouteActions(prepend="/a").id
-    one, two = (
-        RouteActions(redirect=Redirect(code=301, url="/a")),
-        RouteActions(redirect=Redirect(code=302, url="/a")),
-    )
+    one = RouteActions(redirect=Redirect(code=301, url="/a"))
+    two = RouteActions(redirect=Redirect(code=302, url="/a"))
     assert one.id != two.id

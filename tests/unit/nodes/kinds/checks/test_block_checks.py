@@ -13,7 +13,8 @@ from nodegate.common.ports import BlockReader
 from nodegate.nodes.kinds import adapters
 
 READERS = {kind: each for kind, each in adapters().items() if isinstance(each, BlockReader)}
-ROOT, OTHER = "0x" + "ab" * 32, "0x" + "cd" * 32
+ROOT = "0x" + "ab" * 32
+OTHER = "0x" + "cd" * 32
 
 
 def report_of(

@@ -133,7 +133,8 @@ async def test_changes_that_follow_each_other_are_written_once_and_the_last_one_
     tmp_path: Path,
 ) -> None:
     file = tmp_path / "inventory.json"
-    keeper, made = CacheWriter(file, Clock()), list[int]()
+    keeper = CacheWriter(file, Clock())
+    made = list[int]()
 
     def memory(index: int) -> CachedInventory:
         made.append(index)
@@ -150,7 +151,8 @@ async def test_changes_that_follow_each_other_are_written_once_and_the_last_one_
 
 
 async def test_a_keeper_writes_what_is_new_and_only_that(tmp_path: Path) -> None:
-    file, clock = tmp_path / "inventory.json", Clock()
+    file = tmp_path / "inventory.json"
+    clock = Clock()
     keeper = CacheWriter(file, clock)
     assert keeper.load() is None
     await kept(keeper, same=True)  # the first one, whatever it is

@@ -243,7 +243,8 @@ def judged(**statuses: Status) -> Snapshot:
 
 
 def test_a_round_begins_when_a_verdict_has_changed_and_verdicts_are_published() -> None:
-    loop, silent = quiet(registry={"publish_verdict": True}), quiet(registry={"publish_verdict": False})
+    loop = quiet(registry={"publish_verdict": True})
+    silent = quiet(registry={"publish_verdict": False})
     begins = []
     for snapshot in (judged(a=Status.UP), judged(a=Status.UP), judged(a=Status.DOWN), judged()):
         loop._changed.clear()

@@ -134,7 +134,9 @@ async def test_what_consul_has_lost_is_kept_by_all_gateways_over_restarts_until_
     agent: ConsulAgent, open_: Open
 ) -> None:
     register(agent)
-    here, there, away = open_(memory="here.json"), open_(memory="there.json"), open_(memory="away.json")
+    here = open_(memory="here.json")
+    there = open_(memory="there.json")
+    away = open_(memory="away.json")
     node = await here.put(a_node())
     for registry in (here, there, away):
         assert len((await read_with_report(registry)).nodes) == 2
@@ -163,7 +165,8 @@ async def test_records_that_consul_has_lost_are_written_back_and_services_return
     agent: ConsulAgent, open_: Open
 ) -> None:
     register(agent)
-    here, there = open_(memory="here.json"), open_(memory="there.json")
+    here = open_(memory="here.json")
+    there = open_(memory="there.json")
     await here.put(a_node(weight=7, intent=Intent.DRAIN))
     before = (await here.read()).nodes
     await there.read()
@@ -210,7 +213,8 @@ async def test_nodes_in_the_cache_of_a_release_without_a_copy_are_written_back(
 
 
 async def test_what_is_removed_on_purpose_is_no_loss_whoever_does_it(agent: ConsulAgent, open_: Open) -> None:
-    here, there = open_(memory="here.json"), open_(memory="there.json")
+    here = open_(memory="here.json")
+    there = open_(memory="there.json")
     nodes = [await here.put(a_node(f"n{number}")) for number in range(4)]
     await there.read()
     for node in nodes:

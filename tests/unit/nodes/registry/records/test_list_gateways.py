@@ -7,7 +7,8 @@ import pytest
 from nodegate.common.errors import BadDocument
 from nodegate.nodes.registry.records.lists.read import read_list
 
-A, B = "http://192.0.2.1:8545", "https://rpc.example.org"
+A = "http://192.0.2.1:8545"
+B = "https://rpc.example.org"
 
 FILES = {
     "erpc.yaml": f"""\

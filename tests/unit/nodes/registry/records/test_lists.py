@@ -14,7 +14,8 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Provider
 from nodegate.nodes.registry.records.lists.read import FORMS, NodeList, form_of, read_list
 
-A, B = "http://192.0.2.1:14265", "https://node.example.org"
+A = "http://192.0.2.1:14265"
+B = "https://node.example.org"
 TWO = [{"url": A, "kind": "iri"}, {"url": B, "kind": "iri"}]
 
 

@@ -103,7 +103,8 @@ def test_the_only_node_of_a_pool_may_change_its_kind() -> None:
 
 
 KNOWN = ("evm", "http", "iri")
-SERVICE, FILE = Source.SERVICE, Source.FILE
+SERVICE = Source.SERVICE
+FILE = Source.FILE
 
 
 def test_an_inventory_whose_pools_are_of_one_kind_is_given_back_itself() -> None:
@@ -178,7 +179,8 @@ def test_a_stranger_in_a_pool_does_not_keep_those_out_who_fit() -> None:
 
 
 def test_the_usual_path_is_that_of_most_nodes_or_of_the_files_and_stays_while_some_node_has_it() -> None:
-    at_root, at_x = node("a"), [node("b", url="http://h:2/x"), node("c", url="http://h:3/x")]
+    at_root = node("a")
+    at_x = [node("b", url="http://h:2/x"), node("c", url="http://h:3/x")]
     assert upstream_paths([at_root, *at_x], {}) == {"main": "/x"}
     assert upstream_paths([node("a", source=Source.FILE), *at_x], {}) == {"main": ""}
     assert upstream_paths([at_root, *at_x], {"main": ""}) == {"main": ""}

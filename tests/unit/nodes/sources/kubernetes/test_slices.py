@@ -54,7 +54,8 @@ def test_a_pod_drains_from_its_end_on_and_stays_while_it_is_not_ready() -> None:
 
 
 def test_the_follower_of_a_pod_that_is_about_to_go_takes_its_place() -> None:
-    old, new = endpoint("a-0", "10.0.0.9", "1", terminating=True), endpoint("a-0", "10.0.0.1", "2")
+    old = endpoint("a-0", "10.0.0.9", "1", terminating=True)
+    new = endpoint("a-0", "10.0.0.1", "2")
     for endpoints in ((old, new), (new, old)):
         assert nodes(a_slice("a", *endpoints)) == [{"id": "a-0.eth-1", "url": "http://10.0.0.1:1"}]
 

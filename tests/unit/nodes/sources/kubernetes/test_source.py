@@ -76,7 +76,8 @@ async def test_all_is_listed_anew_when_a_watch_ends_in_any_way(
         elif end == "silence":
             await asyncio.sleep(3600)
 
-    api.watch, api.may_watch = watch, end != "a refusal"
+    api.watch = watch
+    api.may_watch = end != "a refusal"
     async with aclosing(source().lists()) as lists:
         await anext(lists)
         (tmp_path / "token").write_text("renewed")

@@ -163,7 +163,8 @@ def test_each_call_of_a_batch_counts() -> None:
 def test_sequence_numbers_may_wrap() -> None:
     made = traffic()
     line = made.connection("198.51.100.7")
-    line.seq, line.ack = (1 << 32) - 100, (1 << 32) - 50
+    line.seq = (1 << 32) - 100
+    line.ack = (1 << 32) - 50
     line.open(1000)
     now = 1000.1
     for _ in range(5):
@@ -200,7 +201,8 @@ def test_how_a_request_without_an_answer_ended_is_told(
     line = Connection("198.51.100.7", made.port, "192.0.2.1", 14265, 0, 0, made.packets)
     first = traffic()
     again = first.connection("198.51.100.7")
-    line.seq, line.ack = again.seq + 1 + len(STALL.request), again.ack + 1
+    line.seq = again.seq + 1 + len(STALL.request)
+    line.ack = again.ack + 1
     if flags is not None:
         line.send(1030, flags=flags, from_client=from_client)
     made.exchange("198.51.100.8", [INFO], start=1060)

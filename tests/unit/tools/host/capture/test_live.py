@@ -137,7 +137,8 @@ def test_a_file_that_was_stopped_is_read_no_further(tmp_path: Path) -> None:
 def test_an_interface_gives_each_packet_of_the_port_once() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        source, seen = InterfaceSource("lo", [port]), list[Frame]()
+        source = InterfaceSource("lo", [port])
+        seen = list[Frame]()
         for frames in source.frames(0.1):
             seen += frames
             if not frames and not seen:  # it listens now

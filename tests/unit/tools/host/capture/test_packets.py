@@ -14,7 +14,8 @@ from nodegate.tools.host.capture.packets import LINKS, Fragmented, Segment, form
 from support.captures import ethernet, ip
 
 TCP = struct.pack("!HHIIBBHHH", 40000, 14265, 7, 9, 0x50, 0x18, 1, 0, 0) + b"hello"
-FOUR, SIX = ip("192.0.2.9", "192.0.2.1", TCP), ip("2001:db8::9", "2001:db8::1", TCP)
+FOUR = ip("192.0.2.9", "192.0.2.1", TCP)
+SIX = ip("2001:db8::9", "2001:db8::1", TCP)
 
 
 def cooked(packet: bytes, kind: int = 0x0800) -> bytes:

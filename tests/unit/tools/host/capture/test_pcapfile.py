@@ -51,10 +51,12 @@ def test_every_format_gives_the_same_frames(data: bytes, chunk: int) -> None:
 
 
 def test_times_are_counted_from_where_the_interface_says_in_its_unit() -> None:
-    power_of_two, offset = struct.pack("<HHBxxx", 9, 1, 0x80 | 3), struct.pack("<HHq", 14, 8, 1_000)
+    power_of_two = struct.pack("<HHBxxx", 9, 1, 0x80 | 3)
+    offset = struct.pack("<HHq", 14, 8, 1_000)
     unreadable = struct.pack("<HHI", 14, 4, 7)
     comment = struct.pack("<HH8s", 1, 8, bytes(range(8)))
-    section, packet = pcapng([]), block("<", 6, struct.pack("<IIIII", 0, 0, 20, 0, 0))
+    section = pcapng([])
+    packet = block("<", 6, struct.pack("<IIIII", 0, 0, 20, 0, 0))
     for options, time in (
         (b"", 20e-6),
         (power_of_two + offset, 1_002.5),

@@ -65,7 +65,8 @@ def test_a_request_that_waits_is_pending_until_it_counts_as_unanswered_and_may_s
     for now, unanswered in ((104.9, 0), (105.0, 1)):
         analysis.now = now
         found = report_of(analysis, after=5.0, top=3)
-        (row,), (client,) = found.commands, found.clients
+        (row,) = found.commands
+        (client,) = found.clients
         assert (found.answered, found.unanswered, found.pending) == (0, unanswered, 1 - unanswered)
         assert (row.unanswered, row.pending, client.unanswered) == (unanswered, 1 - unanswered, unanswered)
         assert [(item.state, item.seconds, item.client) for item in found.oldest] == [

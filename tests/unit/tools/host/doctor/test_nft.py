@@ -169,10 +169,8 @@ def test_front_end_and_kernel_say_the_same_wherever_both_are_understood(name: st
         assert kernel in {front.action_for(packet), FirewallAction.UNKNOWN}
 
 
-FIB_TYPE, FIB_WAY = (
-    {"fib": {"result": "type", "flags": ["daddr"]}},
-    {"fib": {"result": "oif", "flags": ["saddr", "iif"]}},
-)
+FIB_TYPE = {"fib": {"result": "type", "flags": ["daddr"]}}
+FIB_WAY = {"fib": {"result": "oif", "flags": ["saddr", "iif"]}}
 
 
 @pytest.mark.parametrize(

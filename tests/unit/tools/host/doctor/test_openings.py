@@ -149,7 +149,8 @@ ODD = [
         }
     },
 ]
-ALL, HERE = "0.0.0.0", "127.0.0.1"
+ALL = "0.0.0.0"
+HERE = "127.0.0.1"
 
 
 @pytest.mark.parametrize(

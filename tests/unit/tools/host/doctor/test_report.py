@@ -15,7 +15,9 @@ from nodegate.tools.host.doctor.report import counts, exit_code, json_document, 
 from nodegate.tools.host.doctor.run import Audit
 from nodegate.tools.host.rules import BY_ID, RULES, WANTED
 
-CRITICAL, WARNING, INFO = BY_ID["ssh-root-login"], BY_ID["ssh-port"], BY_ID["ssh-x11"]
+CRITICAL = BY_ID["ssh-root-login"]
+WARNING = BY_ID["ssh-port"]
+INFO = BY_ID["ssh-x11"]
 
 
 def result(rule: str, state: State, silence: str | None = None) -> Result:
@@ -47,10 +49,8 @@ def test_the_exit_code_is_the_worst_of_all(audits: tuple[Audit, ...], code: int)
 
 
 def test_json_has_each_host_with_its_counts_and_words() -> None:
-    fine, silent = (
-        result("ssh-port", State.PASS),
-        result("ssh-root-login", State.FAIL, "moving (until 2030-01-01)"),
-    )
+    fine = result("ssh-port", State.PASS)
+    silent = result("ssh-root-login", State.FAIL, "moving (until 2030-01-01)")
     document = json_document((audit(fine, silent), GONE), ())
     assert document["hosts"][0]["counts"] == {"pass": 1, "fail": 0, "unknown": 0, "silenced": 1}
     assert document["hosts"][0]["results"][1]["mend"] == CRITICAL.mend

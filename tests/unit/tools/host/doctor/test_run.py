@@ -117,7 +117,8 @@ async def test_a_stranger_meets_open_ports_and_commands(monkeypatch: pytest.Monk
         return "127.0.0.1"
 
     monkeypatch.setattr(run, "address_of", address)
-    closed, ssh = free_port(), free_port()
+    closed = free_port()
+    ssh = free_port()
     values = {"ssh_listeners": {"value": [{"address": "::", "port": ssh}]}}
     with HTTPServer(("127.0.0.1", 0), Evm) as server:
         thread = threading.Thread(target=server.serve_forever)

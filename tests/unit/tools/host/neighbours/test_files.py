@@ -11,7 +11,9 @@ from nodegate.common.errors import BadDocument
 from nodegate.tools.host.neighbours.files import Edit, apply_edit
 from nodegate.tools.host.neighbours.values import normalise_address
 
-A, B, C = "tcp://a.example.net:15600", "tcp://b.example.net:15600", "tcp://c.example.net:15600"
+A = "tcp://a.example.net:15600"
+B = "tcp://b.example.net:15600"
+C = "tcp://c.example.net:15600"
 PEER = "/dns/peer.example.net/tcp/15600/p2p/12D3KooWEYHtkdMVrrj7yGKXcn1yMdMpZu3qEzKA7qkPmKGWQBSV"
 IDENTITY = "12D3KooWEYHtkdMVrrj7yGKXcn1yMdMpZu3qEzKA7qkPmKGWQBSV"
 OTHER = "/ip4/192.0.2.7/tcp/15600/p2p/12D3KooWFJ8Nq6gHLLvigTpPSbyMmLk35k1TcpJof8Y4y8yFAB32"

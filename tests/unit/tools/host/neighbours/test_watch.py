@@ -173,7 +173,8 @@ async def test_metrics_are_served_and_all_are_known_names() -> None:
 
 
 def test_an_address_that_is_taken_is_said() -> None:
-    collector, address = NeighbourCollector(Scene(Told()).watch), f"127.0.0.1:{free_port()}"
+    collector = NeighbourCollector(Scene(Told()).watch)
+    address = f"127.0.0.1:{free_port()}"
     with (
         serving(collector, address),
         pytest.raises(Unavailable, match="cannot serve metrics"),

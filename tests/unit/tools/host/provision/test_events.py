@@ -61,7 +61,8 @@ def test_what_was_put_back_is_no_change() -> None:
 def test_ssh_has_moved_only_once_the_host_will_not_put_it_back() -> None:
     loaded = line("ok", changed=True, task="Load SSH and firewall")
     cut = line("unreachable", message="Connection timed out")
-    early, late = after(loaded, cut), after(loaded, line("ok", task=COMMIT_TASK), cut)
+    early = after(loaded, cut)
+    late = after(loaded, line("ok", task=COMMIT_TASK), cut)
     assert (early.has_moved, early.changes) == (False, [])
     assert (late.has_moved, late.changes) == (True, ["Load SSH and firewall"])
 

@@ -116,7 +116,8 @@ def test_inputs_are_read_however_they_were_saved(tmp_path: Path) -> None:
 
 def test_a_private_key_that_ssh_would_not_read_is_told(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
-    key, private = tmp_path / "id", (tmp_path / "id").read_bytes()
+    key = tmp_path / "id"
+    private = (tmp_path / "id").read_bytes()
     for saved in (private.replace(b"\n", b"\r\n"), private.rstrip(), b"\xef\xbb\xbf" + private):
         key.write_bytes(saved)
         with pytest.raises(UnusableFile, match="Unix line ends"):

@@ -32,7 +32,8 @@ def test_iri_listens_on_the_loopback_until_somebody_else_may_ask() -> None:
 
 
 def test_a_node_of_iota_rebased_has_grpc_unless_its_file_says_something_of_it() -> None:
-    node, host = Node(kind="rebased", api_from=("192.0.2.1",)), Host(name="n", address="192.0.2.5")
+    node = Node(kind="rebased", api_from=("192.0.2.1",))
+    host = Host(name="n", address="192.0.2.5")
     text = rebased_config("db-path: /db\n", node, host)
     assert yaml.safe_load(text) == {
         "db-path": "/db",

@@ -40,7 +40,9 @@ def put(*items: dict[str, Any], code: int = 0, **how: Any) -> tuple[list[dict[st
 
 
 def test_what_differs_is_put_and_told_once_and_secrets_are_not(tmp_path: Path) -> None:
-    folder, plain, secret = tmp_path / "a", tmp_path / "a/plain", tmp_path / "a/secret"
+    folder = tmp_path / "a"
+    plain = tmp_path / "a/plain"
+    secret = tmp_path / "a/secret"
     items = (item(folder), item(plain, "new\n", validate="grep new %s"), item(secret, "pass\n", mode="0600"))
     assert put(item(tmp_path / "x", "new\n"), check=True)[0][0]["item"] == str(tmp_path / "x")
     assert not (tmp_path / "x").exists()
@@ -59,7 +61,8 @@ def test_what_differs_is_put_and_told_once_and_secrets_are_not(tmp_path: Path) -
 
 
 def test_a_file_that_its_program_refuses_stays_as_it_was(tmp_path: Path) -> None:
-    file, after = tmp_path / "rules", tmp_path / "after"
+    file = tmp_path / "rules"
+    after = tmp_path / "after"
     file.write_text("old\n")
     told, words = put(item(file, "bad\n", validate="grep -q good %s"), item(after, "x"), code=1)
     assert told == []

@@ -61,8 +61,11 @@ class Stage:
     """A document with the host `a`, whose SSH answers, and what was told to Ansible."""
 
     def __init__(self, folder: Path, port: int) -> None:
-        self.folder, self.port = folder, port
-        program, said, events = folder / "ansible-playbook", folder / "said", folder / "events"
+        self.folder = folder
+        self.port = port
+        program = folder / "ansible-playbook"
+        said = folder / "said"
+        events = folder / "events"
         program.write_text(PLAYBOOK.format(python=sys.executable, said=str(said), events=str(events)))
         program.chmod(0o755)
         self.program = str(program)

@@ -187,10 +187,8 @@ def test_missing_software_is_refused(
 
 def test_a_host_of_another_architecture_is_refused_with_the_name_of_its_wheel(state: SimpleNamespace) -> None:
     wheel = "/var/lib/nodehost/0123/nodegate-0.3.0-py3-none-{}.whl[dashboard]"
-    single, mixed = (
-        wheel.format("manylinux_2_28_x86_64"),
-        wheel.format("manylinux_2_28_aarch64.manylinux_2_28_x86_64"),
-    )
+    single = wheel.format("manylinux_2_28_x86_64")
+    mixed = wheel.format("manylinux_2_28_aarch64.manylinux_2_28_x86_64")
     (reason,) = state.wheel_refusals(single, "aarch64")
     assert (
         "is for x86_64: put nodegate-0.3.0-py3-none-manylinux_2_28_aarch64.whl next to the fleet file"
@@ -430,7 +428,8 @@ def test_a_program_that_a_unit_starts_stays_when_the_document_no_longer_brings_i
 def test_a_home_waits_for_the_next_user_of_its_name_also_after_an_interruption(
     state: SimpleNamespace, tmp_path: Path
 ) -> None:
-    gone, there = "no-such-user-here", "nobody"
+    gone = "no-such-user-here"
+    there = "nobody"
     assert not state.waits(gone, "/home/x")
     put(tmp_path, f"/home/{gone}/.ssh/authorized_keys", f"{OTHER} left behind\n")
     document = wanted(admin=gone, users=[], files=[], uploads=[], admin_keys=[KEY])
@@ -445,7 +444,8 @@ def test_a_home_waits_for_the_next_user_of_its_name_also_after_an_interruption(
 
 
 def test_neighbours_that_were_added_on_the_host_stay(state: SimpleNamespace, tmp_path: Path) -> None:
-    mine, beside = "/etc/default/iri-neighbours", "/etc/default/iri"
+    mine = "/etc/default/iri-neighbours"
+    beside = "/etc/default/iri"
     put(tmp_path, "/var/lib/nodehost/made.json", json.dumps({"neighbours": ["tcp://a:1", "tcp://b:1"]}))
     put(tmp_path, mine, '# mine\nNEIGHBORS="tcp://a:1 tcp://b:1 tcp://added:1"\n')
     put(tmp_path, beside, 'IRI_NEIGHBORS="tcp://playbook:1"\n')

@@ -50,7 +50,9 @@ def pip_install(wheel: Path, target: Path, *options: str) -> None:
 
 
 def test_hosts_get_the_nodegate_that_runs_here_as_a_wheel_that_pip_takes(tmp_path: Path) -> None:
-    one, two, target = tmp_path / "one", tmp_path / "two", tmp_path / "there"
+    one = tmp_path / "one"
+    two = tmp_path / "two"
+    target = tmp_path / "there"
     for folder in (one, two):
         folder.mkdir()
     wheel = own_wheel(one, releases=tmp_path)

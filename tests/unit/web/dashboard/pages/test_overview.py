@@ -27,7 +27,8 @@ def test_a_problem_leads_to_where_it_can_be_ended(signal: str, subject: str, pag
 
 
 def test_the_chart_of_refusals_has_lines_for_the_rules_that_refused_most() -> None:
-    history, now = History(), Instant(1_700_000_000.0)
+    history = History()
+    now = Instant(1_700_000_000.0)
     for number in range(MAX_RULES + 2):
         history.add_point(f"{REFUSALS}/rule-{number}", number, now)
     history.add_point("requests", 99, now)

@@ -109,7 +109,9 @@ def test_certificates_are_those_of_the_usual_places_and_those_that_are_named(
     told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway, "_CERTIFICATES", (f"{tmp_path}/*.pem",))
-    pem, mine, gone = Authority().issue("gateway.example"), tmp_path / "mine.crt", tmp_path / "gone.crt"
+    pem = Authority().issue("gateway.example")
+    mine = tmp_path / "mine.crt"
+    gone = tmp_path / "gone.crt"
     (tmp_path / "usual.pem").write_text(pem)
     (tmp_path / "key.pem").write_text("-----BEGIN PRIVATE KEY-----")
     mine.write_text(pem)
