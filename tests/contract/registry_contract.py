@@ -13,7 +13,7 @@ import pytest
 from nodegate.common.errors import Conflict, NotFound, Unavailable
 from nodegate.common.model import Instant, Intent, Inventory, Node, Scalar
 from nodegate.common.ports import Registry
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 
 class Store(Protocol):
@@ -184,7 +184,7 @@ class RegistryContract:
         await registry.put(a_node())
         index = (await registry.read()).index
         for other in (0, index - 1, index + 1):
-            assert await asyncio.wait_for(registry.changed(other), PATIENCE) == index
+            assert await asyncio.wait_for(registry.changed(other), TEST_TIMEOUT) == index
 
     @pytest.mark.parametrize("deletes", [False, True], ids=["put", "delete"])
     async def test_changed_wakes_for_a_write_of_its_own_process(
@@ -200,7 +200,7 @@ class RegistryContract:
                 await registry.delete("n1", node.version)
             else:
                 await registry.put(replace(node, weight=1))
-            woken = await asyncio.wait_for(asyncio.gather(*waiting), PATIENCE)
+            woken = await asyncio.wait_for(asyncio.gather(*waiting), TEST_TIMEOUT)
         assert set(woken) == {(await registry.read()).index}
         assert woken[0] > index
 
@@ -210,7 +210,7 @@ class RegistryContract:
         index = (await here.read()).index
         waiting = asyncio.create_task(here.changed(index))
         put = await there.put(a_node())
-        assert await asyncio.wait_for(waiting, PATIENCE) > index
+        assert await asyncio.wait_for(waiting, TEST_TIMEOUT) > index
         assert by_id(await here.read())["n1"] == put
 
     async def test_changed_waits_while_nothing_changes_and_can_be_cancelled(self, registry: Registry) -> None:
@@ -259,7 +259,7 @@ class RegistryContract:
         ]
         for call in calls:
             with pytest.raises(Unavailable) as raised:
-                await asyncio.wait_for(call(), PATIENCE)
+                await asyncio.wait_for(call(), TEST_TIMEOUT)
             assert len(str(raised.value)) > 20  # words, not a code
         store.heal()
         after = await registry.read()
@@ -272,7 +272,7 @@ class RegistryContract:
         await asyncio.sleep(0)
         store.break_()
         with pytest.raises(Unavailable):
-            await asyncio.wait_for(waiting, PATIENCE)
+            await asyncio.wait_for(waiting, TEST_TIMEOUT)
 
 
 async def _incremented(client: Registry) -> bool:

@@ -13,7 +13,7 @@ import pytest
 from nodegate.enforcement.program import url_arguments
 from nodegate.haproxy.contract.url_calls import method_of, to_json_rpc
 from nodegate.nodes.kinds.policies import load_policy
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.cometbft import (
     NEW_BLOCKS,
     Comet,
@@ -125,7 +125,7 @@ async def test_events_repeat_the_id_of_their_subscription(url: str) -> None:
         assert await cause("unsubscribe_all") == "subscription not found"
         assert (await cause("subscribe", query="no query")).startswith("failed to parse query: ")
         assert (await response_to(socket, call("subscribe", "a", query=NEW_BLOCKS)))["result"] == {}
-        events = [await socket.receive_json(timeout=PATIENCE) for _ in range(2)]
+        events = [await socket.receive_json(timeout=TEST_TIMEOUT) for _ in range(2)]
         assert {(event["id"], event["result"]["query"]) for event in events} == {("a", NEW_BLOCKS)}
         assert announced_height(events[1]) == announced_height(events[0]) + 1
         assert await cause("subscribe", query=NEW_BLOCKS) == "already subscribed"

@@ -39,7 +39,7 @@ from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.nodes.sources.registry import SourcedRegistry
-from support import PATIENCE, free_port, running, until
+from support import TEST_TIMEOUT, free_port, running, until
 from support.kubernetes import NAMESPACE, ApiServer
 
 
@@ -125,7 +125,7 @@ async def test_keys_have_compare_and_set_and_blocking_reads(store: KubernetesSto
     key = f"{prefix}2001:db8::/64 ключ"
     value = bytes(range(256))
     listing = await there.below(prefix)
-    waiting = asyncio.create_task(there.below(prefix, index=listing.index, wait=Seconds(PATIENCE)))
+    waiting = asyncio.create_task(there.below(prefix, index=listing.index, wait=Seconds(TEST_TIMEOUT)))
     version = await here.put(key, value, version=0)
     woken = await waiting
     assert woken.index > listing.index

@@ -18,13 +18,13 @@ from nodegate.nodes.registry.embedded.recovery import RecoverableRegistry
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
-from support import PATIENCE
+from support import TEST_TIMEOUT
 
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite does not serve in turn who waits for its lock: on a slow disk one of several may wait for long."""
-    monkeypatch.setattr(file, "_FORM", replace(file._FORM, busy=PATIENCE))
+    monkeypatch.setattr(file, "_FORM", replace(file._FORM, busy=TEST_TIMEOUT))
 
 
 class MemoryStore:

@@ -20,7 +20,7 @@ from nodegate.common.model import Node, Source
 from nodegate.common.ports import Registry
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
-from support import PATIENCE
+from support import TEST_TIMEOUT
 
 ids = st.sampled_from(["a", "b", "c"])
 clients = st.integers(0, 2)
@@ -82,7 +82,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
     def grown(self) -> None:
         before = self.index
-        waits = [asyncio.wait_for(client.changed(before), PATIENCE) for client in self.clients]
+        waits = [asyncio.wait_for(client.changed(before), TEST_TIMEOUT) for client in self.clients]
 
         async def all_of_them() -> list[int]:
             return await asyncio.gather(*waits)

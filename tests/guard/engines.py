@@ -25,7 +25,7 @@ from nodegate.haproxy.contract.paths import GUARD, map_reference
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.protocol import wire
-from support import PATIENCE, free_port, until_sync
+from support import TEST_TIMEOUT, free_port, until_sync
 
 Headers = Sequence[tuple[str, bytes]]
 PROGRAM = [resources.files("nodegate.haproxy.guard") / name for name in ("contract.lua", "guard.lua")]
@@ -172,7 +172,7 @@ class InHAProxy:
         self._config.write_text(
             CONFIG.format(
                 socket=self.socket,
-                patience=PATIENCE,
+                patience=TEST_TIMEOUT,
                 lua=program,
                 library=library.FILE,
                 map=self.map,
@@ -256,7 +256,7 @@ class InHAProxy:
     def raw(self, request: bytes) -> tuple[dict[str, str], str]:
         """Bytes as they are; the answer's headers with `status`, and the line (empty if HAProxy refused)."""
         if self._connection is None:
-            self._connection = socket.create_connection(("127.0.0.1", self.port), PATIENCE)
+            self._connection = socket.create_connection(("127.0.0.1", self.port), TEST_TIMEOUT)
         self._connection.sendall(request)
         received = b""
         while b"\r\n\r\n" not in received:
@@ -281,7 +281,7 @@ class InHAProxy:
     def command(self, text: str) -> str:
         """One command on the runtime socket."""
         with socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(PATIENCE)
+            connection.settimeout(TEST_TIMEOUT)
             connection.connect(str(self.socket))
             connection.sendall(text.encode() + b"\n")
             received = b""

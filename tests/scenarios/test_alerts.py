@@ -21,7 +21,7 @@ import pytest
 from aiohttp import web
 from aiosmtpd.controller import Controller
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.gateway import Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
@@ -97,7 +97,7 @@ class Inbox:
 def mail_server() -> Iterator[tuple[Inbox, int]]:
     inbox = Inbox()
     port = free_port()
-    controller = Controller(inbox, hostname="127.0.0.1", port=port, ready_timeout=PATIENCE)
+    controller = Controller(inbox, hostname="127.0.0.1", port=port, ready_timeout=TEST_TIMEOUT)
     controller.start()
     try:
         yield inbox, port
@@ -261,11 +261,11 @@ async def test_follow_prints_what_happens_and_survives_a_restart_of_the_gateway(
             )
             try:
                 assert process.stdout is not None
-                first = await asyncio.wait_for(process.stdout.readline(), PATIENCE)
+                first = await asyncio.wait_for(process.stdout.readline(), TEST_TIMEOUT)
                 await gateway.restart()
                 await lab.fault(lab.nodes[2].id, "refuse")
                 seen = [json.loads(first)]
-                async with asyncio.timeout(PATIENCE):
+                async with asyncio.timeout(TEST_TIMEOUT):
                     while seen[-1]["kind"] != "node-down":
                         seen.append(json.loads(await process.stdout.readline()))
             finally:

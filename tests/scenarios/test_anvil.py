@@ -11,7 +11,7 @@ from web3 import AsyncHTTPProvider, AsyncWeb3
 from web3.exceptions import TransactionNotFound
 
 from nodegate.tools.lab.load import Load
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.anvil import CHAIN_ID, Anvil, needs_anvil
 from support.gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
 
@@ -73,7 +73,9 @@ async def test_web3_reads_the_chain_and_sends_a_transaction_through_the_gateway(
             sender, receiver = (await client.eth.accounts)[:2]
             before = await client.eth.get_balance(receiver)
             sent = await client.eth.send_transaction({"from": sender, "to": receiver, "value": 10**18})
-            receipt = await client.eth.wait_for_transaction_receipt(sent, timeout=PATIENCE, poll_latency=0.1)
+            receipt = await client.eth.wait_for_transaction_receipt(
+                sent, timeout=TEST_TIMEOUT, poll_latency=0.1
+            )
             assert receipt["status"] == 1
             assert receipt["blockNumber"] >= first
             assert await client.eth.get_balance(receiver) == before + 10**18

@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 from playwright.async_api import expect
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.anvil import CHAIN_ID, Anvil, SharedChain, ask, cast, needs_anvil
 from support.browser import chromium, is_live, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, quick_lab
@@ -91,11 +91,11 @@ async def test_a_grpc_call_counts_once_and_revocation_ends_a_stream() -> None:
             health = channel.unary_unary(f"{LEDGER}/GetHealth")
             bearer = [("authorization", f"Bearer {secret}")]
             for metadata in (bearer, [("x-api-key", secret)]):
-                assert await health(b"", metadata=metadata, timeout=PATIENCE)
+                assert await health(b"", metadata=metadata, timeout=TEST_TIMEOUT)
             async with session.post(f"{url}{LEDGER}/GetHealth", data=bytes(5)) as response:
                 assert b"grpc-status: 0" in await response.read()
             stream = channel.unary_stream(f"{LEDGER}/StreamCheckpoints")(
-                b"", metadata=bearer, timeout=PATIENCE
+                b"", metadata=bearer, timeout=TEST_TIMEOUT
             )
             assert await stream.read()
             assert sorted((await calls_by_method(gateway)).values()) == [1, 3]

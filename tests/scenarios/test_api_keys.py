@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import Node as NodeRecord
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.dataplane_support import Node, Request, http
 from support.gateway import AFFINE, Gateway
 from support.keys import add_key, calls_by_method, outcome, post
@@ -238,7 +238,7 @@ async def test_revocation_expiry_and_rotation_close_only_the_websockets_of_that_
         await gateway.api("POST", "/api/v1/keys/rotated/rotate")
         await gateway.api("DELETE", "/api/v1/keys/revoked")
         assert (await gateway.cli("keys", "set", "expired", "--expires", "3s")).code == 0
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             for name in ("revoked", "expired", "rotated"):
                 assert (await messages[name]).type in {aiohttp.WSMsgType.CLOSE, aiohttp.WSMsgType.CLOSED}
         assert not messages["graced"].done()

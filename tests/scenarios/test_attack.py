@@ -15,7 +15,7 @@ from nodegate.tools.lab.attack_report import AttackReport
 from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
 from nodegate.tools.lab.server import WORKERS
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.gateway import QUICK, Gateway, Said, run
 
 pytestmark = pytest.mark.scenario
@@ -28,7 +28,7 @@ NODES = 5
 FEW_CONNECTIONS = 45
 
 
-PATIENCE_MS = 3_000.0
+MAX_P99_MS = 3_000.0
 """The bare node's honest clients wait for ever. How near the gateway's stay to quiet times is a figure of the
 benchmarks; here other tests share the processors, so only that they are answered counts."""
 
@@ -50,7 +50,7 @@ def honest_clients_are_served(report: dict[str, Any]) -> None:
     for name, seen in report["honest"].items():
         assert seen["ok"] > 0, (name, report)
         assert seen["failed"] == 0, (name, report)
-        assert seen["p99_ms"] < PATIENCE_MS, (name, report)
+        assert seen["p99_ms"] < MAX_P99_MS, (name, report)
 
 
 async def most_open(lab: LabProcess) -> int:
@@ -62,7 +62,7 @@ async def stalls(lab: LabProcess) -> int:
     return sum(node["requests"].get(STALL, 0) for node in await lab.remote.nodes())
 
 
-async def asked(url: str, within: float = PATIENCE) -> dict[str, int]:
+async def asked(url: str, within: float = TEST_TIMEOUT) -> dict[str, int]:
     """Why a single getNodeInfo fails; nothing when it does not."""
     load = Load(LoadOptions(url=url, connections=1, requests=1, timeout=Seconds(within)))
     await load.start()
@@ -131,5 +131,5 @@ async def test_a_stall_that_no_list_knows_reaches_nodes_only_as_often_as_the_pol
         assert 0 < await stalls(lab) <= 10  # per client in ten seconds
         reads = report.document()["honest"]["reads"]
         assert reads["failed"] == 0, told(report)
-        assert reads["p99_ms"] < PATIENCE_MS, told(report)
+        assert reads["p99_ms"] < MAX_P99_MS, told(report)
         assert await most_open(lab) <= FEW_CONNECTIONS

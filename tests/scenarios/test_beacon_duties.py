@@ -22,7 +22,7 @@ from nodegate.tools.lab.beacon import GENESIS_BALANCE, BeaconNode
 from nodegate.tools.lab.beacon_validators import error
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.outcomes import Rejected
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.gateway import AFFINE, Gateway, ids, quick_lab
 from support.keys import add_key
 
@@ -208,7 +208,7 @@ async def test_revoking_a_key_closes_its_event_streams_and_no_others() -> None:
             fleet.session.get(await add_key(gateway, "revoked") + events) as revoked,
             fleet.session.get(await add_key(gateway, "kept") + events) as kept,
             fleet.session.get(gateway.url + events, headers={"X-Api-Key": "in-the-policy"}) as listed,
-            asyncio.timeout(PATIENCE),
+            asyncio.timeout(TEST_TIMEOUT),
         ):
             await gateway.api("DELETE", "/api/v1/keys/revoked")
             with pytest.raises(aiohttp.ClientError):

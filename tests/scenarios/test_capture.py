@@ -20,7 +20,7 @@ from nodegate.tools.host.capture.analysis import Analysis
 from nodegate.tools.host.capture.pcapfile import CaptureReader
 from nodegate.tools.host.capture.report import Report, report_of
 from nodegate.tools.host.sockets.gauge import Gauge
-from support import PATIENCE, until_sync
+from support import TEST_TIMEOUT, until_sync
 from support.captures import PORT, Packet, daily, pcap
 from support.netlab import Host, network
 
@@ -66,7 +66,7 @@ def oracle(data: bytes, place: Path) -> tuple[Counter[str], Counter[str]]:
         ],
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TEST_TIMEOUT,
         check=False,
     )
     asked: dict[str, str] = {}
@@ -148,7 +148,7 @@ def start(stack: ExitStack, host: Host, *command: object, **options: Any) -> sub
 
     def end() -> None:
         process.kill()
-        process.wait(PATIENCE)
+        process.wait(TEST_TIMEOUT)
         if process.stdout is not None:
             process.stdout.close()
 
@@ -157,7 +157,7 @@ def start(stack: ExitStack, host: Host, *command: object, **options: Any) -> sub
 
 
 def output(process: subprocess.Popen[str]) -> dict[str, Any]:
-    said, _ = process.communicate(timeout=PATIENCE)
+    said, _ = process.communicate(timeout=TEST_TIMEOUT)
     found: dict[str, Any] = json.loads(said)
     return found
 
@@ -237,7 +237,7 @@ def test_the_stall_of_an_attacked_node_is_found_by_tcpdump_and_live_and_in_its_s
         stack.callback(gauge.close)
         until_sync(
             lambda: gauge.read()[0].sockets.owed >= len(stuck),
-            within=PATIENCE,
+            within=TEST_TIMEOUT,
             what="the sockets in the node's own network say that answers are owed",
         )
         live.send_signal(signal.SIGINT)

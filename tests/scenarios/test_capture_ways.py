@@ -20,7 +20,7 @@ import pytest
 
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
-from support import PATIENCE, free_port, netlab, until, until_sync
+from support import TEST_TIMEOUT, free_port, netlab, until, until_sync
 from support.captures import PORT, daily, ethernet
 from support.terminal import NEEDS_TMUX, Terminal
 
@@ -81,17 +81,19 @@ def capturing(host: netlab.Host, *arguments: str) -> Iterator[subprocess.Popen[s
         text=True,
     )
     try:
-        until_sync(lambda: host.sniffers() or process.poll() is not None, within=PATIENCE, what="it listens")
+        until_sync(
+            lambda: host.sniffers() or process.poll() is not None, within=TEST_TIMEOUT, what="it listens"
+        )
         yield process
     finally:
         process.kill()
-        process.communicate(timeout=PATIENCE)
+        process.communicate(timeout=TEST_TIMEOUT)
 
 
 def report(process: subprocess.Popen[str]) -> dict[str, Any]:
     """What it says once it was interrupted."""
     process.send_signal(signal.SIGINT)
-    said, trouble = process.communicate(timeout=PATIENCE)
+    said, trouble = process.communicate(timeout=TEST_TIMEOUT)
     assert said, trouble
     found: dict[str, Any] = json.loads(said)
     return found
@@ -130,7 +132,7 @@ def test_requests_over_ipv6_are_seen_on_the_interface() -> None:
                 pytest.skip(f"no IPv6 here: {done.stderr.strip()}")
         node.spawn(sys.executable, "-c", NODE)
         url = f"http://[fd00:15::1]:{PORT}"
-        until_sync(lambda: ask(client, url, "getNodeInfo") == 0, within=PATIENCE, what="the node")
+        until_sync(lambda: ask(client, url, "getNodeInfo") == 0, within=TEST_TIMEOUT, what="the node")
         with capturing(node, "-i", "eth0") as capture:
             for _ in range(3):
                 assert ask(client, url, "getNodeInfo") == 0
@@ -180,7 +182,7 @@ def ssh_daemon(folder: Path) -> Iterator[tuple[str, ...]]:
         yield ("ssh", "-F", "none", "-i", str(folder / "client"), "-p", str(port), *words, "root@127.0.0.1")
     finally:
         daemon.terminate()
-        daemon.communicate(timeout=PATIENCE)
+        daemon.communicate(timeout=TEST_TIMEOUT)
 
 
 def _greets(port: int) -> bool:
@@ -202,7 +204,7 @@ def test_tcpdump_on_another_host_is_read_over_ssh(tmp_path: Path) -> None:
         node, client = net.hosts
         node.spawn(sys.executable, "-c", NODE)
         url = f"http://{node.address}:{PORT}"
-        until_sync(lambda: ask(client, url, "getNodeInfo") == 0, within=PATIENCE, what="the node")
+        until_sync(lambda: ask(client, url, "getNodeInfo") == 0, within=TEST_TIMEOUT, what="the node")
         login = stack.enter_context(ssh_daemon(tmp_path))
         log = tmp_path / "dump"
         copy = tmp_path / "copy.pcap"
@@ -224,8 +226,8 @@ def test_tcpdump_on_another_host_is_read_over_ssh(tmp_path: Path) -> None:
         assert ask(client, url, STALL, "2") != 0
         # tcpdump gives packets on within a second or two, and at its end none that it still has.
         until_sync(lambda: STALL.encode() in copy.read_bytes(), what="tcpdump has passed them on")
-        until_sync(lambda: _ended(node), within=PATIENCE, what="tcpdump ends")
-        said, trouble = pipe.communicate(timeout=PATIENCE)
+        until_sync(lambda: _ended(node), within=TEST_TIMEOUT, what="tcpdump ends")
+        said, trouble = pipe.communicate(timeout=TEST_TIMEOUT)
     assert said, trouble
     assert rows(json.loads(said)) == {"getNodeInfo": (4, 4), STALL: (1, 0)}
 

@@ -16,8 +16,8 @@ import pytest_asyncio
 
 from support import until
 from support.clusterbed import (
+    CLUSTER_TIMEOUT,
     GUIDE,
-    PATIENCE,
     Cluster,
     Machine,
     all_flow,
@@ -84,7 +84,7 @@ async def test_the_high_availability_guide_verifies_and_consul_dns_drops_a_stopp
         addresses = {each.host.address for each in live}
         await until(
             lambda: set(machine.host.run("sh", "-c", dig).stdout.split()) == addresses,
-            within=PATIENCE,
+            within=CLUSTER_TIMEOUT,
             what=f"Consul DNS returns {addresses}",
             every=0.3,
         )
@@ -128,7 +128,7 @@ async def _until_exit_code(machine: Machine, command: str, code: int) -> str:
         result = await machine.nodegate(command)
         return result.out if result.code == code else ""
 
-    text: str = await until(output, within=PATIENCE, what=f"`{command}` exits with {code}", every=0.5)
+    text: str = await until(output, within=CLUSTER_TIMEOUT, what=f"`{command}` exits with {code}", every=0.5)
     return text
 
 
@@ -150,7 +150,7 @@ async def test_a_node_registered_on_one_gateway_serves_through_all(cluster: Clus
         "POST", "/api/v1/nodes", {"id": "n4", "url": cluster.machines[0].lab.urls[0], "kind": "iri"}
     )
     for gateway in others:
-        await gateway.until_serving("n4", within=PATIENCE)
+        await gateway.until_serving("n4", within=CLUSTER_TIMEOUT)
     await remove_n4(cluster, first)
 
 
@@ -162,7 +162,7 @@ async def remove_n4(cluster: Cluster, through: HostGateway) -> None:
         async def gone(gateway: HostGateway = gateway) -> bool:
             return "n4" not in await gateway.nodes()
 
-        await until(gone, within=PATIENCE, what="n4 is gone everywhere", every=0.1)
+        await until(gone, within=CLUSTER_TIMEOUT, what="n4 is gone everywhere", every=0.1)
 
 
 async def test_a_gateway_that_loses_its_way_to_a_node_takes_it_out_for_itself_alone(cluster: Cluster) -> None:
@@ -174,18 +174,24 @@ async def test_a_gateway_that_loses_its_way_to_a_node_takes_it_out_for_itself_al
         "POST", "/api/v1/nodes", {"id": "n4", "url": f"http://{address}:14265", "kind": "iri"}
     )
     for gateway in cluster.gateways:
-        await gateway.until_serving("n4", within=PATIENCE)
-    await until(lambda: _consul_says(cluster, sick, "passing"), within=PATIENCE, what="Consul reaches it")
+        await gateway.until_serving("n4", within=CLUSTER_TIMEOUT)
+    await until(
+        lambda: _consul_says(cluster, sick, "passing"), within=CLUSTER_TIMEOUT, what="Consul reaches it"
+    )
     sick.host.deafen(address)
     await until(
-        lambda: _consul_says(cluster, sick, "critical"), within=PATIENCE, what="Consul's agent misses it"
+        lambda: _consul_says(cluster, sick, "critical"),
+        within=CLUSTER_TIMEOUT,
+        what="Consul's agent misses it",
     )
-    await sick.gateway.until_node("n4", lambda row: row["status"] == "down", "cannot be reached", PATIENCE)
+    await sick.gateway.until_node(
+        "n4", lambda row: row["status"] == "down", "cannot be reached", CLUSTER_TIMEOUT
+    )
     for machine in (near, far):
         row = (await machine.gateway.nodes())["n4"]
         assert (row["status"], row["serving"]) == ("up", True), row
     sick.host.hear(address)
-    await sick.gateway.until_serving("n4", within=PATIENCE)
+    await sick.gateway.until_serving("n4", within=CLUSTER_TIMEOUT)
     await remove_n4(cluster, sick.gateway)
     relay.terminate()
     near.host.run("ip", "addr", "del", f"{address}/32", "dev", "eth0")
@@ -202,10 +208,10 @@ async def test_an_intent_set_on_one_gateway_is_obeyed_by_all(cluster: Cluster) -
     first, *others = cluster.gateways
     await first.intend("n2", "drain")
     for gateway in others:
-        await gateway.until_node("n2", lambda row: row["serving"] is False, "is drained", PATIENCE)
+        await gateway.until_node("n2", lambda row: row["serving"] is False, "is drained", CLUSTER_TIMEOUT)
     await others[0].intend("n2", "serve")
     for gateway in cluster.gateways:
-        await gateway.until_serving("n2", within=PATIENCE)
+        await gateway.until_serving("n2", within=CLUSTER_TIMEOUT)
 
 
 async def test_consul_loses_its_leader_and_no_request_is_lost(cluster: Cluster) -> None:
@@ -218,7 +224,7 @@ async def test_consul_loses_its_leader_and_no_request_is_lost(cluster: Cluster) 
         await until_intended(other.gateway, "n3", "drain")
         leader.start_consul()
         for gateway in cluster.gateways:
-            await gateway.until_node("n3", lambda row: row["serving"] is False, "is drained", PATIENCE)
+            await gateway.until_node("n3", lambda row: row["serving"] is False, "is drained", CLUSTER_TIMEOUT)
         await until_intended(other.gateway, "n3", "serve")
         await all_flow(streams)
         unharmed(cluster, streams)
@@ -230,10 +236,12 @@ async def test_consul_is_gone_for_a_while_and_gateways_restart_meanwhile(cluster
             machine.kill_consul()
         first = cluster.gateways[0]
         for gateway in cluster.gateways:
-            await gateway.until_status(lambda status: not status["registry"]["ok"], "misses Consul", PATIENCE)
+            await gateway.until_status(
+                lambda status: not status["registry"]["ok"], "misses Consul", CLUSTER_TIMEOUT
+            )
         await first.terminate()
         await first.start()
-        await first.until_serving("n1", "n2", "n3", within=PATIENCE)
+        await first.until_serving("n1", "n2", "n3", within=CLUSTER_TIMEOUT)
         assert not (await first.status())["registry"]["ok"]
         await all_flow(streams)
         for machine in cluster.machines:
@@ -253,22 +261,26 @@ async def test_a_network_split_takes_nobody_out_and_heals_by_itself(cluster: Clu
         # Each side has the address now, for nobody else is heard there; clients get answers from one of them.
         await until(
             lambda: alone.holds and any(machine.holds for machine in others),
-            within=PATIENCE,
+            within=CLUSTER_TIMEOUT,
             what="both sides serve",
         )
         # The one that is cut off keeps its own node serving, whatever becomes of those it cannot reach.
         await alone.gateway.until_node(
-            node, lambda row: row["status"] == "down", "cannot be reached", PATIENCE
+            node, lambda row: row["status"] == "down", "cannot be reached", CLUSTER_TIMEOUT
         )
         await all_flow([*streams, clients])
         await until_intended(others[0].gateway, node, "drain")
-        await others[1].gateway.until_node(node, lambda row: row["serving"] is False, "is drained", PATIENCE)
+        await others[1].gateway.until_node(
+            node, lambda row: row["serving"] is False, "is drained", CLUSTER_TIMEOUT
+        )
         cluster.net.join()
         await cluster.holder()
         await alone.gateway.until_node(
-            node, lambda row: row["intent"] == "drain", "is drained here too", PATIENCE
+            node, lambda row: row["intent"] == "drain", "is drained here too", CLUSTER_TIMEOUT
         )
-        await alone.gateway.until_status(lambda status: status["registry"]["ok"], "reads Consul", PATIENCE)
+        await alone.gateway.until_status(
+            lambda status: status["registry"]["ok"], "reads Consul", CLUSTER_TIMEOUT
+        )
         await until_intended(alone.gateway, node, "serve")
         await cluster.whole()
         await all_flow([*streams, clients])
@@ -282,15 +294,15 @@ async def test_a_gateway_dies_the_shared_address_moves_and_the_others_know_it(cl
         await dead.gateway.kill()
         dead.gateway.kill_haproxy()
         second = await cluster.holder(but=dead)
-        await flows(clients, within=PATIENCE)
+        await flows(clients, within=CLUSTER_TIMEOUT)
 
         async def knows() -> bool:
             said = await second.gateway.api("GET", "/api/v1/gateways")
             return {row["name"]: row["alive"] for row in said["gateways"]}.get(dead.name) is False
 
-        await until(knows, within=PATIENCE, what=f"{dead.name} is known to be dead", every=0.2)
-        await second.gateway.until_serving("n1", "n2", "n3", within=PATIENCE)
-        await flows(clients, within=PATIENCE)
+        await until(knows, within=CLUSTER_TIMEOUT, what=f"{dead.name} is known to be dead", every=0.2)
+        await second.gateway.until_serving("n1", "n2", "n3", within=CLUSTER_TIMEOUT)
+        await flows(clients, within=CLUSTER_TIMEOUT)
         report("a gateway's death", clients)
 
 
@@ -307,12 +319,12 @@ async def test_a_thousand_services_registered_at_once_reach_all_gateways(cluster
     async with watched(cluster) as streams:
         await asyncio.to_thread(_bulk, cluster, where, "register")
         for gateway in cluster.gateways:
-            await until(_has(gateway, BULK), within=PATIENCE, what="all are known", every=0.5)
+            await until(_has(gateway, BULK), within=CLUSTER_TIMEOUT, what="all are known", every=0.5)
         await all_flow(streams)
         await asyncio.to_thread(_bulk, cluster, where, "deregister")
         # So many that vanish together are held for `vanish_hold` seconds before they are believed to be gone.
         for gateway in cluster.gateways:
-            await until(_has(gateway, 0), within=PATIENCE, what="all are gone", every=0.5)
+            await until(_has(gateway, 0), within=CLUSTER_TIMEOUT, what="all are gone", every=0.5)
         unharmed(cluster, streams)
 
 

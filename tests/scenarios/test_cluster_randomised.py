@@ -25,7 +25,7 @@ import aiohttp
 import pytest
 
 from nodegate.core.views.cluster import WARNING_HEADER
-from support import PATIENCE, running, until, until_sync
+from support import TEST_TIMEOUT, running, until, until_sync
 from support.consul import ConsulAgent, ConsulError, Ports
 from support.gateway import UNPROBED
 from support.kubernetes import ApiServer, KubernetesCluster
@@ -274,7 +274,7 @@ class Bed:
 
         for gateway in self.gateways:
             await until(
-                lambda each=gateway: is_well(each), within=2 * PATIENCE, every=0.3, what="it recovers"
+                lambda each=gateway: is_well(each), within=2 * TEST_TIMEOUT, every=0.3, what="it recovers"
             )
 
     async def inject(self, fault: str, gateway: HostGateway) -> None:
@@ -379,7 +379,7 @@ async def new_bed(store: str) -> AsyncIterator[Bed]:
                 )
                 gateways[-1].waits_to_join = True
             session = aiohttp.ClientSession(
-                timeout=aiohttp.ClientTimeout(total=PATIENCE),
+                timeout=aiohttp.ClientTimeout(total=TEST_TIMEOUT),
                 connector=aiohttp.TCPConnector(force_close=True),
             )
 

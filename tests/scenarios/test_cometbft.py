@@ -13,7 +13,7 @@ from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 
 from nodegate.core.policy.values import key_hash
 from nodegate.tools.lab.cometbft import MAX_BATCH
-from support import PATIENCE, running, until
+from support import TEST_TIMEOUT, running, until
 from support.cometbft import (
     NEW_BLOCKS,
     Comet,
@@ -50,7 +50,7 @@ methods = ["header"]
 async def heights_until_closed(socket: ClientWebSocketResponse) -> list[int]:
     """The heights of the blocks that are announced until the gateway closes the socket, asking to reconnect."""
     heights = []
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         while (message := await socket.receive()).type is WSMsgType.TEXT:
             heights.append(announced_height(json.loads(message.data)))
     assert (message.type, message.data) == (WSMsgType.CLOSE, WSCloseCode.SERVICE_RESTART)
@@ -99,7 +99,7 @@ async def test_the_policy_applies_by_post_in_a_url_and_over_a_websocket() -> Non
             assert invalid["error"]["data"].startswith("failed to parse query")
             for query in (NEW_BLOCKS, "tm.event='Tx'"):
                 assert (await response_to(socket, call("subscribe", query=query)))["result"] == {}
-            assert {(await socket.receive_json(timeout=PATIENCE))["id"] for _ in range(4)} == {1}
+            assert {(await socket.receive_json(timeout=TEST_TIMEOUT))["id"] for _ in range(4)} == {1}
             again = await response_to(socket, call("subscribe", query=NEW_BLOCKS))
             assert again["error"]["data"] == "already subscribed"
             third = await response_to(socket, call("subscribe", query="tx.height=1"))
@@ -121,12 +121,12 @@ async def test_subscribers_share_a_node_and_are_disconnected_before_they_miss_ev
                 sockets = [await session.ws_connect(f"{gateway.url}/websocket") for _ in range(2)]
                 for number, socket in enumerate(sockets):
                     await socket.send_json(call("subscribe", number, query=NEW_BLOCKS))
-                    assert await socket.receive_json(timeout=PATIENCE) == {
+                    assert await socket.receive_json(timeout=TEST_TIMEOUT) == {
                         "jsonrpc": "2.0",
                         "id": number,
                         "result": {},
                     }
-                    assert (await socket.receive_json(timeout=PATIENCE))["id"] == number
+                    assert (await socket.receive_json(timeout=TEST_TIMEOUT))["id"] == number
                 (source,) = [node for node in nodes if node.simulated.subscribers]
                 assert len(source.simulated.subscribers) == 1
 

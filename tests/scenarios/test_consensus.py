@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from nodegate.tools.lab.lab import Kind
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.anvil import Anvil, SharedChain, ask, needs_anvil
 from support.consul import ConsulAgent
 from support.gateway import AFFINE, QUICK, Gateway, declared, ids, quick_lab
@@ -241,7 +241,7 @@ async def test_subscribers_get_only_the_majoritys_blocks_while_an_anvil_forks() 
                 if heads:  # from its second block on, the fork is always ahead
                     await ask(forked, [("evm_mine",)])
                 await chain.mine(without=forked)
-                heads.append((await socket.receive_json(timeout=PATIENCE))["params"]["result"])
+                heads.append((await socket.receive_json(timeout=TEST_TIMEOUT))["params"]["result"])
                 if len(heads) == 1:
                     await ask(forked, [("evm_mine",)])
                 await asyncio.sleep(0.5)  # the block time

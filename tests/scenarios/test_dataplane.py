@@ -32,7 +32,7 @@ from nodegate.haproxy.runtime import changes as server_changes
 from nodegate.haproxy.runtime import listeners
 from nodegate.haproxy.runtime.binary import find_haproxy
 from nodegate.haproxy.runtime.process import HaproxyProcess
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.dataplane_support import (
     EVM,
@@ -606,7 +606,7 @@ H2_GET = (
 
 async def h2_status(reader: asyncio.StreamReader) -> bytes:
     """First byte of stream 1's response headers; 0x88 is `:status: 200` in HPACK's static table."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         while True:
             head = await reader.readexactly(9)
             payload = await reader.readexactly(int.from_bytes(head[:3]))
@@ -956,7 +956,7 @@ async def test_stop_lets_requests_finish_and_ends_every_process() -> None:
             node.gate.set()
             assert (await under_way).status == 200
             assert (await kept.send()).status == 200  # it could not know
-            async with asyncio.timeout(PATIENCE):  # the idle client does not hold it up
+            async with asyncio.timeout(TEST_TIMEOUT):  # the idle client does not hold it up
                 await stopping
             assert await idle.reader.read(1) == b""
         for pid in pids:

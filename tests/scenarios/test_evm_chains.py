@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 from support.gateway import Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
@@ -74,7 +74,7 @@ class Avalanche:
 
 async def subscribe(socket: aiohttp.ClientWebSocketResponse, name: str) -> dict[str, object]:
     await socket.send_json({"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": [name]})
-    return await socket.receive_json(timeout=PATIENCE)
+    return await socket.receive_json(timeout=TEST_TIMEOUT)
 
 
 async def test_clients_can_use_the_nodes_paths_and_their_own_subscription_types() -> None:
@@ -102,7 +102,7 @@ async def test_clients_can_use_the_nodes_paths_and_their_own_subscription_types(
                 async with client.ws_connect(gateway.url + SOCKET) as socket:
                     assert "error" in await subscribe(socket, "pendingLogs")
                     confirmation = await subscribe(socket, "newFlashblocks")
-                    notification = await socket.receive_json(timeout=PATIENCE)
+                    notification = await socket.receive_json(timeout=TEST_TIMEOUT)
                     assert notification["params"] == {
                         "subscription": confirmation["result"],
                         "result": node.id,
@@ -110,6 +110,6 @@ async def test_clients_can_use_the_nodes_paths_and_their_own_subscription_types(
 
                     assert node.flashblocks is not None
                     await node.flashblocks.close()
-                    closing = await socket.receive(timeout=PATIENCE)
+                    closing = await socket.receive(timeout=TEST_TIMEOUT)
                     assert closing.data == aiohttp.WSCloseCode.INTERNAL_ERROR
             assert direct.stray == proxied.stray == []

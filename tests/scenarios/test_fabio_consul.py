@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.consul import ConsulAgent, consul_binary
 from support.dataplane_support import Node, Request, http
 from support.gateway import Gateway, Said, run
@@ -336,7 +336,7 @@ def registered(agent: ConsulAgent, document: str) -> None:
         check=False,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TEST_TIMEOUT,
     )
     assert done.returncode == 0, done.stderr
 

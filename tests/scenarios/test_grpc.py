@@ -21,7 +21,7 @@ from nodegate.nodes.kinds.protobuf import field, number, repeated
 from nodegate.relay.grpc.server import count_not_found
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.loopback import LoopbackServer
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.browser import chromium, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, ids, quick_lab
 from support.programs import JS, needs_npm, told_by
@@ -88,9 +88,9 @@ async def test_streams_leave_room_for_calls_and_end_with_a_status_when_their_nod
 async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel) -> None:
     streams = await opened(channel, OPEN)
     assert await Stream(channel).end() is EXHAUSTED
-    assert await channel.unary_unary(f"{LEDGER}/GetHealth")(b"", timeout=PATIENCE)
+    assert await channel.unary_unary(f"{LEDGER}/GetHealth")(b"", timeout=TEST_TIMEOUT)
     batch = b"".join(field(1, bytes([place]) * 131_072) for place in range(20))
-    assert len(repeated(await channel.unary_unary(EXECUTE)(batch, timeout=PATIENCE), 1)) == 20
+    assert len(repeated(await channel.unary_unary(EXECUTE)(batch, timeout=TEST_TIMEOUT), 1)) == 20
 
     # Who asks for what there is not hears so at once, even if he keeps his side of the call open.
     reflection = channel.stream_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")()
@@ -202,7 +202,7 @@ async def statuses(url: str) -> list[str]:
 def unread(place: str) -> socket.socket:
     """A client that opens a stream by gRPC-Web and never reads."""
     host, port = place.rsplit(":", 1)
-    client = socket.create_connection((host, int(port)), PATIENCE)
+    client = socket.create_connection((host, int(port)), TEST_TIMEOUT)
     head = (
         f"POST {LEDGER}/StreamCheckpoints HTTP/1.1\r\nhost: x\r\ncontent-type: application/grpc-web+proto\r\n"
     )

@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 
 from nodegate.tools.lab.lab import Lab
-from support import PATIENCE, free_port, freeze, until
+from support import TEST_TIMEOUT, free_port, freeze, until
 from support.gateway import NODEGATE, ONE_REQUEST, QUICK, Gateway, flowing, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
@@ -46,7 +46,7 @@ class Service:
         assert self.process is not None
         with suppress(ProcessLookupError):
             self.process.send_signal(signal.SIGUSR1)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             return await self.process.wait()
 
     @property

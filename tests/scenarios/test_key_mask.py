@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
@@ -98,7 +98,7 @@ async def test_a_key_is_masked_in_headers_and_bodies_that_still_stream() -> None
     async with (
         serving(web.get("/{path:.*}", provider.handle)) as url,
         Gateway() as gateway,
-        aiohttp.ClientSession(gateway.url, timeout=aiohttp.ClientTimeout(total=PATIENCE)) as client,
+        aiohttp.ClientSession(gateway.url, timeout=aiohttp.ClientTimeout(total=TEST_TIMEOUT)) as client,
     ):
         await gateway.api(
             "POST", "/api/v1/nodes", {"id": "p", "kind": "http", "url": url + "/v3/{key}", "key": KEY}
@@ -172,6 +172,6 @@ async def test_a_password_is_masked_in_batches_over_websocket_and_in_the_cache()
                     texts.append(await response.text())
             async with client.ws_connect(gateway.url) as socket:
                 await socket.send_json(failing)
-                texts.append(await socket.receive_str(timeout=PATIENCE))
+                texts.append(await socket.receive_str(timeout=TEST_TIMEOUT))
     masked = f"{MASK.decode()} {'*' * 28}"
     assert [text.count(masked) for text in texts] == [1, 1, 1, 250, 1]

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 from playwright.async_api import expect
 
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.browser import chromium, is_live, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, declared, quick_lab
 from support.keys import add_key, outcome, post
@@ -72,7 +72,9 @@ async def test_one_setting_closes_every_pool_but_its_exceptions_and_follows_a_re
                 gateway.config.write_text(REQUIRED + toml)
                 (note,) = (await gateway.api("POST", "/api/v1/reload"))["notes"]
                 assert "no policy to check the required API key: raw;" in note
-                assert (await asyncio.wait_for(websocket.receive(), PATIENCE)).type is aiohttp.WSMsgType.CLOSE
+                assert (
+                    await asyncio.wait_for(websocket.receive(), TEST_TIMEOUT)
+                ).type is aiohttp.WSMsgType.CLOSE
 
             await until(lambda: _is_refused(session, f"{gateway.url}/raw"))
             await apply_policy("key_required = false")
@@ -135,7 +137,7 @@ async def test_a_websocket_that_was_opened_without_a_key_gets_no_result_after_th
                 await gateway.api("POST", "/api/v1/reload")
                 await until(lambda: _is_refused(session, gateway.url))
                 await websocket.send_json(NONCE)
-                message = await asyncio.wait_for(websocket.receive(), PATIENCE)
+                message = await asyncio.wait_for(websocket.receive(), TEST_TIMEOUT)
                 assert message.type is aiohttp.WSMsgType.CLOSE or "key-required" in message.data
 
 

@@ -20,7 +20,7 @@ import pytest
 import yaml
 from aiosmtpd.smtp import AuthResult
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.gateway import Gateway, ids, quick_lab
 from support.manual import Page
@@ -41,7 +41,7 @@ async def typed(command: str, gateway: Gateway, *, check: bool = True) -> str:
         ["bash", "-o", "pipefail", "-c", command],
         cwd=gateway.home,
         text=True,
-        timeout=PATIENCE,
+        timeout=TEST_TIMEOUT,
         env={**os.environ, "PATH": path, "NODEGATE_STATE": str(gateway.state)},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

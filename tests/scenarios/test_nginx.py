@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.gateway import AFFINE, Gateway, quick_lab
 from support.keys import add_key
@@ -104,8 +104,8 @@ async def test_calls_large_bodies_and_subscriptions_pass_through_nginx_with_thei
                     assert (response.status, response.headers["X-Nodegate-Node"]) == (200, node.id)
             async with session.ws_connect(url, server_hostname=HOST) as websocket:
                 await websocket.send_json(rpc("eth_subscribe", "newHeads"))
-                subscription = (await websocket.receive_json(timeout=PATIENCE))["result"]
-                head = await websocket.receive_json(timeout=PATIENCE)
+                subscription = (await websocket.receive_json(timeout=TEST_TIMEOUT))["result"]
+                head = await websocket.receive_json(timeout=TEST_TIMEOUT)
                 assert head["params"]["subscription"] == subscription
 
             def logged() -> list[dict[str, str]]:

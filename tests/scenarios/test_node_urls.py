@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 from aiohttp import ClientSession, web
 
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.gateway import AFFINE, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
@@ -73,7 +73,7 @@ async def subscribe_to_syncing(gateway, session):
             await socket.send_json(
                 {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["syncing"]}
             )
-            return "result" in await socket.receive_json(timeout=PATIENCE)
+            return "result" in await socket.receive_json(timeout=TEST_TIMEOUT)
 
         await until(subscribed, what="the gateway subscribes at the node")
 

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from cloud.client import ended, make_servers
-from support import PATIENCE, until_sync
+from support import TEST_TIMEOUT, until_sync
 from support.shared import Facts
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200), pytest.mark.usefixtures("calm_cloud")]
@@ -165,7 +165,7 @@ def test_nova_that_fails_half_way_leaves_the_file_and_the_next_run_completes(
         until_sync(lambda: "compute10" in file.read_text(), what="the watch has caught up")
     finally:
         watch.terminate()
-        watch.wait(PATIENCE)
+        watch.wait(TEST_TIMEOUT)
         watch.stderr.close()
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from nodegate.relay import server
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.dataplane_support import Request, Response, http
 from support.policy_rig import BEHIND, PolicyRig
 
@@ -190,7 +190,7 @@ async def test_nodes_that_take_no_batches_get_the_calls_one_by_one() -> None:
 
 
 async def test_a_relay_that_is_stopped_finishes_the_batch_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server, "DRAIN_TIMEOUT", PATIENCE)
+    monkeypatch.setattr(server, "DRAIN_TIMEOUT", TEST_TIMEOUT)
     async with PolicyRig(kind="evm") as rig:
         served = await rig.serve(answer=node)
         served.gate.clear()

@@ -12,7 +12,7 @@ from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from web3 import AsyncHTTPProvider, AsyncWeb3
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.anvil import CHAIN_ID, Anvil, needs_anvil
 from support.gateway import Gateway, calm_lab, ids, quick_lab
 from support.programs import needs_npm, told_by
@@ -116,7 +116,7 @@ async def sent(client: AsyncWeb3[AsyncHTTPProvider], **fields: Any) -> Any:
     transaction["gas"] = await client.eth.estimate_gas(transaction)
     signed = SENDER.sign_transaction(transaction)
     name = await client.eth.send_raw_transaction(signed.raw_transaction)
-    receipt = await client.eth.wait_for_transaction_receipt(name, timeout=PATIENCE, poll_latency=0.2)
+    receipt = await client.eth.wait_for_transaction_receipt(name, timeout=TEST_TIMEOUT, poll_latency=0.2)
     assert receipt["status"] == 1
     return receipt
 

@@ -15,7 +15,7 @@ import pytest
 from guard.reference.clients import client_address
 from nodegate.core.policy.values import key_hash
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 from support.dataplane_support import http
 from support.policy_rig import BEHIND, PolicyRig, rule
 
@@ -123,7 +123,7 @@ async def test_ipv4_clients_of_an_ipv6_listener_are_found_in_ipv4_networks() -> 
             writer.write(
                 b"POST / HTTP/1.1\r\nHost: x\r\nX-IOTA-API-Version: 1\r\nContent-Length: 25\r\n\r\n" + INFO
             )
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TEST_TIMEOUT):
                 assert expected in await reader.readuntil(b"\r\n\r\n")
             writer.close()
 
@@ -244,7 +244,7 @@ async def test_bodies_that_never_end_hold_few_buffers_of_one_connection() -> Non
         for number in range(60):
             client.writer.write(frame(1, 4, 2 * number + 1, head) + frame(0, 0, 2 * number + 1, b"{"))
         reset: set[int] = set()
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             while len(reset) < 40:
                 start = await client.reader.readexactly(9)
                 await client.reader.readexactly(int.from_bytes(start[:3], "big"))

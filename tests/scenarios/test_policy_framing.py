@@ -10,7 +10,7 @@ import pytest
 
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.dataplane_support import Response, http
 from support.haproxies import VERSIONS, haproxy
 from support.policy_rig import PolicyRig, rule, running_relay
@@ -35,7 +35,7 @@ async def post_chunked(
     head = f"POST {DUTIES} HTTP/1.1\r\nhost: x\r\ncontent-type: {content_type}\r\ntransfer-encoding: chunked\r\n\r\n"
     parts = (body[start : start + 4096] for start in range(0, len(body), 4096))
     chunks = b"".join(b"%x\r\n%b\r\n" % (len(part), part) for part in parts)
-    async with rig.client() as client, asyncio.timeout(PATIENCE):
+    async with rig.client() as client, asyncio.timeout(TEST_TIMEOUT):
         client.writer.write(head.encode() + chunks + b"0\r\n" + trailers + b"\r\n")
         return await client.response()
 

@@ -12,7 +12,7 @@ import pytest
 
 from nodegate.tools.host.provision.run import ROLE
 from nodegate.tools.host.provision.variables import GATEWAY
-from support import PATIENCE, until_sync
+from support import TEST_TIMEOUT, until_sync
 from support.acme import AcmeServer
 from support.bytecode import LIST_UNCOMPILED
 from support.consulpackage import consul_binary
@@ -162,7 +162,7 @@ def _the_next_certificate_needs_no_reload(bed: Bed) -> None:
     processes = set(bed.host.must("pgrep", "haproxy").split())
     assert first.startswith("serial=")
     renewed = bed.host.inside(
-        "certbot", "renew", "--force-renewal", "--no-random-sleep-on-renew", timeout=PATIENCE
+        "certbot", "renew", "--force-renewal", "--no-random-sleep-on-renew", timeout=TEST_TIMEOUT
     )
     assert renewed.returncode == 0, renewed.stdout + renewed.stderr
     until_sync(lambda: bed.typed(look).stdout not in {"", first}, what="the next one is served", every=1.0)

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import ClientSession
 
 from nodegate.tools.host.doctor.gather.gateway import dominant_client
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.dataplane_support import Client, Response, Rig, call, server
 from support.gateway import AFFINE, Gateway, quick_lab
 from support.policy_rig import VERSION, PolicyRig, rule
@@ -126,7 +126,7 @@ async def test_an_idle_connection_is_closed_after_the_keep_alive_timeout() -> No
         async with rig.client() as connection:
             response = await connection.send("POST", "/", call("getNodeInfo"), VERSION)
             assert (response.status, response.headers.get("connection")) == (200, None)
-            assert await asyncio.wait_for(connection.reader.read(), PATIENCE) == b""
+            assert await asyncio.wait_for(connection.reader.read(), TEST_TIMEOUT) == b""
 
 
 def version_1(client: str) -> bytes:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.gateway import AFFINE, QUICK, Gateway, calm_lab, declared, ids, quick_lab
 from support.grpcnode import EXECUTION, MESSAGES, SERVICE, GrpcNode, grpc
 from support.programs import needs_npm, running, told_by
@@ -134,16 +134,18 @@ def called(place: str) -> dict[str, Any]:
     question = MESSAGES["Request"](read_mask=mask).SerializeToString()
     with grpc.insecure_channel(place, [("grpc.default_authority", "grpc.example")]) as channel:
         ask = channel.unary_unary(f"/{SERVICE}/GetServiceInfo")
-        infos = [ask.with_call(question, timeout=PATIENCE) for _ in range(6)]
-        stream = channel.unary_stream(f"/{SERVICE}/StreamCheckpoints")(b"", timeout=PATIENCE)
+        infos = [ask.with_call(question, timeout=TEST_TIMEOUT) for _ in range(6)]
+        stream = channel.unary_stream(f"/{SERVICE}/StreamCheckpoints")(b"", timeout=TEST_TIMEOUT)
         with pytest.raises(grpc.RpcError) as closed:
             channel.unary_unary("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")(
-                b"", timeout=PATIENCE
+                b"", timeout=TEST_TIMEOUT
             )
         return {
             "heights": [MESSAGES["Info"].FromString(info).executed_checkpoint_height for info, _ in infos],
             "nodes": {dict(call.initial_metadata())["x-nodegate-node"] for _, call in infos},
             "stream": list(stream),
-            "execute": channel.unary_unary(f"/{EXECUTION}/ExecuteTransactions")(LARGEST, timeout=PATIENCE),
+            "execute": channel.unary_unary(f"/{EXECUTION}/ExecuteTransactions")(
+                LARGEST, timeout=TEST_TIMEOUT
+            ),
             "closed": closed.value.code(),
         }

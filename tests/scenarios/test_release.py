@@ -22,7 +22,7 @@ import yaml
 from nodegate import __version__
 from nodegate.haproxy.guard import library
 from nodegate.tools.host.provision.wheel import own_wheel
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.bytecode import LIST_UNCOMPILED
 from support.checkout import ROOT, copy_checkout
 from support.conda import conda_program
@@ -135,7 +135,7 @@ def install(command: str, folder: Path) -> Path:
 async def serves_and_refuses(program: Path) -> None:
     """The main job: a gateway in front of two nodes serves a request, refuses a forbidden one, shows its dashboard, and
     runs a command for an alert."""
-    toml = f'{QUICK}\n[alerts.channels.command]\nkind = "command"\ncommand = ["true"]\ntimeout = {PATIENCE}\n'
+    toml = f'{QUICK}\n[alerts.channels.command]\nkind = "command"\ncommand = ["true"]\ntimeout = {TEST_TIMEOUT}\n'
     async with quick_lab() as lab:
         nodes = await lab.start(2, kind="evm")
         async with Gateway(nodes, toml=toml, start=False) as gateway, aiohttp.ClientSession() as client:

@@ -15,7 +15,7 @@ from nodegate.relay.grpc.server import count_not_found
 from nodegate.tools.lab.beacon import EVENTS_PATH
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.loopback import LoopbackServer
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.anvil import SharedChain, needs_anvil
 from support.gateway import AFFINE, Gateway, declared, ids
 
@@ -89,7 +89,7 @@ async def test_logs_are_complete_or_an_error_when_a_node_lacks_the_last_block(bi
             for client in CLIENTS:
                 async with session(client) as own, own.ws_connect(gateway.url) as socket:
                     await socket.send_json(logs(1, head))
-                    assert len((await socket.receive_json(timeout=PATIENCE))["result"]) == head
+                    assert len((await socket.receive_json(timeout=TEST_TIMEOUT))["result"]) == head
 
             _, created = await post(
                 gateway, call("eth_newFilter", {"fromBlock": "0x1", "toBlock": hex(head + 1)})
@@ -262,7 +262,7 @@ async def test_blobs_come_from_the_one_node_that_has_them_and_event_streams_leav
                 await stream.content.readuntil(b"\n\n")
                 await lab.fault(stream.headers["X-Nodegate-Node"], "lag", milestones=50)
                 with pytest.raises(aiohttp.ClientError):
-                    await asyncio.wait_for(stream.content.read(), PATIENCE)
+                    await asyncio.wait_for(stream.content.read(), TEST_TIMEOUT)
 
 
 async def test_pruned_iota_objects_are_looked_up_at_the_node_that_keeps_them_longest() -> None:

@@ -17,7 +17,7 @@ import pytest
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node
 from nodegate.tools.lab.lab import Lab
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.consul import ConsulAgent
 from support.dataplane_support import Node as DoubleNode
 from support.dataplane_support import Request, http
@@ -114,7 +114,7 @@ async def start(gateway: Gateway) -> None:
         assert gateway.alive, gateway.log
         return await gateway.readyz() == 200
 
-    await until(ready, within=2 * PATIENCE, what="the gateway is ready")
+    await until(ready, within=2 * TEST_TIMEOUT, what="the gateway is ready")
 
 
 async def again(gateway: Gateway) -> None:
@@ -128,7 +128,7 @@ async def cluster_of(gateway: Gateway) -> dict[str, Any]:
     return document
 
 
-async def until_gateways(gateway: Gateway, alive: set[str], within: float = PATIENCE) -> dict[str, Any]:
+async def until_gateways(gateway: Gateway, alive: set[str], within: float = TEST_TIMEOUT) -> dict[str, Any]:
     """The gateways by name, once exactly these live."""
     rows: dict[str, Any] = {}
 
@@ -325,7 +325,7 @@ async def test_a_gateway_that_cannot_take_a_policy_over_says_so_everywhere(consu
 
         await until(told, what=f"each tells the others: {rows}")
         assert (await until_done(two, "policy", "reset", "iri")).code == 0
-        await one.until_status(lambda s: not s["faults"], "is well again", PATIENCE)
+        await one.until_status(lambda s: not s["faults"], "is well again", TEST_TIMEOUT)
 
 
 async def test_a_ban_holds_on_all_gateways_and_comes_back_after_a_restart_of_all_haproxies(
@@ -537,7 +537,7 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
             assert await all_say("key-quota-month", NONCE)
             async with session.ws_connect(f"{a.url}/{secret}") as socket:
                 await c.api("DELETE", "/api/v1/keys/acme")
-                assert "key-revoked" in (await socket.receive(PATIENCE)).extra
+                assert "key-revoked" in (await socket.receive(TEST_TIMEOUT)).extra
             await until(lambda: all_say("key-revoked", NONCE), what="all refuse the key")
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, web
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.anvil import SENDER, Anvil, needs_anvil
 from support.gateway import AFFINE, Gateway, declared, quick_lab
 
@@ -133,6 +133,6 @@ async def test_pending_transactions_come_from_a_node_whose_http_port_takes_no_we
         transaction = call("eth_sendTransaction", {"from": SENDER, "to": SENDER})
         async with session.post(anvil.url, json=transaction) as response:
             sent = (await response.json())["result"]
-        assert (await socket.receive_json(timeout=PATIENCE))["params"]["result"] == sent
+        assert (await socket.receive_json(timeout=TEST_TIMEOUT))["params"]["result"] == sent
         assert (await ask(socket, call("eth_getFilterChanges", name)))["result"] == [sent]
         assert bool(front.calls["eth_newPendingTransactionFilter"]) == (not keys)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.tools.host.certificate import GatewayPaths, install
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, unharmed
 
@@ -30,7 +30,7 @@ def with_certificate(file: Path) -> str:
 async def served_certificate(gateway: Gateway) -> str:
     """What a new client is shown."""
     host, _, port = gateway.listen.rpartition(":")
-    return await asyncio.to_thread(ssl.get_server_certificate, (host, int(port)), timeout=PATIENCE)
+    return await asyncio.to_thread(ssl.get_server_certificate, (host, int(port)), timeout=TEST_TIMEOUT)
 
 
 async def test_clients_speak_http_1_and_2_over_tls(
@@ -54,7 +54,7 @@ async def test_clients_speak_http_1_and_2_over_tls(
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
             )
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TEST_TIMEOUT):
                 out, err = await process.communicate()
             assert process.returncode == 0, err.decode()
             told = json.loads(out)

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from support import PATIENCE, geth, hostimage, hostlab, netlab, until_sync
+from support import TEST_TIMEOUT, geth, hostimage, hostlab, netlab, until_sync
 from support.acme import AcmeServer
 from support.checkout import bring_checkout
 from support.manual import Page
@@ -66,7 +66,7 @@ class Server:
         self.host.must("tee", CONFIG, text=text)
 
     def certificate(self) -> str:
-        return ssl.get_server_certificate((self.host.address, 443), timeout=PATIENCE)
+        return ssl.get_server_certificate((self.host.address, 443), timeout=TEST_TIMEOUT)
 
 
 def test_tutorial_https_and_backup(tmp_path: Path) -> None:

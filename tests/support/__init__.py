@@ -17,8 +17,8 @@ from typing import Any
 
 import psutil
 
-PATIENCE = 180.0
-"""Seconds that a test waits for what must come: far more than it takes, since other work may have the machine."""
+TEST_TIMEOUT = 180.0
+"""Seconds that a test waits for a condition. It is generous, because the machine may be overloaded."""
 
 _LOWEST = 15_000
 """Above the ports that nodegate uses by itself."""
@@ -92,7 +92,7 @@ def _first_outgoing() -> int:
 async def until(
     condition: Callable[[], Any | Awaitable[Any]],
     *,
-    within: float = PATIENCE,
+    within: float = TEST_TIMEOUT,
     what: str = "",
     every: float = 0.02,
 ) -> Any:
@@ -124,7 +124,7 @@ async def running(*jobs: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
 
 
 def until_sync(
-    condition: Callable[[], Any], *, within: float = PATIENCE, what: str = "", every: float = 0.02
+    condition: Callable[[], Any], *, within: float = TEST_TIMEOUT, what: str = "", every: float = 0.02
 ) -> Any:
     """`until` for tests without an event loop."""
     deadline = time.monotonic() + within

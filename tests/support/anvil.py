@@ -12,7 +12,7 @@ from typing import Any, Self
 import aiohttp
 import pytest
 
-from support import PATIENCE, free_port, freeze, until
+from support import TEST_TIMEOUT, free_port, freeze, until
 
 _FOUNDRY = Path(__file__).parents[1] / "js" / "node_modules" / "@foundry-rs"
 BINARY = _FOUNDRY / "anvil-linux-amd64" / "bin" / "anvil"
@@ -171,6 +171,6 @@ async def cast(*arguments: str) -> Any:
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
     )
-    out, err = await asyncio.wait_for(process.communicate(), PATIENCE)
+    out, err = await asyncio.wait_for(process.communicate(), TEST_TIMEOUT)
     assert process.returncode == 0, err.decode()
     return json.loads(out)

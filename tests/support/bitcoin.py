@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Self
 import aiohttp
 import pytest
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 from support.gateway import Said
 
 needs_litecoind = pytest.mark.skipif(shutil.which("litecoind") is None, reason="litecoind is not installed")
@@ -171,5 +171,5 @@ async def litecoin_cli(address: str, *arguments: str) -> Said:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
         )
-        out, err = await asyncio.wait_for(process.communicate(), PATIENCE)
+        out, err = await asyncio.wait_for(process.communicate(), TEST_TIMEOUT)
     return Said(await process.wait(), out.decode(), err.decode())

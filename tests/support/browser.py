@@ -13,7 +13,7 @@ from typing import Any, Literal
 import pytest
 from playwright.async_api import Browser, BrowserContext, Error, Page, async_playwright, expect
 
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 ROOT = Path(__file__).parents[2]
 SCREENSHOTS = ROOT / ".cache" / "screenshots"
@@ -28,7 +28,7 @@ WIDE = (1360, 900)
 PHONE = (390, 844)
 THEMES: tuple[Literal["dark", "light"], ...] = ("dark", "light")
 
-expect.set_options(timeout=1000 * PATIENCE)
+expect.set_options(timeout=1000 * TEST_TIMEOUT)
 
 needs_chromium = pytest.mark.skipif(
     CHROMIUM is None, reason="there is no Chromium; apt-get install chromium-headless-shell"
@@ -102,7 +102,7 @@ async def tab(
     context = await browser.new_context(
         viewport={"width": width, "height": height}, color_scheme=theme, reduced_motion="reduce", **options
     )
-    context.set_default_timeout(1000 * PATIENCE)
+    context.set_default_timeout(1000 * TEST_TIMEOUT)
     page = await context.new_page()
     found = Tab(page, context, theme)
     page.on("pageerror", lambda error: found.faults.append(f"script: {error}"))

@@ -35,7 +35,7 @@ from support.machines import CLIENTS, HostGateway, HostLab, Keepalived, Watching
 from support.manual import Page
 from support.netlab import Host, Net, network
 
-PATIENCE = 2 * support.PATIENCE
+CLUSTER_TIMEOUT = 2 * support.TEST_TIMEOUT
 """Seconds within which all three must have heard of something; a machine with two cores runs 18 programs here."""
 
 GUIDE = Page.read("guides/high-availability.md")
@@ -137,7 +137,7 @@ class Cluster:
             found = [machine for machine in living if said == {machine.host.address}]
             return found[0] if found else None
 
-        machine: Machine = await until(leader, within=PATIENCE, what="Consul has a leader", every=0.3)
+        machine: Machine = await until(leader, within=CLUSTER_TIMEOUT, what="Consul has a leader", every=0.3)
         return machine
 
     async def mend(self) -> None:
@@ -154,10 +154,12 @@ class Cluster:
     async def whole(self) -> None:
         """Consul can lose any one server, and every gateway reads it, knows all three nodes, and sends them requests."""
         await self.led()
-        await until(self._spares_a_server, within=PATIENCE, what="Consul can lose a server", every=0.3)
+        await until(self._spares_a_server, within=CLUSTER_TIMEOUT, what="Consul can lose a server", every=0.3)
         for gateway in self.gateways:
-            await gateway.until_status(lambda status: status["registry"]["ok"], "reads Consul", PATIENCE)
-            await gateway.until_serving("n1", "n2", "n3", within=PATIENCE)
+            await gateway.until_status(
+                lambda status: status["registry"]["ok"], "reads Consul", CLUSTER_TIMEOUT
+            )
+            await gateway.until_serving("n1", "n2", "n3", within=CLUSTER_TIMEOUT)
 
     def _spares_a_server(self) -> bool:
         """A server that was away has a vote again only after ten seconds: until then two may be too few."""
@@ -206,7 +208,7 @@ async def _gateway_token(cluster: Cluster, folder: Path) -> str:
 
     # A new leader needs a moment before it accepts ACL requests.
     outputs = [
-        await until(partial(consul, command), within=PATIENCE, what=command, every=0.5)
+        await until(partial(consul, command), within=CLUSTER_TIMEOUT, what=command, every=0.5)
         for command in section.commands()
     ]
     secret: str = re.findall(r"SecretID: +(\S+)", outputs[-1])[0]
@@ -272,7 +274,7 @@ async def watched(cluster: Cluster) -> AsyncIterator[list[Watching]]:
 
 async def all_flow(streams: list[Watching]) -> None:
     """Wait until each of them gets answers."""
-    await asyncio.gather(*(flows(stream, 10, within=PATIENCE) for stream in streams))
+    await asyncio.gather(*(flows(stream, 10, within=CLUSTER_TIMEOUT) for stream in streams))
 
 
 async def until_intended(gateway: HostGateway, node: str, intent: str) -> None:
@@ -285,6 +287,6 @@ async def until_intended(gateway: HostGateway, node: str, intent: str) -> None:
         return said.code == 0
 
     try:
-        await until(done, within=PATIENCE, what=f"{node} is to {intent}", every=0.5)
+        await until(done, within=CLUSTER_TIMEOUT, what=f"{node} is to {intent}", every=0.5)
     except AssertionError as error:
         raise AssertionError(f"{error}: {said}") from None

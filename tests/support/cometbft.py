@@ -19,7 +19,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 
 BINARY = shutil.which("cometbft") or shutil.which("cometbft", path=Path.home() / "go" / "bin")
 
@@ -70,7 +70,7 @@ async def response_to(socket: aiohttp.ClientWebSocketResponse, message: dict[str
     """Send a call, and return the response with its id. Events are skipped."""
     await socket.send_json(message)
     while True:
-        response = await socket.receive_json(timeout=PATIENCE)
+        response = await socket.receive_json(timeout=TEST_TIMEOUT)
         if response.get("id") == message["id"] and "events" not in response.get("result", ()):
             return response
 

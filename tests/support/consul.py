@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from support import PATIENCE, free_port, freeze, until_sync
+from support import TEST_TIMEOUT, free_port, freeze, until_sync
 from support.consulcerts import Certificates, certificates
 from support.consulpackage import consul_binary
 
@@ -199,7 +199,7 @@ class ConsulAgent:
             os.killpg(self.process.pid, signal.SIGCONT)
             os.killpg(self.process.pid, number)
         try:
-            self.process.wait(PATIENCE)
+            self.process.wait(TEST_TIMEOUT)
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
@@ -244,7 +244,7 @@ class ConsulAgent:
 
     def call(self, method: str, path: str, body: object = None, *, token: str | None = None) -> Any:
         """One request; the answer's JSON, or its text. Raises ConsulError for a status of 400 or more."""
-        connection = http.client.HTTPConnection(self.address, self.ports.http, timeout=PATIENCE)
+        connection = http.client.HTTPConnection(self.address, self.ports.http, timeout=TEST_TIMEOUT)
         secret = token if token is not None else self.acl
         try:
             text = body if body is None or isinstance(body, str | bytes) else json.dumps(body)
@@ -281,7 +281,7 @@ class ConsulAgent:
     def snapshot(self) -> bytes:
         """The cluster's data, as `consul snapshot save` gets them."""
         with closing(
-            http.client.HTTPConnection(self.address, self.ports.http, timeout=PATIENCE)
+            http.client.HTTPConnection(self.address, self.ports.http, timeout=TEST_TIMEOUT)
         ) as connection:
             connection.request("GET", "/v1/snapshot", headers={"X-Consul-Token": self.acl or ""})
             response = connection.getresponse()

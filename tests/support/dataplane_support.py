@@ -18,7 +18,7 @@ from nodegate.common.model import Change, ChangeKind, Plan, Routing, Server, Ser
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from support import PATIENCE, free_port, remove_folder, until
+from support import TEST_TIMEOUT, free_port, remove_folder, until
 
 IRI = Traffic(method_key="command", idempotent=frozenset({"getNodeInfo", "findTransactions"}))
 EVM = Traffic(method_key="method", idempotent=frozenset({"eth_blockNumber"}))
@@ -177,7 +177,7 @@ class Client:
         lines = {"Host": "gateway.example"} | ({"Content-Length": str(len(body))} if body else {})
         head = "".join(f"{name}: {value}\r\n" for name, value in (lines | dict(headers or {})).items())
         self.writer.write(f"{method} {path} HTTP/1.1\r\n{head}\r\n".encode() + body)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             return await self.response()
 
     async def response(self) -> Response:

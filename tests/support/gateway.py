@@ -22,7 +22,7 @@ import psutil
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
-from support import PATIENCE, free_port, is_running, remove_folder, until, until_sync
+from support import TEST_TIMEOUT, free_port, is_running, remove_folder, until, until_sync
 from support.starting import Started, start
 
 QUICK = """
@@ -82,7 +82,7 @@ class Said:
 
 
 async def run(
-    *arguments: str, environ: Mapping[str, str] | None = None, stdin: str = "", within: float = PATIENCE
+    *arguments: str, environ: Mapping[str, str] | None = None, stdin: str = "", within: float = TEST_TIMEOUT
 ) -> Said:
     """One `nodegate` command line from start to end, with `stdin` on its standard input."""
     with TemporaryFile() as asked, TemporaryFile() as out, TemporaryFile() as err:
@@ -229,7 +229,7 @@ class Gateway:
     async def ended(self) -> int:
         """The exit code, once nodegate has ended."""
         assert self.process is not None
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             return await self.process.wait()
 
     async def signal(self, number: signal.Signals) -> int:
@@ -329,7 +329,11 @@ class Gateway:
         await self.api("PATCH", f"/api/v1/nodes/{node}?wait=60", {"intent": intent})
 
     async def until_node(
-        self, node: str, condition: Callable[[dict[str, Any]], object], what: str, within: float = PATIENCE
+        self,
+        node: str,
+        condition: Callable[[dict[str, Any]], object],
+        what: str,
+        within: float = TEST_TIMEOUT,
     ) -> dict[str, Any]:
         """The node's row, once `condition` holds of it."""
         row: dict[str, Any] = {}
@@ -360,14 +364,14 @@ class Gateway:
 
         await until(holds, what=f"{nodes} are asked for what is old")
 
-    async def until_serving(self, *nodes: str, within: float = PATIENCE) -> None:
+    async def until_serving(self, *nodes: str, within: float = TEST_TIMEOUT) -> None:
         """All these nodes are up and get requests."""
         for node in nodes:
             await self.until_node(
                 node, lambda row: row["status"] == "up" and row["serving"], "is up and serves", within
             )
 
-    async def until_out(self, node: str, why: str = "", within: float = PATIENCE) -> dict[str, Any]:
+    async def until_out(self, node: str, why: str = "", within: float = TEST_TIMEOUT) -> dict[str, Any]:
         """The node is down and gets no more requests, and the words `why` are in the reasons: where a busy machine lets
         probes fail, it may be out for that before."""
 
@@ -377,7 +381,7 @@ class Gateway:
         return await self.until_node(node, is_out, f"is down and out: {why}", within)
 
     async def until_status(
-        self, condition: Callable[[dict[str, Any]], object], what: str, within: float = PATIENCE
+        self, condition: Callable[[dict[str, Any]], object], what: str, within: float = TEST_TIMEOUT
     ) -> dict[str, Any]:
         """The status document, once `condition` holds of it."""
         document: dict[str, Any] = {}

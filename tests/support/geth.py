@@ -16,7 +16,7 @@ from typing import Any, Self
 
 import pytest
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.anvil import Anvil
 
 BINARY = shutil.which("geth") or shutil.which("geth", path=Path.home() / "go" / "bin")
@@ -61,5 +61,5 @@ async def console(url: str, expression: str) -> Any:
     process = await asyncio.create_subprocess_exec(
         BINARY, "attach", "--exec", f"JSON.stringify({expression})", url, stdout=asyncio.subprocess.PIPE
     )
-    out, _ = await asyncio.wait_for(process.communicate(), PATIENCE)
+    out, _ = await asyncio.wait_for(process.communicate(), TEST_TIMEOUT)
     return json.loads(json.loads(out))

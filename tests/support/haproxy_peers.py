@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 LEARNED = 0x3
 """Both resynchronisations of a process are over, from its predecessor and from the others (PEERS_F_RESYNC_LOCAL
@@ -23,7 +23,7 @@ async def show_peers(runtime_socket: Path) -> str:
         writer.close()
 
 
-async def until_learned(runtime_socket: Path, *, within: float = PATIENCE) -> None:
+async def until_learned(runtime_socket: Path, *, within: float = TEST_TIMEOUT) -> None:
     """HAProxy is connected to a peer and knows what the others know."""
 
     async def holds() -> bool:

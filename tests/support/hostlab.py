@@ -28,7 +28,7 @@ from pathlib import Path
 
 import pytest
 
-from support import PATIENCE, netlab, until_sync
+from support import TEST_TIMEOUT, netlab, until_sync
 from support.hostimage import SUITE, USER, base, overlay, run
 
 TOOLS = ("mmdebstrap", "systemd-nspawn", "ssh", "ssh-keygen", "nsenter")
@@ -80,7 +80,7 @@ class Debian:
         port: int = 22,
         key: Path | None = None,
         text: str | None = None,
-        timeout: float = PATIENCE,
+        timeout: float = TEST_TIMEOUT,
     ) -> subprocess.CompletedProcess[str]:
         """Run a command over SSH, with `text` as its input; `key` None: the host's own."""
         return subprocess.run(
@@ -94,7 +94,7 @@ class Debian:
         )
 
     def inside(
-        self, *command: str, text: str | None = None, timeout: float = PATIENCE
+        self, *command: str, text: str | None = None, timeout: float = TEST_TIMEOUT
     ) -> subprocess.CompletedProcess[str]:
         """Run a command in the host as root, past SSH and network."""
         words = [f"{name}={value}" for name, value in ENVIRON.items()]
@@ -281,7 +281,7 @@ def _power_off(process: subprocess.Popen[bytes], leader: int) -> None:
     except subprocess.TimeoutExpired:
         with suppress(ProcessLookupError):
             os.kill(leader or process.pid, signal.SIGKILL)
-        process.wait(PATIENCE)
+        process.wait(TEST_TIMEOUT)
 
 
 def _greets(debian: Debian, port: int) -> bool:

@@ -28,7 +28,7 @@ from typing import Any
 
 import pytest
 
-from support import PATIENCE, until_sync
+from support import TEST_TIMEOUT, until_sync
 
 PREFIX = 24
 TOOL = "ip"
@@ -52,7 +52,7 @@ class Host:
             capture_output=True,
             text=True,
             check=False,
-            timeout=PATIENCE,
+            timeout=TEST_TIMEOUT,
             **options,
         )
 
@@ -119,7 +119,7 @@ class Host:
 
         until_sync(is_empty, what=f"{self.name} is empty")
         for process in self.started:
-            process.wait(PATIENCE)
+            process.wait(TEST_TIMEOUT)
         self.started.clear()
 
 
@@ -228,7 +228,7 @@ def _free_subnet() -> ipaddress.IPv4Network:
 def _ip(*arguments: str) -> subprocess.CompletedProcess[str]:
     try:
         return subprocess.run(
-            [TOOL, *arguments], capture_output=True, text=True, check=True, timeout=PATIENCE
+            [TOOL, *arguments], capture_output=True, text=True, check=True, timeout=TEST_TIMEOUT
         )
     except subprocess.CalledProcessError as error:
         raise AssertionError(f"ip {' '.join(arguments)}: {error.stderr.strip()}") from error

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, Envelope, Session
 
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 
 if TYPE_CHECKING:
     from playwright.async_api import Page
@@ -71,7 +71,7 @@ class MailServer:
 
     def start(self) -> None:
         self._controller = _Controller(
-            self, hostname="127.0.0.1", port=self.port, ready_timeout=PATIENCE, **self._options
+            self, hostname="127.0.0.1", port=self.port, ready_timeout=TEST_TIMEOUT, **self._options
         )
         self._controller.start()
 

@@ -7,7 +7,7 @@ import re
 import urllib.request
 
 from nodegate.tools.host.provision.variables import GATEWAY
-from support import PATIENCE, until_sync
+from support import TEST_TIMEOUT, until_sync
 from support.provisionbed import Bed
 
 SSH_PORT = 19522
@@ -96,7 +96,7 @@ def _asked(address: str) -> bool:
         headers={"X-IOTA-API-Version": "1", "Content-Type": "application/json"},
     )
     try:
-        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
+        with urllib.request.urlopen(request, timeout=TEST_TIMEOUT) as answer:
             return "latestMilestoneIndex" in json.load(answer)
     except OSError:
         return False

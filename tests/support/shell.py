@@ -15,7 +15,7 @@ from typing import Any
 
 import aiohttp
 
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.gateway import Gateway, run
 
 GATEWAY_URL = "http://127.0.0.1:14267"
@@ -57,7 +57,7 @@ class Operator:
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.PIPE,
             )
-        out, err = await asyncio.wait_for(shell.communicate(), PATIENCE)
+        out, err = await asyncio.wait_for(shell.communicate(), TEST_TIMEOUT)
         return shell.returncode, out.decode(), err.decode()
 
     async def until_output(self, command: str, text: str) -> None:

@@ -14,7 +14,7 @@ from typing import Self
 
 import pytest
 
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 NEEDS_TMUX = pytest.mark.skipif(shutil.which("tmux") is None, reason="needs tmux (Debian: apt install tmux)")
 
@@ -53,7 +53,7 @@ class Terminal:
         """Type keys, in tmux's names."""
         self._tmux("send-keys", *keys)
 
-    async def until(self, *words: str, timeout: float = PATIENCE) -> str:
+    async def until(self, *words: str, timeout: float = TEST_TIMEOUT) -> str:
         """The screen, once all the words stand on it."""
         seen = ""
 
@@ -73,7 +73,7 @@ class Terminal:
         environ = {**os.environ, "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
         environ.pop("TMUX", None)
         done = subprocess.run(
-            command, capture_output=True, text=True, check=False, env=environ, timeout=PATIENCE
+            command, capture_output=True, text=True, check=False, env=environ, timeout=TEST_TIMEOUT
         )
         assert not check or done.returncode == 0, f"{command}: {done.stderr}"
         return done.stdout

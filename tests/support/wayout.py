@@ -25,7 +25,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.hostimage import mirror
 
 PORTS = (80, 443)
@@ -83,7 +83,7 @@ def way_out(address: str) -> Iterator[WayOut]:
     if where.scheme != "http":
         pytest.skip("this machine names no mirror of Debian that is reached by http")
     try:
-        socket.create_connection((where.hostname or "", where.port or 80), timeout=PATIENCE).close()
+        socket.create_connection((where.hostname or "", where.port or 80), timeout=TEST_TIMEOUT).close()
     except OSError as error:
         pytest.skip(f"this machine does not reach {where.hostname}: {error}")
     with _Server((address, 0), _Handler) as server:
@@ -105,14 +105,14 @@ class _Handler(socketserver.BaseRequestHandler):
 
     def handle(self) -> None:
         with suppress(OSError, ValueError):
-            self.request.settimeout(PATIENCE)
+            self.request.settimeout(TEST_TIMEOUT)
             head, rest = self._head()
             method, target, version = head[0].split(" ")
             url = urlsplit(f"//{target}" if method == "CONNECT" else target)
             port = url.port or 80
             if port not in PORTS:
                 raise ValueError(f"port {port} is not the web's")
-            with socket.create_connection((url.hostname or "", port), timeout=PATIENCE) as server:
+            with socket.create_connection((url.hostname or "", port), timeout=TEST_TIMEOUT) as server:
                 if method == "CONNECT":
                     self.request.sendall(b"HTTP/1.1 200 Connected\r\n\r\n")
                 else:
@@ -143,9 +143,9 @@ def _relay(one: socket.socket, other: socket.socket) -> None:
     """Pass bytes both ways until one side ends."""
     with selectors.DefaultSelector() as ready:
         for left, right in ((one, other), (other, one)):
-            left.settimeout(PATIENCE)
+            left.settimeout(TEST_TIMEOUT)
             ready.register(left, selectors.EVENT_READ, right)
-        while events := ready.select(PATIENCE):
+        while events := ready.select(TEST_TIMEOUT):
             for key, _ in events:
                 assert isinstance(key.fileobj, socket.socket)
                 block = key.fileobj.recv(BLOCK)

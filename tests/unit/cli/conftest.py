@@ -7,7 +7,7 @@ import pytest
 
 from nodegate.cli import run
 from nodegate.cli.common.client import AdminClient
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.daemon_double import TOKEN, Command, DaemonDouble, Done, served
 
 VARIABLES = ("NODEGATE_STATE", "NODEGATE_ADMIN", "NODEGATE_TOKEN", "XDG_STATE_HOME")
@@ -18,7 +18,7 @@ def _own_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in VARIABLES:
         monkeypatch.delenv(name, raising=False)
     # What a person waits for an answer is too short for a busy machine.
-    monkeypatch.setitem(AdminClient.__init__.__kwdefaults__, "timeout", PATIENCE)
+    monkeypatch.setitem(AdminClient.__init__.__kwdefaults__, "timeout", TEST_TIMEOUT)
     monkeypatch.setenv("HOME", str(tmp_path))
 
 

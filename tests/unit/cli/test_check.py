@@ -25,7 +25,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from nodegate.cli import check as module
 from nodegate.cli import run
 from nodegate.common.errors import Unavailable
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 INFO: dict[str, Any] = {
     "appName": "IRI",
@@ -218,10 +218,10 @@ def test_the_time_is_bounded_even_when_the_name_server_hangs(
     check: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     release = threading.Event()
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: release.wait(PATIENCE) and [])
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: release.wait(TEST_TIMEOUT) and [])
     began = time.monotonic()
     code, line = check("http://node.example", "-t", "0.3")
-    assert time.monotonic() - began < PATIENCE / 2
+    assert time.monotonic() - began < TEST_TIMEOUT / 2
     release.set()
     assert code == 2
     assert "the name node.example was not resolved within 0.3 s" in line
@@ -370,7 +370,7 @@ def test_as_a_monitoring_system_calls_it(serve: Any) -> None:
         "1",
     ]
     done = subprocess.run(
-        command, capture_output=True, text=True, timeout=PATIENCE, env=environment, check=False
+        command, capture_output=True, text=True, timeout=TEST_TIMEOUT, env=environment, check=False
     )
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.startswith("OK - ")

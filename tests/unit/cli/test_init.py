@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.common.settings import load_settings
-from support import PATIENCE
+from support import TEST_TIMEOUT
 from support.daemon_double import Command
 
 
@@ -58,7 +58,7 @@ def test_answers_that_do_not_fit_are_asked_for_again(file: Path) -> None:
         input=answers,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TEST_TIMEOUT,
         check=False,
     )
     assert done.returncode == 0, done.stderr

@@ -18,7 +18,7 @@ from nodegate.cli.common import options
 from nodegate.cli.common.options import kinds, node_ids, pools
 from nodegate.common.model import Change, ChangeKind, Plan, Status, Withheld
 from nodegate.common.systemfile import arguments as process
-from support import PATIENCE, free_port, until_sync
+from support import TEST_TIMEOUT, free_port, until_sync
 from support.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
 
 
@@ -244,7 +244,7 @@ def test_completion_knows_nodes_pools_and_kinds_and_is_silent_without_a_daemon(
     daemon.add(an_iri("alpha", pool="old"))
     daemon.add(an_iri("beta"))
     typed = typer.Context(get_command(application()))
-    monkeypatch.setattr(options, "COMPLETION_TIMEOUT", PATIENCE)
+    monkeypatch.setattr(options, "COMPLETION_TIMEOUT", TEST_TIMEOUT)
     assert node_ids(typed, "a") == ["alpha"]
     assert node_ids(typed, "") == ["alpha", "beta"]
     assert pools(typed, "") == ["main", "old"]
@@ -271,7 +271,7 @@ def test_the_shell_completes_commands_and_node_ids_of_the_typed_gateway(
             env=os.environ | asked,
             capture_output=True,
             text=True,
-            timeout=PATIENCE,
+            timeout=TEST_TIMEOUT,
             check=False,
         )
         return done.stdout.split()
@@ -291,7 +291,7 @@ def test_help_and_check_do_not_pay_for_the_rest(arguments: list[str]):
         [sys.executable, "-c", code, *arguments],
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TEST_TIMEOUT,
         check=False,
     )
     assert done.stderr.strip() == "[]"
@@ -312,7 +312,7 @@ def test_watching_ends_with_ctrl_c_and_shows_news(daemon: DaemonDouble, state: P
         lines = watcher.stdout
         until_sync(lambda: json.loads(lines.readline())["nodes"][0]["status"] == "down")
         watcher.send_signal(2)
-        watcher.communicate(timeout=PATIENCE)  # a full pipe would hold it up at its end
+        watcher.communicate(timeout=TEST_TIMEOUT)  # a full pipe would hold it up at its end
         assert watcher.returncode == 130
     finally:
         watcher.kill()
@@ -328,7 +328,7 @@ def test_a_closed_pipe_is_no_error_message(daemon: DaemonDouble, state: Path):
         shell=True,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TEST_TIMEOUT,
         check=False,
     )
     assert done.stdout.startswith("ID")

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from support import PATIENCE, free_port, until_sync
+from support import TEST_TIMEOUT, free_port, until_sync
 
 
 @pytest.fixture
@@ -75,12 +75,12 @@ def test_metrics_are_served(port: int) -> None:
         assert f'nodegate_host_listening{{port="{port}"}} 1.0' in text
     finally:
         child.terminate()
-        child.communicate(timeout=PATIENCE)
+        child.communicate(timeout=TEST_TIMEOUT)
 
 
 def _get(url: str) -> str | None:
     try:
-        with urllib.request.urlopen(url, timeout=PATIENCE) as answer:
+        with urllib.request.urlopen(url, timeout=TEST_TIMEOUT) as answer:
             return str(answer.read().decode())
     except OSError:
         return None

@@ -24,7 +24,7 @@ from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, HEIGHTS, I
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.server import Server
-from support import PATIENCE, remove_folder, until
+from support import TEST_TIMEOUT, remove_folder, until
 
 POLICY = """kind = "evm"
 [methods.eth_gasPrice]
@@ -173,7 +173,7 @@ class Relay:
         async def ask() -> Any:
             self.site.faults = itertools.cycle(faults)
             self.site.padding = padding
-            async with asyncio.timeout(PATIENCE):
+            async with asyncio.timeout(TEST_TIMEOUT):
                 found = await (self.site.by_websocket if websocket else self.site.by_http)(document)
             await until(lambda: not self.site.server._budget.used, what="all memory is released")
             return found

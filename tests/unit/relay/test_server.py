@@ -28,13 +28,13 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.__main__ import LOG_REPEAT_INTERVAL, RepeatFilter
 from nodegate.relay.server import Server, serve
 from nodegate.relay.subscriptions.calls import SubscriptionCalls
-from support import PATIENCE
+from support import TEST_TIMEOUT
 
 
 async def test_it_ends_when_haproxys_directory_is_gone_already(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "socket"))
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             await serve(tmp_path / "gone", listener, asyncio.Event())
 
 
@@ -48,7 +48,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
         await asyncio.get_running_loop().create_unix_server(server.http, place),
         aiohttp.ClientSession(connector=aiohttp.UnixConnector(place)) as session,
         session.ws_connect("http://service/", headers=client) as socket,
-        asyncio.timeout(PATIENCE),
+        asyncio.timeout(TEST_TIMEOUT),
     ):
 
         async def told(path: str) -> Any:

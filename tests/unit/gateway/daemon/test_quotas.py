@@ -29,7 +29,7 @@ from nodegate.common.model import (
     Usage,
 )
 from nodegate.gateway.daemon.quotas import HANDOVER_TIMEOUT, Quotas, UsageLedger, read_usage, write_usage
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 NOW = Instant(1_700_000_000.0)
 
@@ -153,7 +153,7 @@ async def test_a_disk_that_hangs_delays_no_pass_and_gets_the_count_now_and_then(
     written = list[int]()
 
     def write(file: Path, text: str) -> None:
-        assert works.wait(PATIENCE)
+        assert works.wait(TEST_TIMEOUT)
         written.append(json.loads(text)["usage"]["paid"]["today"])
 
     monkeypatch.setattr("nodegate.gateway.daemon.quotas.write_private", write)

@@ -10,7 +10,7 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.gateway.wiring.jobs import MIN_RESTART_DELAY, keep_running, run_all
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 
 class Runs:
@@ -45,7 +45,7 @@ async def supervised(
     task = asyncio.create_task(run_all(dict(jobs), stop, restarted=restarts.append))
     await until(condition)
     stop.set()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         await task
     return restarts
 

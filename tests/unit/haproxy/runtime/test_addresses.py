@@ -11,7 +11,7 @@ import pytest
 from nodegate.common.errors import Conflict
 from nodegate.haproxy.runtime import listeners
 from nodegate.haproxy.runtime.listeners import wait_for_addresses
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 
 async def test_free_addresses_pass() -> None:
@@ -27,7 +27,7 @@ async def test_an_address_in_use_is_named(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 async def test_an_address_that_becomes_free_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listeners, "BIND_TIMEOUT", PATIENCE)
+    monkeypatch.setattr(listeners, "BIND_TIMEOUT", TEST_TIMEOUT)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         waiting = asyncio.create_task(wait_for_addresses([f"127.0.0.1:{taken.getsockname()[1]}"]))
         await asyncio.wait([waiting], timeout=0.1)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.haproxy.runtime import logwriter
-from support import PATIENCE
+from support import TEST_TIMEOUT
 
 LINE = b'{"id":"a"}\n'
 
@@ -30,7 +30,7 @@ def written(log: Path, *chunks: bytes) -> bytes:
         process.stdin.write(chunk)
         process.stdin.flush()
     process.stdin.close()
-    assert process.wait(PATIENCE) == 0
+    assert process.wait(TEST_TIMEOUT) == 0
     return log.read_bytes()
 
 

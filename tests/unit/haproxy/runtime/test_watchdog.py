@@ -27,7 +27,7 @@ from nodegate.haproxy.runtime.watchdog import (
     kill,
     threads_of,
 )
-from support import PATIENCE, freeze, until_sync
+from support import TEST_TIMEOUT, freeze, until_sync
 
 SERVER = """
 import os, socket, sys, time
@@ -130,7 +130,7 @@ def test_the_master_of_this_haproxy_ends_with_its_worker(tmp_path: Path) -> None
     with subprocess.Popen([sys.executable, "-c", program, config], stdout=subprocess.PIPE) as master:
         assert master.stdout is not None
         kill(int(master.stdout.readline()), config)
-        assert master.wait(PATIENCE) == -signal.SIGKILL
+        assert master.wait(TEST_TIMEOUT) == -signal.SIGKILL
 
 
 def test_haproxy_is_replaced_after_two_requests_without_an_answer_if_it_hangs() -> None:
@@ -184,7 +184,7 @@ async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_start
         return next((pid for pid, left in found.items() if left), None)
 
     watching = asyncio.create_task(watchdog.watch(paths, worker, gone.set, told.append))
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         await gone.wait()
     watching.cancel()
     assert killed == [(2, paths.config)]

@@ -22,7 +22,7 @@ from nodegate.nodes.consul.budget import BURST_SECONDS, CPU_SHARE, MIN_COST_SECO
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 from support.consul import ConsulAgent, consul_binary
 
 
@@ -49,7 +49,7 @@ def ttl(name: str, status: str = "passing") -> dict[str, str]:
 
 async def seen(watch: CatalogWatch, condition: Callable[[Catalog], object]) -> Catalog:
     """The catalogue, once `condition` holds of it; `changed` brings every step."""
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         catalog = watch.catalog or await watch.read()
         while not condition(catalog):
             catalog = await watch.changed()
@@ -135,7 +135,7 @@ async def test_services_that_go_one_after_the_other_are_all_kept_with_their_chec
     agent: ConsulAgent, watch: CatalogWatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("GROUP_WINDOW", "MAX_GROUP_WAIT"):  # a busy machine may take longer from one to the next
-        monkeypatch.setattr(damper, name, Seconds(PATIENCE))
+        monkeypatch.setattr(damper, name, Seconds(TEST_TIMEOUT))
     count = 30
     for number in range(count):
         agent.register(f"s{number}", Port=1, Check=ttl(f"c{number}"))
@@ -334,12 +334,12 @@ async def test_an_index_that_falls_is_taken_for_another_history(
     waiting = asyncio.create_task(watch.changed())
     await until(lambda: len(consul.asked) >= 5, what="it waits")
     await consul.change(index=3, status="critical", port=2, reset=True)
-    found = by_id(await asyncio.wait_for(waiting, PATIENCE))["a"]
+    found = by_id(await asyncio.wait_for(waiting, TEST_TIMEOUT))["a"]
     while found.port != 2:
-        found = by_id(await asyncio.wait_for(watch.changed(), PATIENCE))["a"]
+        found = by_id(await asyncio.wait_for(watch.changed(), TEST_TIMEOUT))["a"]
     assert (found.checks[0].status, found.port) == ("critical", 2)
     await consul.change(index=4, status="warning", reset=False)
-    assert by_id(await asyncio.wait_for(watch.changed(), PATIENCE))["a"].checks[0].status == "warning"
+    assert by_id(await asyncio.wait_for(watch.changed(), TEST_TIMEOUT))["a"].checks[0].status == "warning"
 
 
 async def test_an_answer_that_was_overtaken_on_its_way_is_no_sign_of_lost_data(

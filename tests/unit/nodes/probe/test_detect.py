@@ -14,7 +14,7 @@ from nodegate.nodes.kinds.detect import candidates
 from nodegate.nodes.kinds.http import Http
 from nodegate.nodes.probe.detect import detect, kind_of
 from nodegate.tools.lab.lab import Lab
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 
 async def test_nodes_are_what_the_first_that_answers_is() -> None:
@@ -42,7 +42,7 @@ def page(body: bytes) -> bytes:
 
 
 async def found_at(url: str) -> tuple[str, Reading | Failure]:
-    node, observation = await detect(candidates(url), ProbeSettings(timeout=PATIENCE), FixedClock())
+    node, observation = await detect(candidates(url), ProbeSettings(timeout=TEST_TIMEOUT), FixedClock())
     return node.kind, observation.outcome
 
 

@@ -23,7 +23,7 @@ from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe import exchange
 from nodegate.nodes.probe.exchange import Deadline, Exchanger, ExchangeResult
 from nodegate.nodes.probe.target import Target, Upstream, tls_context
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
 QUESTION = Question(headers={"Content-Type": "application/json"}, body=b'{"command":"x"}')
@@ -41,11 +41,13 @@ def a_target(url: str, *, verify: bool = True, upstream: Upstream | None = None)
     return Target.of(Node(id="n", url=url, kind="http", tls_verify=verify), upstream)
 
 
-async def ask(exchanger: Exchanger, url: str, *, within: float = PATIENCE, **target: Any) -> ExchangeResult:
+async def ask(
+    exchanger: Exchanger, url: str, *, within: float = TEST_TIMEOUT, **target: Any
+) -> ExchangeResult:
     return await exchanger.send(a_target(url, **target), QUESTION, Deadline.within(within))
 
 
-async def failure(exchanger: Exchanger, url: str, *, within: float = PATIENCE, **target: Any) -> Failure:
+async def failure(exchanger: Exchanger, url: str, *, within: float = TEST_TIMEOUT, **target: Any) -> Failure:
     outcome = (await ask(exchanger, url, within=within, **target)).outcome
     assert isinstance(outcome, Failure)
     assert outcome.text.isprintable()
@@ -67,7 +69,7 @@ async def test_time_in_which_the_event_loop_was_blocked_does_not_count_against_a
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     server = await serve(sending(OK))
-    deadline = Deadline.within(PATIENCE)
+    deadline = Deadline.within(TEST_TIMEOUT)
     planned = deadline.at
     exchange = asyncio.create_task(exchanger.send(a_target(server.url), QUESTION, deadline))
     await asyncio.sleep(0)
@@ -84,7 +86,7 @@ async def test_sends_the_question_and_returns_the_answer(
     answer = exchanged.outcome
     assert isinstance(answer, Answer)
     assert (answer.status, answer.body, answer.location) == (200, b"hi", None)
-    assert 0 < answer.duration < PATIENCE
+    assert 0 < answer.duration < TEST_TIMEOUT
     assert exchanged.address == "127.0.0.1"
     (request,) = server.requests
     head, _, body = request.partition(b"\r\n\r\n")
@@ -99,7 +101,7 @@ async def test_sends_the_question_and_returns_the_answer(
 async def test_the_question_s_path_is_appended(exchanger: Exchanger, serve: Any, sending: Any) -> None:
     server = await serve(sending(OK))
     question = Question(method="GET", path="/health?a=%2F")
-    await exchanger.send(a_target(f"{server.url}/base"), question, Deadline.within(PATIENCE))
+    await exchanger.send(a_target(f"{server.url}/base"), question, Deadline.within(TEST_TIMEOUT))
     assert server.requests[0].startswith(b"GET /base/health?a=%2F HTTP/1.1\r\n")
 
 
@@ -207,7 +209,7 @@ async def test_a_body_without_end_is_cut(exchanger: Exchanger, serve: Any) -> No
             await writer.drain()
 
     server = await serve(floods)
-    found = await failure(exchanger, server.url, within=PATIENCE)
+    found = await failure(exchanger, server.url, within=TEST_TIMEOUT)
     assert found == Failure(kind=FailureKind.TOO_LARGE, text="the response has more than 10000 bytes")
     assert sent < 100_000_000
 
@@ -259,7 +261,9 @@ async def test_head_announces_a_body_that_does_not_come(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     server = await serve(sending(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n"))
-    exchanged = await exchanger.send(a_target(server.url), Question(method="HEAD"), Deadline.within(PATIENCE))
+    exchanged = await exchanger.send(
+        a_target(server.url), Question(method="HEAD"), Deadline.within(TEST_TIMEOUT)
+    )
     assert isinstance(exchanged.outcome, Answer)
 
 

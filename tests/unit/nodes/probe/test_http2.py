@@ -14,7 +14,7 @@ import pytest
 from nodegate.common.model import Answer, Failure, FailureKind, Node, Question
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import Target
-from support import PATIENCE
+from support import TEST_TIMEOUT
 
 MOST = 10_000
 QUESTION = Question(path="/service/Method", headers={"te": "trailers"}, body=b"asked", http2=True)
@@ -53,7 +53,7 @@ def answers(body: bytes, *, whole: bool = True) -> Respond:
 async def outcome(url: str) -> Answer | Failure:
     async with Exchanger(max_bytes=MOST) as exchanger:
         target = Target.of(Node(id="n", url=url, kind="http"), None)
-        return (await exchanger.send(target, QUESTION, Deadline.within(PATIENCE))).outcome
+        return (await exchanger.send(target, QUESTION, Deadline.within(TEST_TIMEOUT))).outcome
 
 
 async def test_the_answer_counts_when_it_is_whole_with_the_headers_behind_it(serve: Any) -> None:

@@ -38,7 +38,7 @@ from nodegate.nodes.probe.exchange import Exchanger, ExchangeResult
 from nodegate.nodes.probe.once import MAX_REQUESTS
 from nodegate.nodes.probe.schedule import MIN_SUCCESSES
 from nodegate.nodes.probe.worker import Prober, probe_once
-from support import PATIENCE, free_port, running, until
+from support import TEST_TIMEOUT, free_port, running, until
 
 INFO = {
     "appName": "IRI",
@@ -88,7 +88,7 @@ async def test_one_probe_of_a_healthy_node(serve: Any, sending: Any) -> None:
     assert observation.address == "127.0.0.1"
     assert observation.latency is not None
     assert 0 < observation.latency <= observation.duration
-    assert abs(observation.at - CLOCK.now()) < PATIENCE
+    assert abs(observation.at - CLOCK.now()) < TEST_TIMEOUT
 
 
 @pytest.mark.parametrize(
@@ -277,7 +277,7 @@ async def test_observes_all_nodes_again_and_again(serve: Any, sending: Any) -> N
     assert stats.probes["iri", "refused"] >= 3
     lateness = prober.take_lateness()
     assert len(lateness) >= 6
-    assert all(0 <= late < PATIENCE for late in lateness)
+    assert all(0 <= late < TEST_TIMEOUT for late in lateness)
     assert prober.take_lateness() == ()
 
 

@@ -19,7 +19,7 @@ from nodegate.relay.subscriptions.channel import MAX_BACKLOG_BYTES
 from nodegate.relay.subscriptions.connection import MAX_CALLS_IN_FLIGHT, MAX_HELD_NOTIFICATIONS, Connection
 from nodegate.relay.subscriptions.feed import Subscription
 from nodegate.relay.subscriptions.topics import HEADS, Topic
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 CALL = '{"id":1}'
 ANSWER = b'{"id":1,"result":"%s"}' % ("€".encode() * 1_000_000)
@@ -45,7 +45,7 @@ class Service:
             return self.answers.pop(0) if self.answers else web.Response(body=ANSWER)
         socket = web.WebSocketResponse(heartbeat=self.ping_every, autoping=False, compress=False)
         # Else half the time between two pings, which a busy machine exceeds.
-        socket._pong_heartbeat = PATIENCE
+        socket._pong_heartbeat = TEST_TIMEOUT
         await socket.prepare(request)
         assert request.transport is not None
         connection = Connection(
@@ -96,7 +96,7 @@ def is_blocked(connection: Connection) -> bool:
 
 async def close_code(client: ClientWebSocketResponse) -> int:
     transport_of(client).resume_reading()
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         while (message := await client.receive()).type is WSMsgType.TEXT:
             pass
     return int(message.data)
@@ -108,7 +108,7 @@ async def test_notifications_wait_for_the_end_of_a_large_response(service: Servi
         await until(lambda: is_blocked(connection))
         connection.notify("0x1", text_frame(b"news"))
         transport_of(client).resume_reading()
-        assert [await client.receive_str(timeout=PATIENCE) for _ in range(2)] == [ANSWER.decode(), "news"]
+        assert [await client.receive_str(timeout=TEST_TIMEOUT) for _ in range(2)] == [ANSWER.decode(), "news"]
 
 
 async def test_a_client_that_does_not_read_starts_no_further_calls_and_loses_none(service: Service) -> None:
@@ -120,13 +120,13 @@ async def test_a_client_that_does_not_read_starts_no_further_calls_and_loses_non
             await client.send_str(CALL)
         async with service.session.ws_connect("http://x/") as other:
             await other.send_str(CALL)
-            await other.receive_str(timeout=PATIENCE)
+            await other.receive_str(timeout=TEST_TIMEOUT)
         assert service.calls == 2
         assert len(ANSWER) <= service.budget.used < 2 * len(ANSWER)
         service.answers.append(web.Response(text='{"id":1,"result":0}'))
         transport_of(client).resume_reading()
         for _ in range(2 * MAX_CALLS_IN_FLIGHT + 1):
-            assert "result" in await client.receive_json(timeout=PATIENCE)
+            assert "result" in await client.receive_json(timeout=TEST_TIMEOUT)
 
 
 async def test_a_client_that_never_reads_is_dropped(
@@ -157,7 +157,7 @@ async def test_a_response_larger_than_the_budget_is_streamed(service: Service) -
     service.budget.total = len(ANSWER) // 2
     async with service.session.ws_connect("http://x/") as client:
         await client.send_str(CALL)
-        assert await client.receive_str(timeout=PATIENCE) == ANSWER.decode()
+        assert await client.receive_str(timeout=TEST_TIMEOUT) == ANSWER.decode()
 
 
 async def test_a_truncated_response_becomes_an_error_or_closes_the_connection_once_it_has_begun(
@@ -166,10 +166,10 @@ async def test_a_truncated_response_becomes_an_error_or_closes_the_connection_on
     service.answers = [web.Response(body=ANSWER[:-1]) for _ in range(2)]
     async with service.session.ws_connect("http://x/") as client:
         await client.send_str(CALL)
-        assert (await client.receive_json(timeout=PATIENCE))["error"] == responses.MISSING_RESPONSE
+        assert (await client.receive_json(timeout=TEST_TIMEOUT))["error"] == responses.MISSING_RESPONSE
         monkeypatch.setattr(responses, "MAX_BUFFERED_BYTES", 100_000)
         await client.send_str(CALL)
-        assert (await client.receive(PATIENCE)).data == WSCloseCode.INTERNAL_ERROR
+        assert (await client.receive(TEST_TIMEOUT)).data == WSCloseCode.INTERNAL_ERROR
 
 
 async def test_a_call_without_memory_gets_an_error(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -178,7 +178,7 @@ async def test_a_call_without_memory_gets_an_error(service: Service, monkeypatch
         with service.budget.reserve("x") as share:
             assert share.try_grow(64 * 2**20)
             await client.send_str(CALL)
-            response = await client.receive_json(timeout=PATIENCE)
+            response = await client.receive_json(timeout=TEST_TIMEOUT)
     assert (response["id"], response["error"]["code"], service.calls) == (1, -32005, 0)
 
 
@@ -210,7 +210,7 @@ async def test_the_refusal_of_a_whole_message_reaches_each_call(
     service.answers = [web.json_response(refusal, status=400)]
     async with service.session.ws_connect("http://x/") as client:
         await client.send_str(message)
-        found = await client.receive_json(timeout=PATIENCE)
+        found = await client.receive_json(timeout=TEST_TIMEOUT)
     assert found == (
         [{**refusal, "id": each} for each in ids] if isinstance(ids, list) else {**refusal, "id": ids}
     )
@@ -241,7 +241,7 @@ async def test_only_who_neither_says_nor_subscribes_to_anything_is_sent_away(
             id="0x1", topic=Topic(HEADS), notify=service.connections[0].notify
         )
         hearing = asyncio.create_task(subscribed.receive())
-        async with service.session.ws_connect("http://x/") as idle, asyncio.timeout(PATIENCE):
+        async with service.session.ws_connect("http://x/") as idle, asyncio.timeout(TEST_TIMEOUT):
             assert (await idle.receive()).data == WSCloseCode.GOING_AWAY
         service.connections[0].notify("0x1", text_frame(b"news"))
         assert (await hearing).data == "news"

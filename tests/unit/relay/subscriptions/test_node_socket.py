@@ -13,13 +13,13 @@ from nodegate.relay.subscriptions import node_socket
 from nodegate.relay.subscriptions.feed import Feed, Filter
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.topics import HEADS, PENDING, Topic
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 
 async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_news_are_passed_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", PATIENCE)
+    monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", TEST_TIMEOUT)
     reads = NodeClient("main", tmp_path / "reads")
     feed = Feed()
     pending = Topic(PENDING)

@@ -21,7 +21,7 @@ from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.outcomes import Reply, Work
 from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.tangle import Tangle
-from support import PATIENCE
+from support import TEST_TIMEOUT
 
 NOW = Instant(1_600_000_000.0)
 Read = Callable[..., tuple[list[Request], Malformed | None]]
@@ -131,10 +131,10 @@ class Raw:
         self.writer.write(head.encode() + body)
 
     async def receive(self) -> tuple[int, dict[str, str], bytes]:
-        head = (await asyncio.wait_for(self.reader.readuntil(b"\r\n\r\n"), PATIENCE)).decode()
+        head = (await asyncio.wait_for(self.reader.readuntil(b"\r\n\r\n"), TEST_TIMEOUT)).decode()
         first, *lines = head.rstrip().split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines)
-        body = await asyncio.wait_for(self.reader.readexactly(int(headers["Content-Length"])), PATIENCE)
+        body = await asyncio.wait_for(self.reader.readexactly(int(headers["Content-Length"])), TEST_TIMEOUT)
         return int(first.split(" ")[1]), headers, body
 
     async def ask(self, **body: Any) -> tuple[int, Any]:
@@ -144,7 +144,7 @@ class Raw:
 
     async def closed(self) -> bytes:
         """All that still comes until the other side closes; raises when it resets."""
-        return await asyncio.wait_for(self.reader.read(), PATIENCE)
+        return await asyncio.wait_for(self.reader.read(), TEST_TIMEOUT)
 
 
 @pytest.fixture

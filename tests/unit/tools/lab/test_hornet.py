@@ -12,7 +12,7 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.tools.lab.hornet import PATHS, HornetNode
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 
 async def test_the_command_serves_peers_some_of_them_silent_and_ends_in_order() -> None:
@@ -35,7 +35,7 @@ async def test_the_command_serves_peers_some_of_them_silent_and_ends_in_order() 
     )
     assert process.stdout is not None
     try:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             url = json.loads(await process.stdout.readline())["url"]
         async with httpx.AsyncClient(base_url=url, trust_env=False) as client:
             assert (await client.get(PATHS[1])).status_code == 400

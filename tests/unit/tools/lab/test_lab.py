@@ -11,7 +11,7 @@ from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused, Una
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.control import ready_document
 from nodegate.tools.lab.lab import Lab, LabOptions, remote_limited
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 
 Connect = Callable[..., Any]
 QUIET = LabOptions(interval=Seconds(60.0), spread=Seconds(0.0))
@@ -148,7 +148,7 @@ async def test_a_connection_that_was_accepted_a_moment_ago_is_reset_too(turns: i
         for _ in range(turns):
             await asyncio.sleep(0)
         await lab.stop()
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             with pytest.raises(ConnectionResetError):
                 await asyncio.get_running_loop().sock_recv(client, 1)
 

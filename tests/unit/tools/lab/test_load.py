@@ -15,7 +15,7 @@ from nodegate.common.errors import Refused, Unsafe
 from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport, heads, loopback, target_of
-from support import PATIENCE, free_port, until
+from support import TEST_TIMEOUT, free_port, until
 
 Serve = Callable[[Callable[[int], bytes]], Awaitable[str]]
 
@@ -64,7 +64,7 @@ def get(url: str, **more: Any) -> LoadOptions:
 async def run(options: LoadOptions) -> Load:
     load = Load(options)
     await load.start()
-    await asyncio.wait_for(load.wait(), PATIENCE)
+    await asyncio.wait_for(load.wait(), TEST_TIMEOUT)
     return load
 
 
@@ -74,7 +74,7 @@ async def test_good_answers_are_counted_timed_and_their_connections_kept(lab: La
     assert (report.ok, report.failures, dict(report.by_status)) == (200, 0, {200: 200})
     assert node.requests["getNodeInfo"] == 200
     assert node.accepted == 4
-    assert 0 < (report.percentile(0.5) or 0) <= (report.percentile(1.0) or 0) < PATIENCE
+    assert 0 < (report.percentile(0.5) or 0) <= (report.percentile(1.0) or 0) < TEST_TIMEOUT
     document = report.document()
     assert (document["ok"], document["failed"], set(document["latency_ms"])) == (
         200,
@@ -177,7 +177,7 @@ async def test_it_ends_at_its_duration(lab: Lab) -> None:
     load = await run(LoadOptions(url=node.url, connections=2, duration=Seconds(0.3)))
     assert not load.running
     assert load.report().ok > 0
-    assert 0.25 <= load.report().seconds < PATIENCE
+    assert 0.25 <= load.report().seconds < TEST_TIMEOUT
 
 
 async def test_stopping_lets_the_answers_under_way_arrive(lab: Lab) -> None:

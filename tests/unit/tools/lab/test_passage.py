@@ -9,7 +9,7 @@ from aiohttp import ClientPayloadError, ClientSession, WSMsgType, web
 from aiohttp.test_utils import TestServer
 
 from nodegate.tools.lab.lab import Lab, LabOptions
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 
 async def _echo(request: web.Request) -> web.StreamResponse:
@@ -60,7 +60,7 @@ async def test_a_plug_in_that_breaks_off_ends_the_clients_connection() -> None:
             (node,) = await lab.start(1, "hornet")
             async with session.get(f"{node.url}/api/poi/v1") as answer:
                 with pytest.raises(ClientPayloadError):
-                    await asyncio.wait_for(answer.read(), PATIENCE)
+                    await asyncio.wait_for(answer.read(), TEST_TIMEOUT)
 
 
 @pytest.mark.parametrize("text", ["mqtt/v1", "=http://127.0.0.1:1", "mqtt/v1=127.0.0.1:1"])

@@ -16,7 +16,7 @@ import pytest
 from nodegate.common.errors import BadDocument
 from nodegate.tools.render import keepalived
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 from support.netlab import Net, network
 
 VRRP = Vrrp(
@@ -160,7 +160,7 @@ def looks(port: int, tmp_path: Path, **changes: Any) -> int:
 @pytest.fixture
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine a good answer may take longer than the script waits."""
-    monkeypatch.setattr(keepalived, "CHECK_TIMEOUT", PATIENCE)
+    monkeypatch.setattr(keepalived, "CHECK_TIMEOUT", TEST_TIMEOUT)
 
 
 @pytest.mark.usefixtures("_patient")

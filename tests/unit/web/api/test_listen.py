@@ -12,7 +12,7 @@ from starlette.responses import PlainTextResponse
 
 from nodegate.web.api import listen
 from nodegate.web.api.listen import PUBLIC_SERVER, _Server, bind_listener
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -35,7 +35,7 @@ async def until_closed(reader: asyncio.StreamReader) -> bytes:
     """What came until the end, also if that is a reset, as for a client whose words were not all read."""
     found = b""
     with suppress(ConnectionResetError):
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             while chunk := await reader.read(4096):
                 found += chunk
     return found
@@ -62,7 +62,7 @@ async def test_a_client_that_keeps_asking_is_answered_on_one_connection(port: in
     end = asyncio.get_running_loop().time() + 1.0
     while asyncio.get_running_loop().time() < end:
         writer.write(REQUEST)
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TEST_TIMEOUT):
             assert b"200 OK" in await reader.readuntil(b"well")
     writer.close()
 

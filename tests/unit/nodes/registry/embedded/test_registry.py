@@ -27,7 +27,7 @@ from contract.registry_contract import FixedClock, a_node
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.nodes.registry.embedded import registry as embedded
 from nodegate.nodes.registry.embedded.registry import SCHEMA, SqliteRegistry
-from support import PATIENCE, until
+from support import TEST_TIMEOUT, until
 
 Opener = Callable[[], SqliteRegistry]
 
@@ -69,7 +69,7 @@ class Process:
         return self.child.stdout.readline().rstrip("\n")
 
     async def next_line(self) -> str:
-        return await asyncio.wait_for(asyncio.to_thread(self.line), PATIENCE)
+        return await asyncio.wait_for(asyncio.to_thread(self.line), TEST_TIMEOUT)
 
     def lines(self) -> list[str]:
         """All that it says until its end. Not by `communicate`, which forgets what `line` has read ahead."""
@@ -186,7 +186,7 @@ async def test_a_write_of_another_process_is_noticed(
     waiting = asyncio.create_task(registry.changed(index))
     other = process("put", "stranger")
     assert await other.next_line() == "stranger"
-    assert await asyncio.wait_for(waiting, PATIENCE) == index + 1
+    assert await asyncio.wait_for(waiting, TEST_TIMEOUT) == index + 1
     assert [node.id for node in (await registry.read()).nodes] == ["stranger"]
 
 
@@ -234,7 +234,7 @@ async def test_a_locked_file_can_be_read_and_refuses_writes_in_words_until_it_is
     assert str(path) in str(raised.value)
     assert beats > 20  # waiting for the lock did not hold up the event loop
     assert (await registry.read()).nodes == (node,)
-    other.child.communicate(timeout=PATIENCE)
+    other.child.communicate(timeout=TEST_TIMEOUT)
     assert (await registry.put(replace(node, weight=1))).version > node.version
 
 
@@ -342,7 +342,7 @@ async def test_a_damaged_file_is_told_in_words_left_alone_and_used_again_once_he
     left = contents(path)
     calls: list[Callable[[], Awaitable[object]]] = [
         registry.read,
-        lambda: asyncio.wait_for(registry.changed(before.index), PATIENCE),
+        lambda: asyncio.wait_for(registry.changed(before.index), TEST_TIMEOUT),
         lambda: registry.put(replace(node, weight=1)),
         lambda: registry.delete("n1", node.version),
         registry.read,
@@ -383,7 +383,7 @@ async def test_a_backup_that_is_put_in_the_files_place_is_in_force_at_once(
     await registry.put(a_node("late"))
     waiting = asyncio.create_task(registry.changed((await registry.read()).index))
     path.with_name("backup").replace(path)
-    assert await asyncio.wait_for(waiting, PATIENCE) == old.index
+    assert await asyncio.wait_for(waiting, TEST_TIMEOUT) == old.index
     assert (await registry.read()).nodes == (kept,)
 
 
@@ -521,7 +521,7 @@ async def test_a_closed_registry_says_so_and_wakes_who_waits(registry: SqliteReg
     await registry.close()
     await registry.close()
     with pytest.raises(Unavailable, match="closed"):
-        await asyncio.wait_for(waiting, PATIENCE)
+        await asyncio.wait_for(waiting, TEST_TIMEOUT)
     with pytest.raises(Unavailable, match="closed"):
         await registry.read()
     assert "closed" in repr(registry)
@@ -564,9 +564,9 @@ async def test_who_waits_need_not_wait_for_the_next_look(
     await calls[ends]()
     if ends == "close":
         with pytest.raises(Unavailable, match="closed"):
-            await asyncio.wait_for(waiting, PATIENCE)
+            await asyncio.wait_for(waiting, TEST_TIMEOUT)
     else:
-        assert await asyncio.wait_for(waiting, PATIENCE) > node.version
+        assert await asyncio.wait_for(waiting, TEST_TIMEOUT) > node.version
 
 
 async def test_many_writes_wake_a_waiter_each_time(registry: SqliteRegistry) -> None:
@@ -583,5 +583,5 @@ async def test_many_writes_wake_a_waiter_each_time(registry: SqliteRegistry) -> 
     for number in range(20):
         await registry.put(a_node(f"n{number}"))
         await until(partial(has_seen, number + 1))
-    await asyncio.wait_for(watching, PATIENCE)
+    await asyncio.wait_for(watching, TEST_TIMEOUT)
     assert seen == list(range(21))

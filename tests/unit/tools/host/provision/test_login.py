@@ -15,7 +15,7 @@ from nodegate.tools.host.provision import login
 from nodegate.tools.host.provision.document import Fleet
 from nodegate.tools.host.provision.login import SshLogin, find_logins, remember_port
 from nodegate.tools.host.provision.reading import read_fleet
-from support import PATIENCE, free_port
+from support import TEST_TIMEOUT, free_port
 
 FLEET = """\
 [ssh]
@@ -69,7 +69,7 @@ async def found(port: int, first: int) -> SshLogin | str:
             "hosts": [{"name": "node1", "address": "127.0.0.1"}],
         }
     )
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TEST_TIMEOUT):
         return (await find_logins(fleet, fleet.hosts))[0]
 
 
