@@ -49,10 +49,24 @@ class SettingOptions:
         str | None,
         _option("--per-1m", "UNITS", "Rate limit in compute units per minute (default: the policy's)."),
     ] = None
+    address_per_10s: Annotated[
+        str | None,
+        _option("--address-per-10s", "UNITS", "Rate limit per 10 seconds for each address that uses a key."),
+    ] = None
+    address_per_1m: Annotated[
+        str | None,
+        _option("--address-per-1m", "UNITS", "Rate limit per minute for each address that uses a key."),
+    ] = None
     calls_per_day: Annotated[str | None, _option("--per-day", "CALLS", "Quota per day (UTC).")] = None
     calls_per_month: Annotated[str | None, _option("--per-month", "CALLS", "Quota per calendar month.")] = (
         None
     )
+    units_per_day: Annotated[
+        str | None, _option("--units-per-day", "UNITS", "Quota in compute units per day (UTC).")
+    ] = None
+    units_per_month: Annotated[
+        str | None, _option("--units-per-month", "UNITS", "Quota in compute units per calendar month.")
+    ] = None
     pools: Annotated[list[str] | None, _option("--pool", "POOL", "Allow only this pool. Repeatable.")] = None
     methods: Annotated[
         list[str] | None,
@@ -203,11 +217,6 @@ def show(*, name: Name, options: JsonOptions) -> None:
     row = options.call(views.KeyRow, "GET", *_path(name))
     if options.printed(row):
         return
-    rates = [
-        f"{units:,} units per {window}"
-        for units, window in ((row.per_10s, "10 s"), (row.per_1m, "minute"))
-        if units
-    ]
     facts = {
         "name": row.name,
         "state": row.status,
@@ -219,7 +228,9 @@ def show(*, name: Name, options: JsonOptions) -> None:
         "expires": _expires(row) or "never",
         "calls today": views.of_quota(row.calls_today, row.calls_per_day),
         "calls this month": views.of_quota(row.calls_this_month, row.calls_per_month),
-        "rate limit": ", ".join(rates) or "the policy's budget",
+        "units today": views.of_quota(row.units_today, row.units_per_day),
+        "units this month": views.of_quota(row.units_this_month, row.units_per_month),
+        "rate limit": ", ".join(row.rate_limits) or "the policy's budget",
         "pools": ", ".join(row.pools) or "all",
         "methods": ", ".join(row.methods) or "all",
         "origins": ", ".join(row.origins) or "all",

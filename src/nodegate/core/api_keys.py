@@ -19,6 +19,8 @@ MAX_KEYS = 50_000
 RETENTION_MONTHS = 13
 """Complete months of usage that are kept, besides the current one."""
 MAX_GRACE_SECONDS = 90 * 86_400
+QUOTA_WARNING = 0.8
+"""The used share of a quota at which the operator is warned."""
 
 State = Literal["active", "expired", "revoked"]
 
@@ -60,30 +62,44 @@ _Origin = Annotated[
     ),
 ]
 _Units = Annotated[int, Field(ge=1, le=2_000_000_000, strict=True)]
-_Calls = Annotated[int, Field(ge=1, le=10**15, strict=True)]
+_Quota = Annotated[int, Field(ge=1, le=10**15, strict=True)]
+Note = Annotated[str, _matching(r".{0,200}", "one line of at most 200 characters")]
 
 
-class KeySettings(BaseModel):
+class Limits(BaseModel):
     """What a key may do. Null and empty lists mean no restriction."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
-    note: Annotated[str, _matching(r".{0,200}", "one line of at most 200 characters")] = ""
     per_10s: _Units | None = Field(
         None, description="rate limit in units per 10 s; null: the policy's budget"
     )
     per_1m: _Units | None = Field(
         None, description="rate limit in units per minute; null: the policy's budget"
     )
-    calls_per_day: _Calls | None = Field(None, description="quota per day, in UTC")
-    calls_per_month: _Calls | None = Field(None, description="quota per calendar month, in UTC")
+    address_per_10s: _Units | None = Field(
+        None, description="rate limit in units per 10 s for each address that uses the key"
+    )
+    address_per_1m: _Units | None = Field(
+        None, description="rate limit in units per minute for each address that uses the key"
+    )
+    calls_per_day: _Quota | None = Field(None, description="quota per day, in UTC")
+    calls_per_month: _Quota | None = Field(None, description="quota per calendar month, in UTC")
+    units_per_day: _Quota | None = Field(None, description="quota in compute units per day")
+    units_per_month: _Quota | None = Field(None, description="quota in compute units per calendar month")
     pools: tuple[_Pool, ...] = Field((), max_length=200)
     methods: tuple[_Method, ...] = Field((), max_length=200, description="a trailing * matches the rest")
     origins: tuple[_Origin, ...] = Field(
         (), max_length=50, description="for the Origin header; * is anything"
     )
-    expires_at: Annotated[AwareDatetime, AfterValidator(_in_range)] | None = None
     quorum: int = Field(1, ge=1, le=5, strict=True, description="nodes that must agree on a read")
+
+
+class KeySettings(Limits):
+    """A key's limits, and what only a key has."""
+
+    note: Note = ""
+    expires_at: Annotated[AwareDatetime, AfterValidator(_in_range)] | None = None
 
 
 _Hash = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]

@@ -12,7 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from nodegate.common.model import Instant
 from nodegate.common.model.api_keys import CallTotals
-from nodegate.core.api_keys import KeyRecord, KeySettings, State
+from nodegate.core.api_keys import KeyRecord, KeySettings, Limits, State
 from nodegate.core.views.formats import iso
 
 Dimension = Literal["day", "key", "method"]
@@ -21,6 +21,24 @@ DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "method")
 
 class _View(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
+
+
+class Quota(_View):
+    """One quota of a key, and how much of it the whole cluster has served."""
+
+    measure: Literal["calls", "units"]
+    period: Literal["day", "month"]
+    used: int
+    limit: int
+
+    @property
+    def share(self) -> float:
+        return self.used / self.limit
+
+    @property
+    def label(self) -> str:
+        when = {"day": "today", "month": "this month"}[self.period]
+        return f"{self.measure} {when}"
 
 
 class KeyRow(KeySettings):
@@ -37,12 +55,32 @@ class KeyRow(KeySettings):
     previous_expires_at: str | None = Field(None, description="until when the secret before a rotation works")
     calls_today: int = Field(0, description="in the whole cluster")
     calls_this_month: int = 0
+    units_today: int = 0
+    units_this_month: int = 0
+
+    @property
+    def quotas(self) -> tuple[Quota, ...]:
+        """The quotas that the key has."""
+        possible = (
+            ("calls", "day", self.calls_today, self.calls_per_day),
+            ("calls", "month", self.calls_this_month, self.calls_per_month),
+            ("units", "day", self.units_today, self.units_per_day),
+            ("units", "month", self.units_this_month, self.units_per_month),
+        )
+        return tuple(
+            Quota(measure=measure, period=period, used=used, limit=limit)
+            for measure, period, used, limit in possible
+            if limit
+        )
+
+    @property
+    def rate_limits(self) -> tuple[str, ...]:
+        return describe_rate_limits(self)
 
     @property
     def quota_used(self) -> float | None:
         """The used share of the quota that is closest to its end; None without any."""
-        pairs = ((self.calls_today, self.calls_per_day), (self.calls_this_month, self.calls_per_month))
-        return max((calls / quota for calls, quota in pairs if quota), default=None)
+        return max((quota.share for quota in self.quotas), default=None)
 
     @property
     def status(self) -> str:
@@ -97,6 +135,16 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
         calls_today=totals.day,
         calls_this_month=totals.month,
     )
+
+
+def describe_rate_limits(limits: Limits) -> tuple[str, ...]:
+    possible = (
+        (limits.per_10s, "per 10 s"),
+        (limits.per_1m, "per minute"),
+        (limits.address_per_10s, "per 10 s and address"),
+        (limits.address_per_1m, "per minute and address"),
+    )
+    return tuple(f"{units:,} units {window}" for units, window in possible if units)
 
 
 def of_quota(calls: int, quota: int | None) -> str:

@@ -32,7 +32,7 @@ RETRY_INTERVAL = 2.0
 BATCH_INTERVAL = 0.1
 """Seconds between two listings, so that many changes in a row are read together."""
 
-_DERIVED_FIELDS = {"name", "source", "calls_today", "calls_this_month"}
+_DERIVED_FIELDS = {"name", "source", "calls_today", "calls_this_month", "units_today", "units_this_month"}
 
 
 class KeyStore:
