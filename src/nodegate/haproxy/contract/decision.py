@@ -226,12 +226,14 @@ class Refusal:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallSummary:
     """The call as the access log records it; `-` stands for unknown. `calls` is what an API key is charged: `METHOD CALLS UNITS`
-    for each method of a mixed batch, `-` for nothing, and otherwise empty."""
+    for each method of a mixed batch, `-` for nothing, and otherwise empty. `trace` is the trace id of a valid
+    `traceparent` header."""
 
     method: str = "-"
     class_: str = "-"
     lane: str = "-"
     calls: str = ""
+    trace: str = ""
     cost: int = 0
 
 
@@ -352,6 +354,7 @@ def _parse_log_fields(text: str) -> tuple[str, CallSummary]:
         class_=fields["class"],
         lane=fields["lane"],
         calls=fields.get("calls", ""),
+        trace=fields.get("trace", ""),
         cost=fields["cost"],
     )
     return fields["key"], call
@@ -359,14 +362,17 @@ def _parse_log_fields(text: str) -> tuple[str, CallSummary]:
 
 @lru_cache(_MEMOISED_LINES)
 def _log_fields(key: str, call: CallSummary, cost: int) -> str:
-    fields = {
+    fields: dict[str, str | int] = {
         "key": key,
         "method": call.method,
         "class": call.class_,
         "lane": call.lane,
-        **({"calls": call.calls} if call.calls else {}),
-        "cost": cost,
     }
+    if call.calls:
+        fields["calls"] = call.calls
+    if call.trace:
+        fields["trace"] = call.trace
+    fields["cost"] = cost
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))[1:-1]
 
 
