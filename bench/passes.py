@@ -113,22 +113,22 @@ def reconcile(world: World) -> tuple[FleetHealth, Plan]:
         now=world.now,
         settings=SETTINGS,
         inventory=world.inventory,
-        judgement=world.before,
+        health=world.before,
         criteria=CRITERIA,
         observations=world.observations,
         running=world.running,
         main=world.running,
     )
     facts = evaluate_health(facts)
-    return facts.judgement, plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)
+    return facts.health, plan_changes(assign_roles(facts, {}, {}), STATIC_CONFIG)
 
 
 def _after(world: World, cycle: int, *, failing: int = 0) -> World:
     """The state after applying the plan and probing all nodes again."""
-    judgement, plan = reconcile(world)
+    fleet_health, plan = reconcile(world)
     return replace(
         world,
-        before=judgement,
+        before=fleet_health,
         running=applied(world.running, plan.changes),
         observations=probed(world.inventory, cycle, failing=failing),
         now=Instant(START + (cycle + 1) * INTERVAL),

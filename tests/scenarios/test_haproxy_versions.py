@@ -91,7 +91,7 @@ async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_e
         async def let_go(at: float) -> dict[str, int]:
             routing = (await rig.driver.running()).routing
             return dict(
-                await rig.driver.streams.run(routing, FleetHealth(verdicts={"hangs": verdict}), Instant(at))
+                await rig.driver.streams.run(routing, FleetHealth(nodes={"hangs": verdict}), Instant(at))
             )
 
         await rig.add(server(hangs))

@@ -234,7 +234,7 @@ def facts_of(settings: Any, nodes: Collection[model.Node], consensus: Consensus)
         settings=settings,
         inventory=model.Inventory(nodes=tuple(nodes), index=0, read_at=now),
         observations=observations,
-        judgement=FleetHealth(verdicts=health, pools={"main": PoolView(pool="main", consensus=consensus)}),
+        health=FleetHealth(nodes=health, pools={"main": PoolView(pool="main", consensus=consensus)}),
     )
 
 

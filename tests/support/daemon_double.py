@@ -416,7 +416,7 @@ class DaemonDouble:
                 pass_duration=Seconds(0.004),
                 ready=True,
                 inventory=self.registry.inventory(),
-                judgement=replace(FleetHealth(), verdicts=dict(self.verdicts)),
+                health=FleetHealth(nodes=dict(self.verdicts)),
                 running=running(*self.servers.values(), traffic=self.traffic),
                 websockets=self.websockets,
                 plan=self.plan,

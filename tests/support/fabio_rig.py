@@ -49,7 +49,7 @@ def shared(found: CatalogNodes, down: Sequence[str] = ()) -> SharedRoutes:
     """What the planner makes of the nodes while those in `down` are down."""
     inventory = Inventory(nodes=found.nodes, routes=found.routes, index=1, read_at=Instant(0.0))
     verdicts = {name: NodeHealth(node_id=name, status=Status.DOWN, since=Instant(0.0)) for name in down}
-    return assign_route_pools(inventory, FleetHealth(verdicts=verdicts))
+    return assign_route_pools(inventory, FleetHealth(nodes=verdicts))
 
 
 class FabioRig(Rig):

@@ -32,7 +32,7 @@ def facts_of(nodes: Iterable[Node] = (), running: Routing | None = None, **field
         now=NOW,
         settings=Settings(),
         inventory=Inventory(nodes=tuple(nodes), index=1, read_at=NOW),
-        judgement=FleetHealth(),
+        health=FleetHealth(),
         running=running,
         main=main_lane(running),
     )

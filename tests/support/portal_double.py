@@ -76,7 +76,7 @@ class Rig:
         return Snapshot(
             at=self.clock.now(),
             started_at=T0,
-            judgement=FleetHealth(verdicts=verdicts),
+            health=FleetHealth(nodes=verdicts),
             inventory=type(inventory)(
                 nodes=inventory.nodes, index=inventory.index, read_at=Instant(self.clock.now() + 1)
             ),

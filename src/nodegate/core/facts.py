@@ -24,7 +24,7 @@ _NO_ROUTING = Routing(config_hash="")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReconcileFacts:
-    """The state at `now`. `judgement` is the previous one until health is evaluated again.
+    """The state at `now`. `health` is the previous one until health is evaluated again.
 
     `observations` are the latest by node id, except for nodes whose records have changed since. `ages` gives, by node id,
     the maximum age of observations for rarely probed nodes (infinity: not probed at all). `criteria` and the remembered
@@ -36,7 +36,7 @@ class ReconcileFacts:
     now: Instant
     settings: Settings
     inventory: Inventory
-    judgement: FleetHealth
+    health: FleetHealth
     observations: Mapping[str, Observation] = field(default_factory=dict)
     criteria: Mapping[str, Criteria] = field(default_factory=dict)
     ages: Mapping[str, Seconds] = field(default_factory=dict)
@@ -51,10 +51,10 @@ class ReconcileFacts:
     def with_health(self, health_by_node: Mapping[str, NodeHealth]) -> ReconcileFacts:
         if not health_by_node:
             return self
-        previous = self.judgement
-        return replace(self, judgement=replace(previous, verdicts={**previous.verdicts, **health_by_node}))
+        previous = self.health
+        return replace(self, health=replace(previous, nodes={**previous.nodes, **health_by_node}))
 
     def consensus_of(self, pool: str) -> Consensus:
         """Empty for a pool whose health has not been evaluated."""
-        view = self.judgement.pools.get(pool)
+        view = self.health.pools.get(pool)
         return Consensus() if view is None else view.consensus

@@ -32,7 +32,7 @@ def snapshot(seconds: float, requests: int, **verdict: Any) -> Snapshot:
         at=at(seconds),
         started_at=T0,
         inventory=Inventory(nodes=(an_iri("a"),), index=1, read_at=T0),
-        judgement=FleetHealth(verdicts={"a": a_verdict("a", **verdict)}),
+        health=FleetHealth(nodes={"a": a_verdict("a", **verdict)}),
         running=running(a_server("a"), traffic={"a": ServerTraffic(requests=requests, sessions=2)}),
     )
 

@@ -38,7 +38,7 @@ def snapshot(healths: list[NodeHealth], servers: list[Server]) -> Snapshot:
         ready=True,
         running=running(*servers),
         inventory=Inventory(nodes=tuple(an_iri(each.node_id) for each in healths), index=1, read_at=T0),
-        judgement=FleetHealth(verdicts={each.node_id: each for each in healths}),
+        health=FleetHealth(nodes={each.node_id: each for each in healths}),
     )
 
 

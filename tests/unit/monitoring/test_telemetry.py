@@ -92,7 +92,7 @@ def busy() -> DaemonDouble:
     daemon.facts = {"refused": ("no",), "usage": {"p": Usage(day=int(T0 // 86_400), today=3, this_month=7)}}
     daemon.refresh()
     view = PoolView(pool="main", height=1204)
-    after = replace(daemon.snapshot, judgement=replace(daemon.snapshot.judgement, pools={"main": view}))
+    after = replace(daemon.snapshot, health=replace(daemon.snapshot.health, pools={"main": view}))
     stats = MethodStats(at=T0, outcomes={CallOutcome.INTERNAL: 2}, faults=1)
     daemon.telemetry.record_reconciliation(daemon.snapshot, replace(after, calls={"a": {"eth_call": stats}}))
     daemon.telemetry.record_probe(observed(Reading()), "iri")
@@ -409,7 +409,7 @@ def test_what_merely_continues_is_said_once(log: io.StringIO):
     daemon.add(an_iri("a"))
     bad = replace(
         daemon.snapshot,
-        judgement=FleetHealth(verdicts={"a": a_verdict("a", Status.DOWN, reasons=("gone",))}),
+        health=FleetHealth(nodes={"a": a_verdict("a", Status.DOWN, reasons=("gone",))}),
         plan=Plan(withheld=(HELD,)),
         refused=("no room",),
         registry_error="locked",

@@ -137,8 +137,13 @@ class PoolView:
 class FleetHealth:
     """The health of all nodes by id, and the pools' views by name."""
 
-    verdicts: Mapping[str, NodeHealth] = field(default_factory=dict)
+    nodes: Mapping[str, NodeHealth] = field(default_factory=dict)
     pools: Mapping[str, PoolView] = field(default_factory=dict)
+
+    @property
+    def verdicts(self) -> Mapping[str, NodeHealth]:
+        """The former name of `nodes`; do not use it in new code."""
+        return self.nodes
 
 
 _NO_TIME = Seconds(0.0)
@@ -162,7 +167,7 @@ class Snapshot:
     ready: bool = False
     awaits_cluster: bool = False
     inventory: Inventory | None = None
-    judgement: FleetHealth = field(default_factory=FleetHealth)
+    health: FleetHealth = field(default_factory=FleetHealth)
     observations: Mapping[str, Observation] = field(default_factory=dict)
     plan: Plan = field(default_factory=Plan)
     running: Running | None = None
@@ -179,3 +184,8 @@ class Snapshot:
     def nodes(self) -> tuple[Node, ...]:
         """The inventory's nodes; empty until the first registry read."""
         return () if self.inventory is None else self.inventory.nodes
+
+    @property
+    def judgement(self) -> FleetHealth:
+        """The former name of `health`; do not use it in new code."""
+        return self.health

@@ -58,7 +58,7 @@ def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolCha
         if node.intent is Intent.REMOVE:
             continue
         observation = facts.observations.get(node.id)
-        if (chain := reported_chain(observation, facts.judgement.verdicts.get(node.id))) is not None:
+        if (chain := reported_chain(observation, facts.health.nodes.get(node.id))) is not None:
             tiers.setdefault(chain, []).append(node.tier)
         elif observation is None and facts.ages.get(node.id) != math.inf:
             unprobed += 1

@@ -56,7 +56,7 @@ DOWN_MAX_AGE_FACTOR = 2
 
 def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
     """Recompute the health of all nodes and the pools' views. With the same observations, only expiry changes them."""
-    before = facts.judgement.verdicts
+    before = facts.health.nodes
     observations = facts.observations
     health_by_node: dict[str, NodeHealth] = {}
     views: dict[str, PoolView] = {}
@@ -66,14 +66,14 @@ def evaluate_health(facts: ReconcileFacts) -> ReconcileFacts:
             quorum, facts.now, facts.settings.health, facts.ages, network_of(quorum, observations)
         )
         views[pool] = quorum.view
-        has_new_chain = facts.judgement.pools.get(pool, quorum.view).chain != quorum.view.chain
+        has_new_chain = facts.health.pools.get(pool, quorum.view).chain != quorum.view.chain
         for node in nodes:
             old = before.get(node.id)
             if has_new_chain and old is not None and old.chain is not None:
                 # Evaluate it like a new node, without waiting for its next probe.
                 old = NodeHealth(node_id=node.id, status=Status.UNKNOWN, since=facts.now, chain=old.chain)
             health_by_node[node.id] = _evaluate_node(node.id, observations.get(node.id), old, context)
-    return replace(facts, judgement=FleetHealth(verdicts=health_by_node, pools=views))
+    return replace(facts, health=FleetHealth(nodes=health_by_node, pools=views))
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,14 +204,14 @@ def _after_reading(
     )
 
 
-def restore_since(judgement: FleetHealth, saved: Mapping[str, tuple[Status, Instant]]) -> FleetHealth:
+def restore_since(fleet_health: FleetHealth, saved: Mapping[str, tuple[Status, Instant]]) -> FleetHealth:
     """Restore `since` after a restart for nodes whose status is unchanged. `saved` is (status, since) by node id."""
-    health_by_node = dict(judgement.verdicts)
+    health_by_node = dict(fleet_health.nodes)
     for name, (status, since) in saved.items():
         health = health_by_node.get(name)
         if health is not None and health.status is status and since < health.since:
             health_by_node[name] = replace(health, since=since)
-    return replace(judgement, verdicts=health_by_node)
+    return replace(fleet_health, nodes=health_by_node)
 
 
 def _since(old: NodeHealth | None, status: Status, at: Instant) -> Instant:

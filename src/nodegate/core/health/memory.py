@@ -21,31 +21,31 @@ Memory = tuple[float, ...]
 class Seen(NamedTuple):
     """A node in one reconciliation, with its pool's view (quorum height, block time).
 
-    `verdict` is the probe-based health: `height` is None until a reading had one. After a failed probe it keeps the
+    `health` is the probe-based health: `height` is None until a reading had one. After a failed probe it keeps the
     last reading's height, and `latency` is None. Reconciliations are more frequent than probes, so a rule that counts
     heights must compare `observed_at` (the last probe's time) with the one it remembers, and skip failed probes.
-    A height is also constant between two blocks and during a network halt. The node's last rose at `verdict.height_at`,
+    A height is also constant between two blocks and during a network halt. The node's last rose at `health.height_at`,
     the pool's at `pool.height_at`; `pool.stall_after` is the stall limit."""
 
     node: Node
     pool: PoolView | None
-    verdict: NodeHealth
+    health: NodeHealth
     now: Instant
 
 
 def with_memory_rules(facts: ReconcileFacts, before: Mapping[str, NodeHealth]) -> ReconcileFacts:
     """Add the findings of `RULES`, with their reasons first. `before` is this function's previous result."""
     changed = {}
-    judgement = facts.judgement
+    fleet_health = facts.health
     now = facts.now
     for node in facts.inventory.nodes:
-        health = judgement.verdicts.get(node.id) or NodeHealth(
+        health = fleet_health.nodes.get(node.id) or NodeHealth(
             node_id=node.id, status=Status.UNKNOWN, since=now
         )
         last = before.get(node.id)
         remembered = last.memory if last is not None and health.observed_at is not None else ()
         results = [
-            rule(Seen(node, judgement.pools.get(node.pool), health, now), memory)
+            rule(Seen(node, fleet_health.pools.get(node.pool), health, now), memory)
             for rule, memory in zip(RULES, remembered or ((),) * len(RULES), strict=True)
         ]
         if findings := [finding for finding, _ in results if finding is not None]:

@@ -106,7 +106,7 @@ def with_ejections(facts: ReconcileFacts, ejections: Mapping[str, Ejection]) -> 
     """Mark ejected nodes as down, and reduce the weight of those that have just returned."""
     changed: dict[str, NodeHealth] = {}
     for node_id, ejection in ejections.items():
-        health = facts.judgement.verdicts.get(node_id)
+        health = facts.health.nodes.get(node_id)
         if health is None:
             continue
         if ejection.returned_at is None:

@@ -156,7 +156,7 @@ class Quorum:
 def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum:
     """The quorum of unexpired readings. Nodes with suspended probes have no vote, as the others keep advancing."""
     criteria = facts.criteria.get(pool, Criteria())
-    before = facts.judgement
+    before = facts.health
     observations = facts.observations
     ages = facts.ages
     spread = DEFAULT_SPREAD_HEIGHTS if criteria.max_lag is None else criteria.max_lag
@@ -170,9 +170,7 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     missing = probed.count(None) if view.height is None else 0
     oldest = facts.now - facts.settings.health.max_age
     recent = [each for each in probed if each is not None and each.at >= oldest]
-    samples = [
-        one for each in recent if (one := sample_of(each, before.verdicts.get(each.node_id))) is not None
-    ]
+    samples = [one for each in recent if (one := sample_of(each, before.nodes.get(each.node_id))) is not None]
     quorum = Quorum(
         criteria=criteria,
         view=replace(view, chain=chain.name),

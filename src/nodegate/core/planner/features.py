@@ -97,7 +97,7 @@ def _least(pruned: Mapping[str, int]) -> set[str]:
 
 def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[str, Heights]:
     """By pool, its head and, with history lanes, its nodes' history depth. `outcome` is the routing after the changes."""
-    heads = {pool: view.height for pool, view in facts.judgement.pools.items() if view.height is not None}
+    heads = {pool: view.height for pool, view in facts.health.pools.items() if view.height is not None}
     heights = {pool: Heights(head=head) for pool, head in heads.items()}
     known = {pool for pool, own in lanes.items() if pool in heads and HISTORY_FEATURES.keys() & own.keys()}
     members = by_pool(
@@ -113,7 +113,7 @@ def heights_of_pools(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> d
             final=_finalized_height(heads[pool], [facts.observations.get(node.id) for node in pool_nodes]),
         )
     for pool, own in heights.items():
-        if (agreed := facts.judgement.pools[pool].consensus.finalized) is not None:
+        if (agreed := facts.health.pools[pool].consensus.finalized) is not None:
             heights[pool] = replace(own, final=agreed.height)
     return heights
 
@@ -150,7 +150,7 @@ def _retention(
 def _extra_lead(pool: str, facts: ReconcileFacts) -> int:
     """Blocks beyond `MAX_LEAD_BLOCKS` whose state the nodes of a fast chain may have pruned already. Calls for them
     prefer archive nodes, but are never refused."""
-    block_time = facts.judgement.pools[pool].step
+    block_time = facts.health.pools[pool].step
     if block_time is None:
         return 0
     lead = min(math.ceil(MAX_LEAD_SECONDS / block_time), facts.settings.pool(pool).recent_state // 2)

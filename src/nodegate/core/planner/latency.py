@@ -63,7 +63,7 @@ def update_slowness(
     tiers: dict[tuple[str, int], list[Node]] = {}
     states: dict[str, Slowness] = {}
     for node in facts.inventory.nodes if facts.affine else ():
-        health = facts.judgement.verdicts.get(node.id)
+        health = facts.health.nodes.get(node.id)
         if node.pool in facts.affine and node.intent is Intent.SERVE and health and health.status.is_healthy:
             tiers.setdefault((node.pool, node.tier), []).append(node)
             states[node.id] = _with_probe(before.get(node.id) or Slowness(), health)
@@ -78,9 +78,11 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
     if not slow:
         return facts
     nodes = [node for node in facts.inventory.nodes if node.id in states]
-    verdicts = facts.judgement.verdicts
+    health_by_node = facts.health.nodes
     covered = {(node.pool, node.tier) for node in nodes if node.id not in slow and _serves(node, facts)}
-    healths = [verdicts[node.id] for node in nodes if node.id in slow and (node.pool, node.tier) in covered]
+    healths = [
+        health_by_node[node.id] for node in nodes if node.id in slow and (node.pool, node.tier) in covered
+    ]
     return facts.with_health(
         {
             each.node_id: replace(each, reserve=True, reasons=(*each.reasons, slow[each.node_id]))
@@ -174,7 +176,7 @@ def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: f
 
 
 def _serves(node: Node, facts: ReconcileFacts) -> bool:
-    health = facts.judgement.verdicts[node.id]
+    health = facts.health.nodes[node.id]
     server = facts.main.servers.get((backend_name(node.pool), node.id))
     has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
     return has_weight and not health.reserve and health.rests_until is None
@@ -187,8 +189,8 @@ def _is_metered(node: Node) -> bool:
 
 def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
     """True if a probe found `peer` without a block that `node` already had."""
-    theirs = facts.judgement.verdicts[peer.id]
-    own = facts.judgement.verdicts[node.id]
+    theirs = facts.health.nodes[peer.id]
+    own = facts.health.nodes[node.id]
     if theirs.height is None or own.height is None or theirs.height >= own.height:
         return False
     return own.height_at is None or theirs.observed_at is None or theirs.observed_at >= own.height_at

@@ -18,7 +18,7 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
     }
     for node in facts.inventory.nodes if nodes else ():
         server = outcome.servers.get((backend_name(node.pool), node.id))
-        health = facts.judgement.verdicts.get(node.id)
+        health = facts.health.nodes.get(node.id)
         if node.pool in nodes and health and server and server.state is ServerState.READY and server.weight:
             preferred = health.status.is_healthy and not health.reserve and not server.backup
             nodes[node.pool].append(
@@ -32,7 +32,7 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
     return {
         pool: PoolHeights(height=view.height, block_time=view.step, nodes=tuple(each))
         for pool, each in nodes.items()
-        if (view := facts.judgement.pools.get(pool)) is not None and view.height is not None
+        if (view := facts.health.pools.get(pool)) is not None and view.height is not None
     }
 
 

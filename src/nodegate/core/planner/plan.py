@@ -126,7 +126,7 @@ def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[st
             )
         current = present.get(key)
         known = former.get(key) if current is None else current
-        server = _server(node, facts.judgement.verdicts.get(node.id), current, pool, known)
+        server = _server(node, facts.health.nodes.get(node.id), current, pool, known)
         if server is not None:
             wanted[key] = server
     for key, current in present.items():

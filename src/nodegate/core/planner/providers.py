@@ -120,9 +120,7 @@ def with_key_errors(facts: ReconcileFacts) -> ReconcileFacts:
     updated = {
         node.id: replace(health, reasons=(*health.reasons, f"its last key stays in use: {node.secret.fault}"))
         for node in facts.inventory.nodes
-        if node.secret.fault
-        and node.secret.value
-        and (health := facts.judgement.verdicts.get(node.id)) is not None
+        if node.secret.fault and node.secret.value and (health := facts.health.nodes.get(node.id)) is not None
     }
     return facts.with_health(updated)
 

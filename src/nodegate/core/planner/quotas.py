@@ -120,7 +120,7 @@ def with_cooldowns(facts: ReconcileFacts) -> ReconcileFacts:
         {
             name: replace(health, rests_until=cooldown.until, reasons=(cooldown.why, *health.reasons))
             for name, cooldown in facts.granted.cooldowns.items()
-            if (health := facts.judgement.verdicts.get(name)) is not None
+            if (health := facts.health.nodes.get(name)) is not None
         }
     )
 

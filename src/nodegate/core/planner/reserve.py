@@ -26,16 +26,16 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
     it has caught up. If most probes of a pool fail, the failures are ignored: this gateway's network may be the cause.
     """
     serving: dict[tuple[str, int], list[NodeHealth]] = {}
-    judgement = facts.judgement
+    fleet_health = facts.health
     for node in facts.inventory.nodes if facts.affine else ():
-        health = judgement.verdicts.get(node.id)
+        health = fleet_health.nodes.get(node.id)
         if node.pool not in facts.affine or node.intent is not Intent.SERVE or health is None:
             continue
         if health.status.is_healthy:
             serving.setdefault((node.pool, node.tier), []).append(health)
     deprioritised: dict[str, NodeHealth] = {}
     for (pool, _), healths in serving.items():
-        view = judgement.pools.get(pool) or PoolView(pool=pool)
+        view = fleet_health.pools.get(pool) or PoolView(pool=pool)
         servers = {
             health.node_id: facts.main.servers.get((backend_name(pool), health.node_id)) for health in healths
         }

@@ -63,9 +63,7 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
     states = {
         _key(change): change.server.state for change in changes if _sets_state(change) and change.server
     }
-    after = _Outcome(
-        running=running, verdicts=facts.judgement.verdicts, pools=facts.judgement.pools, states=states
-    )
+    after = _Outcome(running=running, health=facts.health.nodes, pools=facts.health.pools, states=states)
     kept = _kept_on_health(by_server(inventory), after, settings)
     allowed: list[Change] = []
     withheld: list[Withheld] = []
@@ -133,7 +131,7 @@ class _Outcome:
     """The running servers, their health, and the states that the changes would set."""
 
     running: Mapping[Key, Server]
-    verdicts: Mapping[str, NodeHealth]
+    health: Mapping[str, NodeHealth]
     pools: Mapping[str, PoolView]
     states: Mapping[Key, ServerState]
 
@@ -170,7 +168,7 @@ def _kept_on_health(
         server = after.running.get(key)
         if server is None or node.intent is not Intent.SERVE or 0 in (server.weight, node.weight):
             continue
-        health = after.verdicts.get(key[1])
+        health = after.health.get(key[1])
         if health and (health.standing in {Standing.STANDBY, Standing.WAITS} or health.rests_until):
             continue  # it does not carry a share of the pool's requests
         tally = (backups if server.backup else primaries)[key[0]]
@@ -196,7 +194,7 @@ def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _
         return backups
 
     def least(tally: _Tally) -> tuple[int, int]:
-        found = (_badness(after.running[key], after.verdicts[key[1]])[:2] for key in tally.out)
+        found = (_badness(after.running[key], after.health[key[1]])[:2] for key in tally.out)
         return min(found, default=(3, 0))  # worse than any node
 
     if primaries.responding or backups.responding or least(primaries) <= least(backups):
@@ -230,13 +228,13 @@ def _choose_kept(
     """
     lacking = tally.total - may_be_out(tally.total, settings.panic_threshold) - tally.stay
     # A node that returns wrong data serves only if no other one responds.
-    sound = [key for key in tally.out if WRONG_DATA_RULES.isdisjoint(after.verdicts[key[1]].rules)]
+    sound = [key for key in tally.out if WRONG_DATA_RULES.isdisjoint(after.health[key[1]].rules)]
     has_other = tally.responding or any(
-        _PROBE_FAILURES.isdisjoint(after.verdicts[key[1]].rules) for key in sound
+        _PROBE_FAILURES.isdisjoint(after.health[key[1]].rules) for key in sound
     )
     ranked = sorted(
         sound if has_other else tally.out,
-        key=lambda key: _badness(after.running[key], after.verdicts[key[1]]),
+        key=lambda key: _badness(after.running[key], after.health[key[1]]),
     )
     ready = [key for key in ranked if after.running[key].state is ServerState.READY]
     chosen = ranked[: max(lacking, 0 if tally.stay else 1)]
@@ -291,7 +289,7 @@ def _explained(changes: Iterable[Change], inventory: Inventory, after: _Outcome)
             continue
         nodes = nodes or {node.id: node for node in inventory.nodes}
         node = nodes.get(server.node_id)
-        cause = _cause(server, node, after.verdicts)
+        cause = _cause(server, node, after.health)
         warning = _empty_pool_warning(change, server, node, emptied)
         explained.append(Change(kind=change.kind, why=f"{cause} ({change.why}){warning}", server=server))
     return explained

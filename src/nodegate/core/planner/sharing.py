@@ -52,13 +52,13 @@ class _Pools:
     names: dict[tuple[object, ...], str] = field(default_factory=dict)
 
 
-def assign_route_pools(inventory: Inventory, judgement: FleetHealth) -> SharedRoutes:
+def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> SharedRoutes:
     """Add guest pools and map the routes to pools. Nodes that are not serving are ignored in the others' shares."""
     if not inventory.routes:
         return SharedRoutes(inventory=inventory, routes=None if inventory.routes is None else ())
     nodes = {node.id: node for node in inventory.nodes}
     out = {name for name, node in nodes.items() if node.intent is not Intent.SERVE}
-    out |= {name for name, health in judgement.verdicts.items() if health.status is Status.DOWN}
+    out |= {name for name, health in fleet_health.nodes.items() if health.status is Status.DOWN}
     pools = _Pools(nodes=nodes)
     for node in inventory.nodes:
         pools.own.setdefault(node.pool, set()).add(node.id)

@@ -119,18 +119,18 @@ class _Member:
     """A node that should serve. `is_proven`: it has been healthy long enough to take over."""
 
     tier: int
-    verdict: NodeHealth
+    health: NodeHealth
     server: Server | None
     is_proven: bool
 
     @property
     def is_healthy(self) -> bool:
-        return self.verdict.status.is_healthy and self.verdict.rests_until is None
+        return self.health.status.is_healthy and self.health.rests_until is None
 
     @property
     def is_down(self) -> bool:
         """Includes nodes in a cooldown, which get no requests either."""
-        return self.verdict.status is Status.DOWN or self.verdict.rests_until is not None
+        return self.health.status is Status.DOWN or self.health.rests_until is not None
 
     @property
     def is_backup(self) -> bool:
@@ -163,11 +163,11 @@ def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> Reconc
     pools: dict[str, list[_Member]] = {node.pool: [] for node in inventory.nodes if node.tier > 1}
     pools |= {pool_of(backend): [] for (backend, _), server in running.servers.items() if server.backup}
     for node in inventory.nodes if pools else ():
-        health = None if node.transactions_only else facts.judgement.verdicts.get(node.id)
+        health = None if node.transactions_only else facts.health.nodes.get(node.id)
         if node.pool in pools and node.intent is Intent.SERVE and node.weight and health is not None:
             proven = facts.now - health.since >= settings.pool(node.pool).tier_recovery
             server = running.servers.get((backend_name(node.pool), node.id))
-            pools[node.pool].append(_Member(tier=node.tier, verdict=health, server=server, is_proven=proven))
+            pools[node.pool].append(_Member(tier=node.tier, health=health, server=server, is_proven=proven))
     return facts.with_health(
         {
             health.node_id: health
@@ -213,8 +213,8 @@ def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping:
     for member in members:
         standing = _standing(member, tiers)
         reason = _reason(member, standing, tiers, settings)
-        reasons = (*member.verdict.reasons, reason) if reason else member.verdict.reasons
-        yield replace(member.verdict, standing=standing, reasons=reasons)
+        reasons = (*member.health.reasons, reason) if reason else member.health.reasons
+        yield replace(member.health, standing=standing, reasons=reasons)
 
 
 def _worst_to_serve(members: Sequence[_Member], present: int, needed: int) -> int:

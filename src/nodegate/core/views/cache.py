@@ -183,7 +183,7 @@ def _mean_prices(snapshot: Snapshot) -> dict[str, dict[str, Decimal]]:
     weights: defaultdict[str, int] = defaultdict(int)
     sums: defaultdict[str, defaultdict[str, Decimal]] = defaultdict(lambda: defaultdict(Decimal))
     for node in snapshot.nodes:
-        health = snapshot.judgement.verdicts.get(node.id)
+        health = snapshot.health.nodes.get(node.id)
         serves = (
             health and health.status.is_healthy and health.standing in {Standing.SERVES, Standing.REPLACES}
         )

@@ -58,13 +58,13 @@ class NodeServers:
 
 def status_of(snapshot: Snapshot, node_id: str) -> Status:
     """A node's status; unknown until it has been evaluated."""
-    health = snapshot.judgement.verdicts.get(node_id)
+    health = snapshot.health.nodes.get(node_id)
     return Status.UNKNOWN if health is None else health.status
 
 
 def is_on_standby(snapshot: Snapshot, node_id: str) -> bool:
     """True if the node is a healthy backup that gets no requests, because a preferred tier serves."""
-    health = snapshot.judgement.verdicts.get(node_id)
+    health = snapshot.health.nodes.get(node_id)
     return health is not None and health.standing in {Standing.STANDBY, Standing.WAITS}
 
 
@@ -118,7 +118,7 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
     by_node = servers_by_node(snapshot, only=node.id)
     observation = snapshot.observations.get(node.id)
     registrations = snapshot.validator_registrations.get(node.id)
-    view = snapshot.judgement.pools.get(node.pool, PoolView(pool=node.pool))
+    view = snapshot.health.pools.get(node.pool, PoolView(pool=node.pool))
     return NodeDetail(
         **_fields(node, snapshot, by_node),
         observed=None if observation is None else _observation_view(observation, view.criteria.chain_names),
@@ -191,7 +191,7 @@ def servers_by_node(snapshot: Snapshot, only: str | None = None) -> defaultdict[
 
 
 def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) -> dict[str, Any]:
-    health = snapshot.judgement.verdicts.get(node.id) or NodeHealth(
+    health = snapshot.health.nodes.get(node.id) or NodeHealth(
         node_id=node.id, status=Status.UNKNOWN, since=Instant(0.0), reasons=(NOT_PROBED,)
     )
     known = snapshot.running is not None
@@ -199,7 +199,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
     standby = is_on_standby(snapshot, node.id)
     is_gone = health.latency is None and not health.status.is_healthy  # its last lag is outdated
     reading = _reading(snapshot.observations.get(node.id))
-    consensus = snapshot.judgement.pools.get(node.pool, PoolView(pool=node.pool)).consensus
+    consensus = snapshot.health.pools.get(node.pool, PoolView(pool=node.pool)).consensus
     if consensus.ignores_block(node.id):
         reading = _without_archive(reading)
     return {
@@ -210,7 +210,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "height": health.height,
         "lag": None if is_gone else health.lag,
         "latency_ms": None if health.latency is None else milliseconds(health.latency),
-        "since": iso(health.since) if node.id in snapshot.judgement.verdicts else None,
+        "since": iso(health.since) if node.id in snapshot.health.nodes else None,
         "software_version": readable(health.version),
         "peers": health.peers,
         "pruned": reading.pruned,

@@ -73,7 +73,7 @@ def cluster_view(document: GatewaysDocument | None) -> ClusterView | None:
 def pool_rows(snapshot: Snapshot, *, now: Instant) -> tuple[PoolRow, ...]:
     """All pools that have nodes or a view, by name."""
     by_node = servers_by_node(snapshot)
-    members = {**dict.fromkeys(snapshot.judgement.pools, ()), **by_pool(snapshot.nodes)}
+    members = {**dict.fromkeys(snapshot.health.pools, ()), **by_pool(snapshot.nodes)}
     return tuple(_pool_row(name, members[name], snapshot, by_node, now) for name in sorted(members))
 
 
@@ -81,7 +81,7 @@ def _pool_row(
     name: str, nodes: Sequence[Node], snapshot: Snapshot, by_node: Mapping[str, NodeServers], now: Instant
 ) -> PoolRow:
     counts = Counter(status_of(snapshot, node.id) for node in nodes)
-    view = snapshot.judgement.pools.get(name) or PoolView(pool=name)
+    view = snapshot.health.pools.get(name) or PoolView(pool=name)
     active = [node for node in nodes if not is_on_standby(snapshot, node.id)]
     serving = sum(gets_requests(by_node[node.id].servers, status_of(snapshot, node.id)) for node in active)
     return PoolRow(

@@ -227,7 +227,7 @@ class NodeStatuses:
 
     def __init__(self, snapshot: Callable[[], Snapshot]) -> None:
         self._snapshot = snapshot
-        self._judgement: FleetHealth | None = None
+        self._fleet_health: FleetHealth | None = None
         self._not_up: tuple[Mapping[str, str], str] = ({}, "")
 
     def nodes(self) -> Mapping[str, Node]:
@@ -235,10 +235,10 @@ class NodeStatuses:
 
     def not_up(self) -> tuple[Mapping[str, str], str]:
         """The nodes that are not up, by id with their status, and a digest of that."""
-        judgement = self._snapshot().judgement
-        if judgement is not self._judgement:
-            self._judgement = judgement
-            healths = sorted(judgement.verdicts.items())
+        fleet_health = self._snapshot().health
+        if fleet_health is not self._fleet_health:
+            self._fleet_health = fleet_health
+            healths = sorted(fleet_health.nodes.items())
             others = {name: item.status.value for name, item in healths if item.status is not Status.UP}
             text = json.dumps(others).encode()
             self._not_up = (others, hashlib.blake2b(text, digest_size=8).hexdigest())

@@ -86,7 +86,7 @@ class ChainMemory:
         """Record the pools' chains from the evaluated `facts`. A configured chain is recorded only when a node is on it,
         so a corrected typo leaves no trace, and only once per run, so gateways with different settings do not flap."""
         conflicts = []
-        for pool, view in facts.judgement.pools.items():
+        for pool, view in facts.health.pools.items():
             if view.chain is None:
                 continue
             key = _key(pool, kinds[pool])
@@ -140,7 +140,7 @@ def _key(pool: str, kind: str) -> str:
 
 
 def _has_node_on(chain: str, pool: str, facts: ReconcileFacts) -> bool:
-    health_by_node = facts.judgement.verdicts
+    health_by_node = facts.health.nodes
     return any(node.pool == pool and health_by_node[node.id].chain == chain for node in facts.inventory.nodes)
 
 

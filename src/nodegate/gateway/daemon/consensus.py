@@ -156,7 +156,7 @@ class ConsensusChecker:
 
     def apply(self, facts: ReconcileFacts) -> ReconcileFacts:
         """Add each pool's consensus to `facts`, whose health must be that from probes alone."""
-        views = dict(facts.judgement.pools)
+        views = dict(facts.health.pools)
         pools = {}
         for name, nodes in by_pool(
             node for node in facts.inventory.nodes if node.kind in self._block_reading_kinds
@@ -187,11 +187,11 @@ class ConsensusChecker:
             views[name] = replace(view, consensus=consensus)
         self._pools = pools
         self._addresses = {
-            each.node.id: facts.judgement.verdicts[each.node.id].address
+            each.node.id: facts.health.nodes[each.node.id].address
             for pool in pools.values()
             for each in pool.candidates
         }
-        return replace(facts, judgement=replace(facts.judgement, pools=views))
+        return replace(facts, health=replace(facts.health, pools=views))
 
     async def run(self) -> None:
         """Run each pool's rounds and probes until cancelled. A slow pool does not delay the others."""

@@ -62,7 +62,7 @@ async def _ignore(_nodes: Set[str]) -> None:
 
 class _Serving(NamedTuple):
     node: Node
-    verdict: NodeHealth
+    health: NodeHealth
 
 
 @dataclass(eq=False)
@@ -130,17 +130,17 @@ class HangingNodes:
             _Serving(node, health)
             for node in snapshot.nodes
             if node.intent is Intent.SERVE
-            and (health := snapshot.judgement.verdicts.get(node.id)) is not None
+            and (health := snapshot.health.nodes.get(node.id)) is not None
             and health.status.is_healthy
         ]
 
     async def _probe(self, suspect: _Serving, witnesses: Sequence[_Serving]) -> None:
         """Probe the suspect and, on a timeout, the witnesses: the timeout counts only if one of them responds."""
         node_id = suspect.node.id
-        timeout = Seconds(max(PROBE_TIMEOUT, LATENCY_FACTOR * (suspect.verdict.latency or 0.0)))
+        timeout = Seconds(max(PROBE_TIMEOUT, LATENCY_FACTOR * (suspect.health.latency or 0.0)))
         try:
             await self._suspect(node_id, is_silent=bool(witnesses))
-            if await self.responds(suspect.node, suspect.verdict.address, timeout):
+            if await self.responds(suspect.node, suspect.health.address, timeout):
                 await self._suspect(node_id, is_silent=False)
             else:
                 del self._known[node_id]  # probe it again for as long as it is silent and serving
@@ -165,9 +165,9 @@ class HangingNodes:
 
     async def _hangs_alone(self, suspect: _Serving, witnesses: Sequence[_Serving], timeout: Seconds) -> bool:
         """Return True if a witness responds now and the suspect still does not."""
-        retry = asyncio.ensure_future(self.responds(suspect.node, suspect.verdict.address, timeout))
+        retry = asyncio.ensure_future(self.responds(suspect.node, suspect.health.address, timeout))
         try:
-            probes = (self.responds(each.node, each.verdict.address, timeout) for each in witnesses)
+            probes = (self.responds(each.node, each.health.address, timeout) for each in witnesses)
             if not any(await asyncio.gather(*probes)):
                 return False
             async with asyncio.timeout(GRACE_PERIOD):

@@ -112,11 +112,11 @@ class Outliers:
                 due.pop(node_id, None)  # a safety check keeps it serving
                 if now >= ejection.until:
                     due[node_id] = ejection.methods
-        verdicts = snapshot.judgement.verdicts
+        health_by_node = snapshot.health.nodes
         due = {
             name: methods
             for name, methods in due.items()
-            if name in verdicts and not verdicts[name].rests_until
+            if name in health_by_node and not health_by_node[name].rests_until
         }
         ready = [
             (nodes[node_id], methods)
@@ -163,7 +163,7 @@ class Outliers:
     async def _call(
         self, node: Node, method: str, request: Question
     ) -> tuple[CallOutcome | None, Answer | None]:
-        health = self.snapshot().judgement.verdicts.get(node.id)
+        health = self.snapshot().health.nodes.get(node.id)
         self.spent(node.id)
         response = await self.send(node, health.address if health else None, request)
         if response is None:
@@ -191,7 +191,7 @@ class Outliers:
             if node.pool == suspect.pool
             and node.id != suspect.id
             and node.intent is Intent.SERVE
-            and (health := snapshot.judgement.verdicts.get(node.id)) is not None
+            and (health := snapshot.health.nodes.get(node.id)) is not None
             and health.status.is_healthy
             and health.rests_until is None
         ]

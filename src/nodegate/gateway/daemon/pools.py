@@ -70,9 +70,9 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
     """The heights of pools with serving nodes, ignoring deprioritised and cooldown nodes (little traffic)."""
     serving: dict[str, list[NodeHealth]] = {}
     paid = set()
-    judgement = facts.judgement
+    fleet_health = facts.health
     for node in facts.inventory.nodes:
-        health = judgement.verdicts.get(node.id)
+        health = fleet_health.nodes.get(node.id)
         if health is None or node.transactions_only or health.reserve or health.rests_until is not None:
             continue
         if health.status.is_healthy:
@@ -80,7 +80,7 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
             gets_traffic = health.standing not in {Standing.STANDBY, Standing.WAITS}
             if gets_traffic and node.provider is not None and node.provider.counts_calls:
                 paid.add(node.pool)
-    views = {pool: judgement.pools.get(pool) or PoolView(pool=pool) for pool in serving}
+    views = {pool: fleet_health.pools.get(pool) or PoolView(pool=pool) for pool in serving}
     return {
         pool: PoolSnapshot(
             view=views[pool],

@@ -144,7 +144,7 @@ class Reconciler:
         pools = set(same.values())
         self._evaluated = replace(
             health,
-            verdicts={name: each for name, each in health.verdicts.items() if name in same},
+            nodes={name: each for name, each in health.nodes.items() if name in same},
             pools={name: each for name, each in health.pools.items() if name in pools},
         )
         self.consensus.inherit(previous.consensus, same)
@@ -184,7 +184,7 @@ class Reconciler:
     def static_config(self) -> StaticConfig:
         inventory = self.snapshot.inventory or Inventory(nodes=(), index=0, read_at=self._started_at)
         return self._config_builder.desired(
-            assign_route_pools(inventory, self.snapshot.judgement), self.sharing()
+            assign_route_pools(inventory, self.snapshot.health), self.sharing()
         )
 
     async def watch_registry(self) -> None:
@@ -228,9 +228,9 @@ class Reconciler:
         if before.inventory is None:
             self._publish()
             return
-        facts = with_ejections(self._evaluate(before.inventory, before.judgement), self.ejections())
+        facts = with_ejections(self._evaluate(before.inventory, before.health), self.ejections())
         await self.chains.save()  # before a node of a newly elected chain serves
-        known = replace(before, at=facts.now, observations=facts.observations, judgement=facts.judgement)
+        known = replace(before, at=facts.now, observations=facts.observations, health=facts.health)
         try:
             after = await self._apply(known, facts)
         except NodegateError as error:
@@ -263,7 +263,7 @@ class Reconciler:
             now=self._clock.now(),
             settings=settings,
             inventory=inventory,
-            judgement=self._evaluated,
+            health=self._evaluated,
             observations=self.prober.observations,
             criteria=criteria_of_pools(settings, inventory),
             ages=observation_ages(inventory, self.prober.throttled, settings),
@@ -274,15 +274,15 @@ class Reconciler:
         facts = evaluate_health(facts)
         self.chains.learn(facts, kinds)
         if self._restored_statuses:
-            facts = replace(facts, judgement=restore_since(facts.judgement, self._restored_statuses))
-            health_by_node = facts.judgement.verdicts
+            facts = replace(facts, health=restore_since(facts.health, self._restored_statuses))
+            health_by_node = facts.health.nodes
             probed = {name for name, health in health_by_node.items() if health.observed_at is not None}
             self._restored_statuses = {
                 name: each for name, each in self._restored_statuses.items() if name not in probed
             }
-        self._evaluated = facts.judgement
+        self._evaluated = facts.health
         facts = self.consensus.apply(facts)
-        return with_memory_rules(facts, before.verdicts)
+        return with_memory_rules(facts, before.nodes)
 
     async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:
         """Plan and apply the changes to HAProxy. Raises NodegateError if HAProxy is unreachable."""
@@ -297,23 +297,23 @@ class Reconciler:
         self._crowding = update_overflow(self._crowding, facts)
         self._slowness = update_slowness(self._slowness, facts, running.votes)
         facts = assign_roles(facts, self._crowding, self._slowness)
-        shared = assign_route_pools(facts.inventory, facts.judgement)
+        shared = assign_route_pools(facts.inventory, facts.health)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         nodes = () if known.awaits_cluster else shared.inventory.nodes
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
         plan = plan_changes(facts, static_config)
         outcome = applied(running.routing, plan.changes)
         refused = await driver.apply(plan, outcome, static_config)
-        websockets = await driver.streams.run(outcome, facts.judgement, facts.now)
+        websockets = await driver.streams.run(outcome, facts.health, facts.now)
         heights = heights_of_pools(facts, static_config.lanes, outcome)
         await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
-        await driver.set_pools(seen_pools(facts), trust_of(facts.inventory.nodes, facts.judgement))
+        await driver.set_pools(seen_pools(facts), trust_of(facts.inventory.nodes, facts.health))
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)
         return replace(
             known,
-            judgement=facts.judgement,
+            health=facts.health,
             plan=plan,
             running=running,
             websockets=websockets,
@@ -369,9 +369,9 @@ class Reconciler:
                 self.consensus.forget(forgotten)
                 # Health results for a node's previous address do not apply to the new one.
                 health_by_node = {
-                    name: one for name, one in self._evaluated.verdicts.items() if name not in forgotten
+                    name: one for name, one in self._evaluated.nodes.items() if name not in forgotten
                 }
-                self._evaluated = replace(self._evaluated, verdicts=health_by_node)
+                self._evaluated = replace(self._evaluated, nodes=health_by_node)
             self._kinds = {node.id: node.kind for node in inventory.nodes}
             self._config_builder.learn(inventory.nodes)
             self._outcomes = {name: good for name, good in self._outcomes.items() if name in self._kinds}
@@ -383,7 +383,7 @@ class Reconciler:
         self.quotas.observed(observation)
         self.context.telemetry.record_probe(observation, self._kinds.get(observation.node_id, "unknown"))
         good = not isinstance(observation.outcome, Failure)
-        health = self.snapshot.judgement.verdicts.get(observation.node_id)
+        health = self.snapshot.health.nodes.get(observation.node_id)
         settled = {Status.UP, Status.DEGRADED} if good else {Status.DOWN}
         if (
             self._outcomes.get(observation.node_id) is not good

@@ -91,7 +91,7 @@ def members_of(snapshot: Snapshot, pool: str) -> tuple[Member, ...]:
     best = min((node.tier for node in nodes if node.intent is Intent.SERVE and node.weight), default=1)
     found = []
     for node in nodes:
-        health = snapshot.judgement.verdicts.get(node.id)
+        health = snapshot.health.nodes.get(node.id)
         member = Member(
             id=node.id,
             url=node.url,

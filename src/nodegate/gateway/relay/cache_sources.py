@@ -54,7 +54,7 @@ def method_rules(policy: Policy) -> dict[str, MethodRules]:
 
 def has_wrong_data(node: Node, facts: ReconcileFacts) -> bool:
     """Whether the node is proven to be on another chain, or to return wrong data. Its view of finality is not data."""
-    health = facts.judgement.verdicts.get(node.id)
+    health = facts.health.nodes.get(node.id)
     if health is not None and "chain" in health.rules:
         return True
     mismatches = facts.consensus_of(node.pool).mismatches.get(node.id, ())
@@ -77,7 +77,7 @@ def pool_state(
     if not identity:
         return None
     finalized = consensus.finalized if consensus.identity else None
-    view = facts.judgement.pools.get(pool)
+    view = facts.health.pools.get(pool)
     # The probes see a rewound chain before the comparison of the nodes does.
     if finalized and view and view.height is not None and view.height < finalized.height:
         finalized = None
@@ -114,7 +114,7 @@ def pool_state(
 
 def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool:
     """A node that has not been checked yet, as after a start, is not."""
-    health = facts.judgement.verdicts.get(node.id)
+    health = facts.health.nodes.get(node.id)
     return node.id in consensus.mismatches or (health is not None and health.status is Status.DOWN)
 
 
@@ -129,7 +129,7 @@ def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFa
     # Checks cannot keep a third party's node from lying about a single call, which all clients would then be served.
     if node.is_third_party or node.intent is not Intent.SERVE or node.id not in consensus.verified:
         return None
-    health = facts.judgement.verdicts[node.id]
+    health = facts.health.nodes[node.id]
     observation = facts.observations.get(node.id)
     reading = observation.outcome if observation else None
     if consensus.finalized is None or health.height is None or not isinstance(reading, Reading):

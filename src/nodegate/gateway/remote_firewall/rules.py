@@ -99,7 +99,7 @@ class Exempt:
 def _addresses(snapshot: Snapshot) -> Iterator[tuple[Node, str]]:
     """The nodes with their serving IP addresses; for a node that never served, its URL's host."""
     for node in snapshot.nodes:
-        health = snapshot.judgement.verdicts.get(node.id)
+        health = snapshot.health.nodes.get(node.id)
         proven = health.address if health is not None else None
         yield node, proven or node.address or url_host_port(node.url)[0]
 

@@ -129,7 +129,7 @@ class Replay:
         if not stored:
             return NodeRegistrations(state=RegistrationState.CURRENT, detail="no validator has registered")
         observation = snapshot.observations.get(node.id)
-        health = snapshot.judgement.verdicts.get(node.id)
+        health = snapshot.health.nodes.get(node.id)
         responds = observation is not None and isinstance(observation.outcome, Reading)
         # On another chain, the same indices are other people's validators.
         if not responds or health is None or "chain" in health.rules or node.intent is Intent.REMOVE:
@@ -149,7 +149,7 @@ class Replay:
             self._forget(node.id)
             self._nodes[node.id] = _NodeProgress(condition)
         topics = self._nodes[node.id].topics
-        view = snapshot.judgement.pools.get(node.pool)
+        view = snapshot.health.pools.get(node.pool)
         now = self._clock.now()
         for topic, revision in stored.items():
             progress = topics[topic]

@@ -113,7 +113,7 @@ class SharedRegistrations:
     def _pools(self) -> dict[str, int | None]:
         """The pools of beacon nodes, each with its head."""
         snapshot = self._snapshot()
-        heads = {pool: view.height for pool, view in snapshot.judgement.pools.items()}
+        heads = {pool: view.height for pool, view in snapshot.health.pools.items()}
         return {node.pool: heads.get(node.pool) for node in snapshot.nodes if node.kind == "beacon"}
 
     async def _follow(self) -> None:

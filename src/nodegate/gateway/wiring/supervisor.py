@@ -127,12 +127,12 @@ class Supervisor(Reloader):
         snapshot = self._context.snapshot()
         healthy = [
             subject
-            for name, health in snapshot.judgement.verdicts.items()
+            for name, health in snapshot.health.nodes.items()
             if health.status.is_healthy and (subject := self._daemon.reconciler.prober.subject(name))
         ]
         chains = {
             name: loaded.settings.pool(name).chain or view.chain
-            for name, view in snapshot.judgement.pools.items()
+            for name, view in snapshot.health.pools.items()
         }
         for kind, new in adapters_with(loaded.kind_files).items():
             old = adapters().get(kind)

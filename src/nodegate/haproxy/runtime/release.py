@@ -39,7 +39,7 @@ class StreamReleaser:
         self._hung: Set[str] | None = None
         self._map_lock = asyncio.Lock()
 
-    async def run(self, routing: Routing, judgement: FleetHealth, now: Instant) -> Mapping[str, int]:
+    async def run(self, routing: Routing, fleet_health: FleetHealth, now: Instant) -> Mapping[str, int]:
         """Close the streams that must leave the out-of-service servers of `routing`. Returns how many long-lived streams
         they had, by node id. Raises Unavailable if HAProxy does not respond."""
         out = {
@@ -49,7 +49,7 @@ class StreamReleaser:
         }
         drained = (key_of(server) for server in out.values() if server.state is ServerState.DRAIN)
         self._drained = {key: self._drained.get(key, now) for key in drained}
-        replaced = _replaced(routing, judgement) if out else frozenset()
+        replaced = _replaced(routing, fleet_health) if out else frozenset()
         self._routing = routing
         self._replaced = replaced
         await self._update_hung_map()
@@ -103,12 +103,12 @@ class StreamReleaser:
         return stream.internal or since is None or now - since >= pool.drain_timeout
 
 
-def _replaced(routing: Routing, judgement: FleetHealth) -> frozenset[Key]:
+def _replaced(routing: Routing, fleet_health: FleetHealth) -> frozenset[Key]:
     """The servers of unresponsive nodes whose backend has another serving node."""
     serving = {server.backend for server in routing.servers.values() if server.is_up and server.weight}
     silent = {
         health.node_id
-        for health in judgement.verdicts.values()
+        for health in fleet_health.nodes.values()
         if health.status is Status.DOWN and FailureKind.TIMEOUT in health.rules
     }
     return frozenset(

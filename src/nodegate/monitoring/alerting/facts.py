@@ -32,7 +32,7 @@ class AlertFacts:
 
 
 def nodes_with_health(snapshot: Snapshot) -> Iterator[tuple[Node, NodeHealth]]:
-    health_by_node = snapshot.judgement.verdicts
+    health_by_node = snapshot.health.nodes
     return ((node, health_by_node[node.id]) for node in snapshot.nodes if node.id in health_by_node)
 
 

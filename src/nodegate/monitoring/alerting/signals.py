@@ -69,7 +69,7 @@ def unmeasured(snapshot: Snapshot) -> frozenset[str]:
 
 class _NodeState(NamedTuple):
     node: Node
-    verdict: NodeHealth
+    health: NodeHealth
     reading: Reading | None
     usage: Usage
     now: Instant
@@ -111,7 +111,7 @@ Measured = tuple[float, str] | None
 
 def _lag(state: _NodeState) -> Measured:
     """Latest minus latest solid milestone, as the playbook counts; otherwise the lag behind the pool."""
-    lag = state.verdict.lag
+    lag = state.health.lag
     reading = state.reading
     if reading is not None and reading.claimed_tip is not None and reading.height is not None:
         lag = max(reading.claimed_tip - reading.height, lag or 0)
@@ -121,7 +121,7 @@ def _lag(state: _NodeState) -> Measured:
 
 
 def _neighbours(state: _NodeState) -> Measured:
-    peers = state.verdict.peers
+    peers = state.health.peers
     if peers is None:
         return None
     return (peers, f"has {plural(peers, 'neighbour')}")
@@ -129,9 +129,9 @@ def _neighbours(state: _NodeState) -> Measured:
 
 def _stall(state: _NodeState) -> Measured:
     """How long the height was observed not to rise. The time since the last probe, which may be long, does not count."""
-    at = state.verdict.height_at
-    observed_at = state.verdict.observed_at
-    height = state.verdict.height
+    at = state.health.height_at
+    observed_at = state.health.observed_at
+    height = state.health.height
     if at is None or observed_at is None or height is None:
         return None
     return observed_at - at, f"has been stalled at height {height:,} for {span(observed_at - at)}"

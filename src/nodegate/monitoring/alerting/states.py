@@ -150,7 +150,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
             yield State(Kind.POOL_EMPTY, subject, f"no node of pool {pool} gets requests", 1.0, data=data)
     # A stalled height implies a stalled network only if some node is up or degraded.
     alive = {node.pool for node, health in nodes_with_health(snapshot) if health.status.is_healthy}
-    for view in snapshot.judgement.pools.values():
+    for view in snapshot.health.pools.values():
         if view.pool in alive and view.height is not None:
             yield _progress(view, view.height, _stalled_for(view, facts.still_after))
     yield from _wrong_chains(snapshot)
@@ -180,7 +180,7 @@ def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
         if node.intent is Intent.SERVE and CHAIN in health.rules and health.chain is not None:
             found.setdefault(node.pool, []).append(health)
     for pool, healths in found.items():
-        view = snapshot.judgement.pools.get(pool, PoolView(pool=pool))
+        view = snapshot.health.pools.get(pool, PoolView(pool=pool))
         names = view.criteria.chain_names
         others = listed(sorted({format_chain(health.chain or "", names) for health in healths}))
         state = "has no chain" if view.chain is None else f"is on chain {format_chain(view.chain, names)}"
@@ -206,7 +206,7 @@ def _splits(snapshot: Snapshot) -> Iterator[State]:
 def _doubts(snapshot: Snapshot) -> Iterator[State]:
     """The pools with serving nodes that differ from the others, without proof that any of them is wrong."""
     serving = {node.id for node in snapshot.nodes if node.intent is Intent.SERVE}
-    for pool, view in snapshot.judgement.pools.items():
+    for pool, view in snapshot.health.pools.items():
         if names := [name for name in view.consensus.doubts if name in serving]:
             summary = f"the nodes of pool {pool} differ"
             text = f"{summary}: {names[0]}: {view.consensus.doubts[names[0]][0]}"

@@ -126,8 +126,8 @@ def _quoted(value: object) -> str:
 
 def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Status, NodeHealth]]:
     """For each node whose status changed: its pool, previous status (unknown for a new node), and health state."""
-    old = before.judgement.verdicts
-    new = after.judgement.verdicts
+    old = before.health.nodes
+    new = after.health.nodes
     for node in after.nodes:
         health = new.get(node.id)
         was = old.get(node.id)

@@ -44,7 +44,7 @@ class Telemetry:
         GCCollector(registry=own)
         self._register(Gauge, "nodegate_build_info").labels(version, platform.python_version()).set(1)
 
-        self._verdicts = self._register(Counter, "nodegate_verdict_changes_total")
+        self._status_changes = self._register(Counter, "nodegate_verdict_changes_total")
         self._probes = self._register(Histogram, "nodegate_probe_duration_seconds", buckets=PROBE_BUCKETS)
         self._outcomes = self._register(Counter, "nodegate_probes_total")
         self.lateness = self._register(Histogram, "nodegate_probe_lateness_seconds", buckets=LATENESS_BUCKETS)
@@ -77,7 +77,7 @@ class Telemetry:
             self._changes.labels(change.kind.value).inc()
         self._refused.inc(len(after.refused))
         for pool, was, health in status_changes(before, after):
-            self._verdicts.labels(pool, was.value, health.status.value).inc()
+            self._status_changes.labels(pool, was.value, health.status.value).inc()
 
     def record_probe(self, observation: Observation, kind: str) -> None:
         outcome = observation.outcome

@@ -120,12 +120,12 @@ def _pools(snapshot: Snapshot) -> Iterator[Family]:
         for status in Status
     }
     yield family("nodegate_nodes", by_status)
-    views = snapshot.judgement.pools.values()
+    views = snapshot.health.pools.values()
     heights = {view.pool: view.height for view in views if view.height is not None}
     yield family("nodegate_pool_height", heights)
     tiers = dict.fromkeys(sorted({node.pool for node in nodes}), 1)
     for node in nodes:
-        health = snapshot.judgement.verdicts.get(node.id)
+        health = snapshot.health.nodes.get(node.id)
         if health and health.status.is_healthy and health.standing in _SERVING:
             tiers[node.pool] = max(tiers[node.pool], node.tier)
     yield family("nodegate_pool_tier", tiers)

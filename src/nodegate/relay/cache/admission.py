@@ -164,8 +164,8 @@ class Admission:
         undecided = group.candidates
         try:
             for witness in self._witnesses.choose(group.witnesses, group.method):
-                verdicts = await self._witnesses.ask(cache, witness, undecided)
-                asked = list(zip(undecided, verdicts, strict=True))
+                agreements = await self._witnesses.ask(cache, witness, undecided)
+                asked = list(zip(undecided, agreements, strict=True))
                 await self._store(cache, [group.node, witness], [each for each, agrees in asked if agrees])
                 undecided = [each for each, agrees in asked if agrees is None]
                 if not undecided:

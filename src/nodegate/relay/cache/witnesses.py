@@ -63,16 +63,16 @@ class Witnesses:
     async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[bool | None]:
         """Whether `node` confirms each candidate; None where it returns no result. Several candidates go in one batch."""
         takes_batches = self._batch_failed_at.get(node, -math.inf) < time.monotonic() - FAILURE_MEMORY
-        verdicts = None
+        agreements = None
         if len(candidates) > 1 and takes_batches:
-            verdicts = await self._ask_in_batch(cache, node, candidates)
+            agreements = await self._ask_in_batch(cache, node, candidates)
         if len(candidates) == 1:
-            verdicts = [await self._ask_alone(cache, node, candidates[0])]
-        if verdicts is None:
-            verdicts = await asyncio.gather(*(self._ask_alone(cache, node, each) for each in candidates))
-        if None in verdicts:
+            agreements = [await self._ask_alone(cache, node, candidates[0])]
+        if agreements is None:
+            agreements = await asyncio.gather(*(self._ask_alone(cache, node, each) for each in candidates))
+        if None in agreements:
             self._failed_at[node, candidates[0].query.method] = time.monotonic()
-        return verdicts
+        return agreements
 
     async def fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:
         """`Nodes.fetch`, within the node's limit."""
@@ -91,16 +91,18 @@ class Witnesses:
         if responses is None:
             self._batch_failed_at[node] = time.monotonic()
             return None
-        verdicts: list[bool | None] = []
+        agreements: list[bool | None] = []
         for candidate, response in zip(candidates, responses, strict=True):
             value = candidate.entry.value
             if response.result is None:
-                verdicts.append(None)
+                agreements.append(None)
             elif (other := bytes(response.result)) == value:
-                verdicts.append(True)
+                agreements.append(True)
             else:
-                verdicts.append(await self._compare(partial(evidence.is_same, candidate.query, value), other))
-        return verdicts
+                agreements.append(
+                    await self._compare(partial(evidence.is_same, candidate.query, value), other)
+                )
+        return agreements
 
     async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> bool | None:
         value = candidate.entry.value

@@ -160,7 +160,7 @@ class NodeChecker:
         if isinstance(reading, Failure):
             return reading
         criteria = criteria_of(adapter.criteria, self.context.settings.pool(pool))
-        view = self.context.snapshot().judgement.pools.get(pool) or PoolView(pool=pool)
+        view = self.context.snapshot().health.pools.get(pool) or PoolView(pool=pool)
         if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
             criteria = replace(criteria, max_lag=view.criteria.max_lag)
         if criteria.chain is None:

@@ -23,7 +23,7 @@ class NodeState:
     """A registered node in the latest snapshot."""
 
     node: Node | None
-    verdict: NodeHealth | None
+    health: NodeHealth | None
     fleet_up: bool
 
 
@@ -32,7 +32,7 @@ def next_state(
 ) -> tuple[Registration, Mail | None]:
     """The next state of an active registration, `elapsed` after the last check, and the mail to send for it."""
     node = current.node
-    health = current.verdict
+    health = current.health
     if node is None or node.intent is Intent.REMOVE:
         reason = registration.reason or "removed by the operator"
         return _removed(registration, now, reason, "The operator of this fleet removed it.")

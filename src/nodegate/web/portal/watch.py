@@ -84,7 +84,7 @@ class Watch:
         inventory = snapshot.inventory
         assert inventory is not None
         nodes = {node.id: node for node in inventory.nodes}
-        health = snapshot.judgement.verdicts
+        health = snapshot.health.nodes
         fleet_up = any(node_health.status is Status.UP for node_health in health.values())
         save_all = now - self._saved_at >= SAVE_INTERVAL
         for stored in active:
@@ -93,7 +93,7 @@ class Watch:
             name = stored.node_id or ""
             if name not in nodes and inventory.read_at <= (stored.joined_at or now):
                 continue  # this inventory was read before the node was written
-            current = NodeState(node=nodes.get(name), verdict=health.get(name), fleet_up=fleet_up)
+            current = NodeState(node=nodes.get(name), health=health.get(name), fleet_up=fleet_up)
             since = Seconds(min(elapsed, now - (stored.joined_at or now)))
             after, mail = next_state(before, current, now, since, self._settings)
             try:
@@ -155,7 +155,7 @@ class Watch:
 
     async def _check_moved(self, active: Iterable[Registration], snapshot: Snapshot, now: Instant) -> None:
         """Find nodes whose name resolves to a new address, which must pass the first one's check before use."""
-        health = snapshot.judgement.verdicts
+        health = snapshot.health.nodes
         down = (
             one
             for one in active

@@ -327,8 +327,8 @@ def test_an_open_range_ends_at_the_head_that_the_gateway_knows(
     command: Command, daemon: DaemonDouble, state: Path
 ):
     daemon.policies.documents["evm"] = None
-    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=150)})
-    daemon.snapshot = replace(daemon.snapshot, judgement=judgement)
+    fleet_health = FleetHealth(pools={"main": PoolView(pool="main", height=150)})
+    daemon.snapshot = replace(daemon.snapshot, health=fleet_health)
     trial = ("policy", "try", "--kind", "evm", "--body", json.dumps(OPEN_RANGE), "--json")
     assert json.loads(command(*trial).out)["verdict"] == "allow"
     assert json.loads(command(*trial, "--height", "99999").out)["rule"] == "range-size"

@@ -41,7 +41,7 @@ class Fleet:
         self.criteria = criteria
         self.settings = settings
         self.observations: dict[str, Observation] = {}
-        self.judgement = FleetHealth()
+        self.health = FleetHealth()
         self.resting: set[str] = set()
 
     def observe(
@@ -63,17 +63,15 @@ class Fleet:
         facts = facts_of(
             self.nodes.values(),
             now=Instant(now),
-            judgement=self.judgement,
+            health=self.health,
             observations=self.observations,
             criteria={"main": self.criteria},
             settings=self.settings,
             ages=dict.fromkeys(self.resting, Seconds(inf)),
-            chains={
-                pool: view.chain for pool, view in self.judgement.pools.items() if view.chain is not None
-            },
+            chains={pool: view.chain for pool, view in self.health.pools.items() if view.chain is not None},
         )
-        self.judgement = evaluate_health(facts).judgement
-        return self.judgement
+        self.health = evaluate_health(facts).health
+        return self.health
 
     def see(self, at: float, **outcomes: Reading | Failure | int) -> FleetHealth:
         for name, outcome in outcomes.items():
@@ -84,7 +82,7 @@ class Fleet:
         self.nodes[name] = replace(self.nodes[name], intent=intent)
 
     def __getitem__(self, name: str) -> NodeHealth:
-        return self.judgement.verdicts[name]
+        return self.health.nodes[name]
 
     def statuses(self) -> str:
         """`up up down` in the order of the nodes."""
@@ -92,7 +90,7 @@ class Fleet:
 
     @property
     def height(self) -> int | None:
-        return self.judgement.pools["main"].height
+        return self.health.pools["main"].height
 
     @property
     def serving(self) -> set[str]:

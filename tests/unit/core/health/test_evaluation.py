@@ -390,7 +390,7 @@ def test_judging_again_changes_nothing(
     for row in heights:
         at += 2.0
         pool.see(at, **{name: refused if h is None else h for name, h in zip("abcd", row, strict=True)})
-    before: FleetHealth = pool.judgement
+    before: FleetHealth = pool.health
     assert pool.judge(at) == before
     assert pool.judge(at + later) == before
 
@@ -401,14 +401,14 @@ def test_verdicts_are_on_the_nodes_of_the_inventory_and_no_others(fleet: Build, 
     pool.see(1.0, **dict.fromkeys(pool.nodes, 7))
     gone, _ = pool.nodes.popitem()
     pool.judge(2.0)
-    assert gone not in pool.judgement.verdicts
-    assert set(pool.judgement.verdicts) == set(pool.nodes)
+    assert gone not in pool.health.nodes
+    assert set(pool.health.nodes) == set(pool.nodes)
 
 
 @pytest.mark.parametrize(
     ("status", "then", "since"), [(Status.UP, 3.0, 3.0), (Status.DOWN, 3.0, 5.0), (Status.UP, 9.0, 5.0)]
 )
 def test_a_node_that_is_as_in_an_earlier_run_has_been_so_since(status: Status, then: float, since: float):
-    judged = FleetHealth(verdicts={"a": NodeHealth(node_id="a", status=Status.UP, since=Instant(5.0))})
+    judged = FleetHealth(nodes={"a": NodeHealth(node_id="a", status=Status.UP, since=Instant(5.0))})
     standing = {"a": (status, Instant(then)), "gone": (status, Instant(then))}
-    assert restore_since(judged, standing).verdicts["a"].since == since
+    assert restore_since(judged, standing).nodes["a"].since == since

@@ -43,7 +43,7 @@ def pool_with(fleet: Build, criteria: Criteria) -> Any:
 
 
 def limit(pool: Any) -> int:
-    return pool.judgement.pools["main"].criteria.max_lag
+    return pool.health.pools["main"].criteria.max_lag
 
 
 @pytest.mark.parametrize(("block_time", "least", "most"), [(12, 2, 2), (2, 5, 6), (0.25, 36, 48)])
@@ -128,7 +128,7 @@ def test_a_configured_limit_is_a_fixed_number_of_blocks(fleet: Build, block_time
 def test_the_remembered_heights_are_bounded(fleet: Build) -> None:
     pool = pool_with(fleet, EVM)
     list(probe(pool, lambda _, now: head(now, 0.25), 300))
-    assert len(pool.judgement.pools["main"].recent_heights) <= 16
+    assert len(pool.health.pools["main"].recent_heights) <= 16
 
 
 def test_a_wrong_chain_is_reported_by_name_and_the_remedy_has_only_its_id(fleet: Build) -> None:

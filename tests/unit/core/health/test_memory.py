@@ -25,15 +25,15 @@ def passed(
     judged: FleetHealth, nodes: Sequence[Node], now: float, before: Mapping[str, NodeHealth] | None = None
 ) -> FleetHealth:
     """What is thought of the nodes after a pass; `before` is that of the last one."""
-    return with_memory_rules(facts_of(nodes, judgement=judged, now=Instant(now)), before or {}).judgement
+    return with_memory_rules(facts_of(nodes, health=judged, now=Instant(now)), before or {}).health
 
 
 @pytest.mark.parametrize("status", list(Status))
 def test_a_failing_check_of_consul_takes_a_node_down_whatever_the_probe_says(status: Status) -> None:
     checks = (Check(id="own", name="own", status="critical", service_id="web-1"),)
     nodes = convert_instances([instance("web", "urlprefix-/", checks=checks)], FabioSettings()).nodes
-    judged = FleetHealth(verdicts={"web-1": verdict(status, failures=1)})
-    joined = passed(judged, nodes, 9.0).verdicts["web-1"]
+    judged = FleetHealth(nodes={"web-1": verdict(status, failures=1)})
+    joined = passed(judged, nodes, 9.0).nodes["web-1"]
     assert (joined.status, joined.rules[0], joined.reasons[0]) == (
         Status.DOWN,
         "registry check",
@@ -41,21 +41,21 @@ def test_a_failing_check_of_consul_takes_a_node_down_whatever_the_probe_says(sta
     )
     assert joined.since == (5.0 if status is Status.DOWN else 9.0)
     assert joined.failures == 0
-    later = passed(judged, nodes, 20.0, {"web-1": joined}).verdicts["web-1"]
+    later = passed(judged, nodes, 20.0, {"web-1": joined}).nodes["web-1"]
     assert later.since == joined.since
-    assert passed(FleetHealth(), nodes, 1.0).verdicts["web-1"].status is Status.DOWN
+    assert passed(FleetHealth(), nodes, 1.0).nodes["web-1"].status is Status.DOWN
 
 
 def test_a_passing_check_leaves_the_judgement_as_it_is() -> None:
     nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
-    judged = FleetHealth(verdicts={"web-1": verdict(Status.UP)})
+    judged = FleetHealth(nodes={"web-1": verdict(Status.UP)})
     assert passed(judged, nodes, 9.0) is judged
 
 
 def flapping(seen: Seen, falls: Memory) -> tuple[Finding | None, Memory]:
     """A node that went down three times in ten minutes is the second choice."""
-    if seen.verdict.status is Status.DOWN and seen.verdict.since not in falls:
-        falls = (*falls, seen.verdict.since)
+    if seen.health.status is Status.DOWN and seen.health.since not in falls:
+        falls = (*falls, seen.health.since)
     falls = tuple(at for at in falls if seen.now - at <= 600)
     return (degraded("flapping", "went down 3 times in 10 minutes") if len(falls) >= 3 else None), falls
 
@@ -68,7 +68,7 @@ def test_a_rule_gets_back_what_it_returned_in_the_last_pass(monkeypatch: pytest.
     for at in range(0, 900, 50):
         status = Status.DOWN if at in {100, 200, 300} else Status.UP
         judged = NodeHealth(node_id="web-1", status=status, since=Instant(at), observed_at=Instant(at))
-        shown = dict(passed(FleetHealth(verdicts={"web-1": judged}), nodes, at, shown).verdicts)
+        shown = dict(passed(FleetHealth(nodes={"web-1": judged}), nodes, at, shown).nodes)
         if shown["web-1"].status is Status.DEGRADED:
             degraded_at.append(at)
     assert degraded_at == list(range(350, 701, 50))
@@ -79,6 +79,6 @@ def test_nothing_is_remembered_of_a_node_that_has_another_address(monkeypatch: p
     nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
     before = NodeHealth(node_id="web-1", status=Status.UP, since=Instant(1.0), memory=((7.0, 8.0, 9.0),))
     unasked = FleetHealth(
-        verdicts={"web-1": NodeHealth(node_id="web-1", status=Status.UNKNOWN, since=Instant(9.0))}
+        nodes={"web-1": NodeHealth(node_id="web-1", status=Status.UNKNOWN, since=Instant(9.0))}
     )
     assert passed(unasked, nodes, 10.0, {"web-1": before}) is unasked

@@ -29,7 +29,7 @@ def test_the_quorum_is_the_largest_height_that_a_majority_reached(fleet: Build) 
     pool = fleet(5)
     pool.see(1.0, a=10, b=11, c=12, d=13, e=14)
     assert pool.height == 12
-    assert pool.judgement.pools["main"].voters == 5
+    assert pool.health.pools["main"].voters == 5
 
 
 @pytest.mark.parametrize("size", [3, 4, 5, 7])
@@ -68,7 +68,7 @@ def test_a_liar_that_wavers_between_honest_nodes_does_not_change_the_learned_pac
         true = 1000 + tick // 30  # one height a minute
         pool.see(2.0 * tick, a=true - 4 + tick % 5, b=true - 4, c=true)
         assert (pool["b"].status, pool["c"].status) == (Status.UP, Status.UP)
-    assert pool.judgement.pools["main"].step > 20
+    assert pool.health.pools["main"].step > 20
 
 
 def test_a_jumping_liar_does_not_shake_the_others(fleet: Build) -> None:
@@ -255,7 +255,7 @@ def test_a_node_that_rests_has_no_vote_and_the_others_go_on(fleet: Build) -> Non
     for at in range(int(now), int(now) + 120, 2):
         pool.see(float(at), a=1000 + at // 2)
         assert pool.height == 1000 + at // 2
-        assert pool.judgement.pools["main"].voters == 1
+        assert pool.health.pools["main"].voters == 1
 
 
 def test_a_node_that_has_rested_since_a_restart_does_not_keep_the_height_unknown(fleet: Build) -> None:
@@ -269,7 +269,7 @@ def test_a_node_that_is_being_removed_has_no_vote(fleet: Build) -> None:
     pool = fleet(3)
     pool.intend("c", Intent.REMOVE)
     pool.see(0.0, a=100, b=100, c=7)
-    assert (pool.height, pool.judgement.pools["main"].voters) == (100, 2)
+    assert (pool.height, pool.health.pools["main"].voters) == (100, 2)
 
 
 def test_newcomers_do_not_unsettle_a_known_pool(fleet: Build) -> None:
@@ -305,7 +305,7 @@ def test_honest_nodes_that_are_probed_at_different_times_never_lag(
                 pool.observe(name, due[name], 10_000 + int(due[name] / step))
                 due[name] += interval
         pool.judge(now + 0.3 * interval % 1.0)
-        assert {verdict.reasons for verdict in pool.judgement.verdicts.values()} <= {
+        assert {verdict.reasons for verdict in pool.health.nodes.values()} <= {
             (),
             ("not probed yet",),
         }
@@ -331,7 +331,7 @@ def test_a_node_that_was_asked_before_the_others_moved_on_does_not_lag(fleet: Bu
     pool.judge(1.0)
     assert pool.statuses() == "up up up up up"
     pool.observe("a", 0.0, 9_000)
-    pool.judgement = type(pool.judgement)()
+    pool.health = type(pool.health)()
     pool.judge(1.0)
     assert pool.statuses() == "down up up up up"
 
@@ -342,7 +342,7 @@ def test_a_node_that_was_asked_before_the_others_moved_on_does_not_lag(fleet: Bu
 def test_the_step_is_learned_from_the_advances_of_the_quorum(fleet: Build) -> None:
     pool = fleet(3)
     walked(pool, step=10.0, advances=20)
-    view = pool.judgement.pools["main"]
+    view = pool.health.pools["main"]
     assert view.step == pytest.approx(10.0, abs=0.5)
     assert view.advances >= 10
 
@@ -351,7 +351,7 @@ def test_the_first_advance_is_not_timed_as_nobody_saw_its_beginning(fleet: Build
     pool = fleet(3)
     for at, height in ((9.9, 100), (10.0, 101), (20.0, 102)):
         pool.see(at, a=height, b=height, c=height)
-    assert pool.judgement.pools["main"].step == pytest.approx(10.0)
+    assert pool.health.pools["main"].step == pytest.approx(10.0)
 
 
 def test_the_pace_of_a_pool_that_catches_up_is_not_the_chains(fleet: Build) -> None:
@@ -362,7 +362,7 @@ def test_the_pace_of_a_pool_that_catches_up_is_not_the_chains(fleet: Build) -> N
         behind = Reading(height=height, claimed_tip=height + 5000)
         pool.see(at + 2.0 * tick, a=behind, b=behind, c=height)
     assert pool.height == 1020 + 50 * 29
-    assert pool.judgement.pools["main"].step == pytest.approx(10.0, abs=0.5)
+    assert pool.health.pools["main"].step == pytest.approx(10.0, abs=0.5)
 
 
 def test_a_halt_and_a_burst_are_no_pace(fleet: Build) -> None:
@@ -370,7 +370,7 @@ def test_a_halt_and_a_burst_are_no_pace(fleet: Build) -> None:
     at = walked(pool, step=10.0, advances=20)
     pool.see(at + 3600, **dict.fromkeys(pool.nodes, 1022))
     pool.see(at + 3601, **dict.fromkeys(pool.nodes, 1500))
-    assert pool.judgement.pools["main"].step == pytest.approx(10.0, rel=0.3)
+    assert pool.health.pools["main"].step == pytest.approx(10.0, rel=0.3)
 
 
 @pytest.mark.parametrize("size", [3, 4])
@@ -384,7 +384,7 @@ def test_a_node_that_stands_while_the_pool_moves_on_is_down(fleet: Build, size: 
     assert pool.statuses() == " ".join(["down", *["up"] * (size - 1)])
     assert pool["a"].rules == ("stall",)
     assert f"stalled at {frozen:,} for" in pool["a"].reasons[0]
-    assert pool.judgement.pools["main"].voters == size - 1, "who is frozen has no vote"
+    assert pool.health.pools["main"].voters == size - 1, "who is frozen has no vote"
 
 
 def test_a_pool_that_stands_still_is_degraded_and_nobody_goes(fleet: Build) -> None:
@@ -445,7 +445,7 @@ def test_a_node_that_leaves_the_pools_chain_is_down_at_once(fleet: Build) -> Non
     assert pool["c"].reasons == (
         "on chain 'y', but the pool is on 'x': move the node to another pool, or set chain = 'y' in [pools.main] and reload",
     )
-    assert pool.judgement.pools["main"].chain == "x"
+    assert pool.health.pools["main"].chain == "x"
 
 
 def test_two_on_different_chains_are_both_down_until_an_operator_decides(
@@ -518,7 +518,7 @@ def test_a_configured_chain_is_not_outvoted(fleet: Build) -> None:
     pool = fleet(3, chain="x")
     pool.see(0.0, a=reading("x"), b=reading("y"), c=reading("y"))
     assert pool.statuses() == "up down down"
-    assert pool.judgement.pools["main"].voters == 1
+    assert pool.health.pools["main"].voters == 1
 
 
 def test_the_chain_stays_known_when_most_nodes_die(fleet: Build, refused: Failure) -> None:
@@ -532,7 +532,7 @@ def test_the_chain_stays_known_when_most_nodes_die(fleet: Build, refused: Failur
 def test_nodes_that_do_not_tell_their_chain_still_vote_on_height(fleet: Build) -> None:
     pool = fleet(4)
     pool.see(0.0, a=reading("x"), b=reading("x"), c=reading("x"), d=reading(None))
-    assert pool.judgement.pools["main"].voters == 4
+    assert pool.health.pools["main"].voters == 4
     assert pool.statuses() == "up up up up"
 
 
@@ -540,13 +540,13 @@ def test_readings_that_are_too_old_have_no_vote(fleet: Build) -> None:
     pool = fleet(3, max_age=60.0)
     pool.see(0.0, a=500, b=500, c=500)
     pool.see(100.0, c=700)
-    assert pool.judgement.pools["main"].voters == 1
+    assert pool.health.pools["main"].voters == 1
     assert pool.height == 700
 
 
 def stood(pool: Any) -> float:
     """For how many seconds the pool was seen to stand still."""
-    view = pool.judgement.pools["main"]
+    view = pool.health.pools["main"]
     return float(view.stood_at - view.height_at)
 
 

@@ -41,7 +41,7 @@ def statuses(*states: tuple[int, int, int], syncing: str = "") -> list[Status]:
             node_id=node.id, at=now, duration=Seconds(0.0), latency=Seconds(0.0), outcome=reading
         )
     facts = evaluate_health(facts_of(nodes, observations=observations, criteria={"main": Beacon.criteria}))
-    return [health.status for health in facts.judgement.verdicts.values()]
+    return [health.status for health in facts.health.nodes.values()]
 
 
 @pytest.mark.parametrize("size", [1, 2, 4])

@@ -86,7 +86,7 @@ class Gateway:
         found = facts_of(
             running=self.running,
             inventory=self.inventory,
-            judgement=FleetHealth(verdicts=self.verdicts),
+            health=FleetHealth(nodes=self.verdicts),
             now=self.now,
             settings=self.settings,
             granted=ProviderState(refusing=self.refusing),
@@ -94,8 +94,8 @@ class Gateway:
         return with_tiers(found, self.crowded)
 
     @property
-    def judgement(self) -> FleetHealth:
-        return self.facts.judgement
+    def health(self) -> FleetHealth:
+        return self.facts.health
 
     def wanted(self) -> Routing:
         return desired_routing(

@@ -44,7 +44,7 @@ def test_the_next_tier_serves_while_all_better_nodes_are_full_and_no_longer(
     assert passes(made, 60, n1=PLACES, n2=PLACES - 1) == own, "there is a place"
     assert passes(made, WAIT, n1=PLACES, n2=PLACES) == own
     assert passes(made, 3, n1=PLACES, n2=PLACES) == all_of_them
-    assert made.judgement.verdicts["paid"].reasons == ("serving overflow from preferred tiers",)
+    assert made.health.nodes["paid"].reasons == ("serving overflow from preferred tiers",)
     assert passes(made, 99, n1=6, n2=6, paid=6) == all_of_them, "own nodes alone would be full again"
     assert passes(made, RECOVERY, n1=4, n2=4, paid=4) == all_of_them
     assert passes(made, 5, n1=4, n2=4) == own

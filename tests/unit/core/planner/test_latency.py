@@ -76,11 +76,11 @@ class Pool:
             running=Routing(config_hash="s", servers=servers),
             inventory=Inventory(nodes=nodes, index=1, read_at=now),
             affine={"main"},
-            judgement=FleetHealth(verdicts=verdicts),
+            health=FleetHealth(nodes=verdicts),
         )
         facts = replace(facts, now=now)
         self._states = update_slowness(self._states, facts, self.votes)
-        healths = with_slow_nodes(facts, self._states).judgement.verdicts
+        healths = with_slow_nodes(facts, self._states).health.nodes
         self.slow = {name: health.reasons[-1] for name, health in healths.items() if health.reserve}
 
 

@@ -43,9 +43,9 @@ def told_of(
     block_time: Seconds | None = None,
 ) -> Mapping[str, Heights]:
     """What the guard is told of the pools."""
-    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, step=block_time)})
+    fleet_health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, step=block_time)})
     lanes = {"main": {"archive": LaneConfig(concurrency=None, queue_timeout=None, feature=OLD_STATE)}}
-    return heights_of_pools(facts_of(nodes, judgement=judgement, observations=seen), lanes, outcome)
+    return heights_of_pools(facts_of(nodes, health=fleet_health, observations=seen), lanes, outcome)
 
 
 def with_past(
@@ -169,8 +169,8 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
 def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:
     """The lane's nodes and the guard's heights, after probes with these results."""
     pool = Pool(**pruned)
-    judgement = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, consensus=consensus)})
-    facts = facts_of(pool.nodes.values(), judgement=judgement, observations=pool.observations)
+    fleet_health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, consensus=consensus)})
+    facts = facts_of(pool.nodes.values(), health=fleet_health, observations=pool.observations)
     backend = f"pool_main:{lane}"
     members = nodes_with_history(HISTORY_FEATURES[lane], pool.nodes.values(), backend, facts)
     server = Server(backend=backend, name="", address="", port=1, weight=1, state=ServerState.READY)

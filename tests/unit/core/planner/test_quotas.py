@@ -88,8 +88,8 @@ def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
     found = granted([node], spent, SharedUsage(), {"paid": 400}, {}, NOON)
     assert found.limits == {"paid": 400}
     verdict = NodeHealth(node_id="paid", status=Status.UP, since=NOON)
-    facts = facts_of([node], judgement=FleetHealth(verdicts={"paid": verdict}), granted=found)
-    judged = with_cooldowns(facts).judgement.verdicts["paid"]
+    facts = facts_of([node], health=FleetHealth(nodes={"paid": verdict}), granted=found)
+    judged = with_cooldowns(facts).health.nodes["paid"]
     assert (judged.status, judged.rests_until) == (Status.UP, at("2027-01-01T00:00"))
     assert judged.reasons == ("paused until 00:00 UTC: quota of 1,000 calls per day exhausted",)
 

@@ -59,16 +59,16 @@ class Pool:
             running=self.running,
             inventory=self.inventory,
             affine={"main"},
-            judgement=FleetHealth(verdicts=self.verdicts, pools={"main": self.view}),
+            health=FleetHealth(nodes=self.verdicts, pools={"main": self.view}),
         )
 
     @property
-    def judgement(self) -> FleetHealth:
-        return with_reserve(self.facts).judgement
+    def health(self) -> FleetHealth:
+        return with_reserve(self.facts).health
 
     @property
     def reserve(self) -> set[str]:
-        return {name for name, verdict in self.judgement.verdicts.items() if verdict.reserve}
+        return {name for name, verdict in self.health.nodes.items() if verdict.reserve}
 
     def weights(self) -> dict[str, int]:
         wanted = desired_routing(with_reserve(self.facts), a_shape())
@@ -124,7 +124,7 @@ def test_who_has_no_weight_gets_it_only_when_it_has_caught_up(pool: Pool, fields
 
 def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
     pool.judged("b", height=99, observed_at=Instant(NOW + 4), reasons=("slow",))
-    assert pool.judgement.verdicts["b"].reasons == (
+    assert pool.health.nodes["b"].reasons == (
         "slow",
         "deprioritised: 4 s behind the pool, which is at 100",
     )
@@ -163,7 +163,7 @@ def test_nodes_of_large_pools_have_fewer_places_on_the_ring(server: Build, size:
 def test_only_nodes_that_serve_in_a_pool_with_affinity_are_compared(server: Build) -> None:
     pool = Pool(server, "ab")
     pool.judged("b", height=10)
-    assert pool.judgement.verdicts["b"].reserve
+    assert pool.health.nodes["b"].reserve
     other = replace(pool.facts, affine={"other"})
     assert with_reserve(other) is other
     leaving = replace(pool.inventory.nodes[0], intent=Intent.DRAIN)

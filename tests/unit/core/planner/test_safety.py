@@ -161,8 +161,8 @@ def test_a_silent_node_comes_back_in_panic_only_if_it_was_seen_on_the_pools_chai
     gate = gateway(1)
     gate.set_running("n1", state=ServerState.MAINT)
     gate.judged("n1", Status.DOWN, chain=chain)
-    judgement = replace(gate.judgement, pools={"main": PoolView(pool="main", chain="x")})
-    plan = withhold_unsafe((), replace(gate.facts, judgement=judgement))
+    fleet_health = replace(gate.health, pools={"main": PoolView(pool="main", chain="x")})
+    plan = withhold_unsafe((), replace(gate.facts, health=fleet_health))
     assert {change.server.name for change in plan.changes if change.server} == back
 
 

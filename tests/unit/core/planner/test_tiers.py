@@ -51,7 +51,7 @@ def later(gateway: Any, seconds: float) -> None:
 
 
 def reasons(gateway: Any, name: str) -> tuple[str, ...]:
-    found: tuple[str, ...] = gateway.judgement.verdicts[name].reasons
+    found: tuple[str, ...] = gateway.health.nodes[name].reasons
     return found
 
 

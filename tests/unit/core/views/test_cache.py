@@ -39,7 +39,7 @@ def snapshot(standing: Standing) -> Snapshot:
         for name, each in (("own", Standing.SERVES), ("paid", standing))
     }
     inventory = Inventory(nodes=nodes, index=0, read_at=NOW)
-    return Snapshot(at=NOW, started_at=NOW, inventory=inventory, judgement=FleetHealth(verdicts=health))
+    return Snapshot(at=NOW, started_at=NOW, inventory=inventory, health=FleetHealth(nodes=health))
 
 
 def test_hits_save_the_mean_price_of_the_serving_nodes() -> None:

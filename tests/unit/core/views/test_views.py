@@ -239,9 +239,9 @@ def test_pools_count_their_nodes_and_show_what_a_quorum_supports():
     daemon.refresh()
     view = PoolView(pool="main", height=9, height_at=Instant(T0 - 30), step=Seconds(60), voters=3, chain="C")
     empty = PoolView(pool="empty")
-    judgement = replace(daemon.snapshot.judgement, pools={"main": view, "empty": empty})
+    fleet_health = replace(daemon.snapshot.health, pools={"main": view, "empty": empty})
     rows = status_document(
-        replace(daemon.snapshot, judgement=judgement), now=T0, version="1", state="ok", faults=()
+        replace(daemon.snapshot, health=fleet_health), now=T0, version="1", state="ok", faults=()
     ).pools
     assert [row.name for row in rows] == ["empty", "main"]
     main = rows[1]

@@ -56,7 +56,7 @@ class Gateway:
             at=T0,
             started_at=T0,
             ready=True,
-            judgement=FleetHealth(verdicts=verdicts),
+            health=FleetHealth(nodes=verdicts),
             inventory=Inventory(nodes=NODES, index=1, read_at=T0),
         )
         settings = Settings.model_validate({"cluster": cluster, "registry": registry})

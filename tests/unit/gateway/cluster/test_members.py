@@ -171,7 +171,7 @@ def assessments(**statuses: Status) -> NodeStatuses:
     snapshot = Snapshot(
         at=Instant(0.0),
         started_at=Instant(0.0),
-        judgement=FleetHealth(verdicts=verdicts),
+        health=FleetHealth(nodes=verdicts),
         inventory=Inventory(nodes=nodes, index=1, read_at=Instant(0.0)),
     )
     return NodeStatuses(lambda: snapshot)

@@ -46,9 +46,7 @@ class Run:
         facts = evaluate_health(facts)
         self.memory.learn(facts, {pool: kind})
         await self.memory.save()
-        return "".join(
-            {each.chain or "" for each in facts.judgement.verdicts.values() if each.status.is_healthy}
-        )
+        return "".join({each.chain or "" for each in facts.health.nodes.values() if each.status.is_healthy})
 
 
 @pytest.fixture

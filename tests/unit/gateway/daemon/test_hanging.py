@@ -52,7 +52,7 @@ def snapshot_of(*nodes: Node) -> Snapshot:
     return Snapshot(
         at=now,
         started_at=now,
-        judgement=FleetHealth(verdicts=verdicts),
+        health=FleetHealth(nodes=verdicts),
         inventory=Inventory(nodes=nodes, index=1, read_at=now),
     )
 

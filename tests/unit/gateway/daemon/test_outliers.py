@@ -67,7 +67,7 @@ class Pool:
 
     @property
     def down(self) -> set[str]:
-        return {name for name, health in self.judgement.verdicts.items() if health.status is Status.DOWN}
+        return {name for name, health in self.health.nodes.items() if health.status is Status.DOWN}
 
     @property
     def weights(self) -> dict[str, int]:
@@ -85,16 +85,16 @@ class Pool:
 
     def _reconcile(self) -> None:
         up = {node.id: NodeHealth(node_id=node.id, status=Status.UP, since=NOW) for node in self.nodes}
-        facts = facts_of(self.nodes, self.routing, now=self.time, judgement=FleetHealth(verdicts=up))
+        facts = facts_of(self.nodes, self.routing, now=self.time, health=FleetHealth(nodes=up))
         facts = with_ejections(facts, self.outliers.ejections)
-        self.judgement = facts.judgement
+        self.health = facts.health
         self.inventory = facts.inventory
         self.routing = applied(self.routing, plan_changes(facts, a_shape()).changes)
 
     def _snapshot(self) -> Snapshot:
         running = Running(routing=self.routing, pid=1, uptime=Seconds(0.0))
         return Snapshot(
-            at=self.time, started_at=NOW, inventory=self.inventory, judgement=self.judgement, running=running
+            at=self.time, started_at=NOW, inventory=self.inventory, health=self.health, running=running
         )
 
     async def _take(self, _: Routing) -> Collected:
@@ -118,9 +118,7 @@ async def test_a_broken_node_stays_out_until_it_works_and_then_returns_gradually
     pool.broken["n2"] = always
     await pool.run(1, failing("n2", method=method))
     assert (
-        pool.judgement.verdicts["n2"]
-        .reasons[0]
-        .startswith('missing data: eth_call fails with "missing trie node')
+        pool.health.nodes["n2"].reasons[0].startswith('missing data: eth_call fails with "missing trie node')
     )
     for _ in range(100):
         await pool.run(1)

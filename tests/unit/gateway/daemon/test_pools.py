@@ -21,8 +21,8 @@ def test_a_pool_is_level_when_all_nodes_that_serve_have_its_height(
     fields: dict[str, Any], level: bool
 ) -> None:
     verdicts = {"a": a_verdict("a", height=100), "b": a_verdict("b", height=90, **fields)}
-    judgement = FleetHealth(verdicts=verdicts, pools={"main": PoolView(pool="main", height=100)})
-    assert seen_pools(facts_of([an_iri("a"), an_iri("b")], judgement=judgement))["main"].level is level
+    fleet_health = FleetHealth(nodes=verdicts, pools={"main": PoolView(pool="main", height=100)})
+    assert seen_pools(facts_of([an_iri("a"), an_iri("b")], health=fleet_health))["main"].level is level
 
 
 @pytest.mark.parametrize(
@@ -40,7 +40,7 @@ def test_a_pool_is_paid_while_calls_go_to_a_provider_that_counts_them(
 ) -> None:
     verdicts = {"a": a_verdict("a"), "b": a_verdict("b", standing=standing)}
     nodes = [an_iri("a"), replace(an_iri("b"), provider=provider)]
-    assert seen_pools(facts_of(nodes, judgement=FleetHealth(verdicts=verdicts)))["main"].paid is paid
+    assert seen_pools(facts_of(nodes, health=FleetHealth(nodes=verdicts)))["main"].paid is paid
 
 
 def test_what_was_seen_of_a_node_that_rests_stays_true_whoever_runs_it() -> None:

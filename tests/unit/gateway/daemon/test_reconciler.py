@@ -126,7 +126,7 @@ class Data:
     def observed(self, observation: Observation) -> None:
         pass
 
-    async def run(self, routing: Routing, judgement: FleetHealth, now: Instant) -> Mapping[str, int]:
+    async def run(self, routing: Routing, fleet_health: FleetHealth, now: Instant) -> Mapping[str, int]:
         return {}
 
     def server(self, name: str) -> Server:
@@ -182,7 +182,7 @@ async def test_a_node_that_moved_is_judged_anew_and_its_server_stays_until_the_n
     await bed.declare(replace(stored, url="http://192.0.2.2:9"))
     bed.observe("a", "192.0.2.2", Failure(kind=FailureKind.REFUSED, text="connection refused"))
     await bed.control.reconcile()
-    assert bed.control.snapshot.judgement.verdicts["a"].status is Status.DOWN
+    assert bed.control.snapshot.health.nodes["a"].status is Status.DOWN
     assert (bed.data.server("a").address, bed.data.server("a").port) == ("192.0.2.1", 14265)
 
     bed.observe("a", "192.0.2.2", Reading(height=6, claimed_tip=6, peers=3))
@@ -201,11 +201,11 @@ async def test_a_dead_node_asks_for_a_pass_until_it_is_down_and_again_when_it_an
     await bed.declare(node("a"))
     refused = Failure(kind=FailureKind.REFUSED, text="connection refused")
     monkeypatch.setattr(bed.control, "wake", lambda: woken.append(len(woken)))
-    while bed.control.snapshot.judgement.verdicts.get("a") is None or woken:
+    while bed.control.snapshot.health.nodes.get("a") is None or woken:
         woken.clear()
         bed.observe("a", "192.0.2.1", refused)
         await bed.control.reconcile()
-    assert bed.control.snapshot.judgement.verdicts["a"].status is Status.DOWN
+    assert bed.control.snapshot.health.nodes["a"].status is Status.DOWN
     for _ in range(2):
         woken.clear()
         bed.observe("a", "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))
@@ -359,7 +359,7 @@ async def test_nodes_are_what_they_were_before_a_restart_until_they_are_asked() 
     bed.control.resume({"a": (Status.DOWN, Instant(5.0)), "b": (Status.UP, Instant(6.0))})
     bed.observe("b", "192.0.2.2", Reading(height=5, claimed_tip=5, peers=3))
     await bed.control.reconcile()
-    verdicts = bed.control.snapshot.judgement.verdicts
+    verdicts = bed.control.snapshot.health.nodes
     assert (verdicts["b"].status, verdicts["b"].since) == (Status.UP, 6.0)
     assert not bed.control.snapshot.ready, "a was not asked yet"
     bed.observe("a", "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))

@@ -52,7 +52,7 @@ class Scene:
             at=NOW,
             started_at=Instant(0.0),
             ready=True,
-            judgement=FleetHealth(verdicts={"n1": verdict}),
+            health=FleetHealth(nodes={"n1": verdict}),
             inventory=Inventory(nodes=(node,), index=1, read_at=NOW),
         )
 
@@ -105,7 +105,7 @@ class Life(Scene):
             started_at=Instant(0.0),
             ready=True,
             running=running(*map(a_server, sorted(up))),
-            judgement=FleetHealth(verdicts={name: a_verdict(name, since=Instant(0.0)) for name in up}),
+            health=FleetHealth(nodes={name: a_verdict(name, since=Instant(0.0)) for name in up}),
             inventory=Inventory(nodes=nodes, index=1, read_at=now),
         )
 

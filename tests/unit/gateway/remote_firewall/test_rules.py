@@ -26,7 +26,7 @@ SNAPSHOT = Snapshot(
     at=T0,
     started_at=T0,
     inventory=Inventory(nodes=NODES, index=1, read_at=T0),
-    judgement=FleetHealth(verdicts={"named": a_verdict("named", address="10.0.0.6")}),
+    health=FleetHealth(nodes={"named": a_verdict("named", address="10.0.0.6")}),
 )
 EXEMPT = Exempt(
     gateways={"10.0.0.1", "gateway.example", ""},

@@ -50,7 +50,7 @@ def stream(number: int, server: str, answer: str, pool: str = "main", frontend: 
 
 def judged(*rules: str, status: Status = Status.DOWN) -> FleetHealth:
     """The node `a` is out by these rules."""
-    return FleetHealth(verdicts={"a": NodeHealth(node_id="a", status=status, since=T0, rules=rules)})
+    return FleetHealth(nodes={"a": NodeHealth(node_id="a", status=status, since=T0, rules=rules)})
 
 
 def routing(*servers: Server) -> Routing:
@@ -65,9 +65,9 @@ class Rig:
         haproxy.maps["silent"] = {}
         self.release = StreamReleaser(RuntimeSocket(haproxy.paths.runtime_socket), SETTINGS)
 
-    async def ended(self, at: Routing, judgement: FleetHealth, now: float = T0) -> list[str]:
+    async def ended(self, at: Routing, fleet_health: FleetHealth, now: float = T0) -> list[str]:
         self.haproxy.said.clear()
-        self.sockets = await self.release.run(at, judgement, Instant(now))
+        self.sockets = await self.release.run(at, fleet_health, Instant(now))
         return [command.rpartition(" ")[2] for command in self.haproxy.heard("shutdown session")]
 
 

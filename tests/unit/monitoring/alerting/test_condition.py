@@ -71,7 +71,7 @@ def fleet(*verdicts: NodeHealth, out: tuple[str, ...] = (), **fields: Any) -> Sn
         "started_at": T0,
         "ready": True,
         "inventory": Inventory(nodes=tuple(map(an_iri, names)), index=1, read_at=T0),
-        "judgement": FleetHealth(verdicts={one.node_id: one for one in verdicts}),
+        "health": FleetHealth(nodes={one.node_id: one for one in verdicts}),
         "running": running(*servers),
     }
     return Snapshot(**given | fields)
@@ -118,12 +118,12 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
     "node-no-height": (replace(UP, observations={"a": MUTE}), AlertFacts()),
     "node-quota": (replace(UP, inventory=replace(UP.inventory, nodes=(PAID,)), usage=SPENT), AlertFacts()),
     "pool-empty": (fleet(asked("a", Status.DOWN), out=("a",)), AlertFacts()),
-    "pool-still": (replace(UP, judgement=replace(UP.judgement, pools={"main": STANDING})), AlertFacts()),
+    "pool-still": (replace(UP, health=replace(UP.health, pools={"main": STANDING})), AlertFacts()),
     "pool-split": (
         fleet(asked("a", Status.DEGRADED, rules=("fork",), reasons=("on a fork",)), asked("b")),
         AlertFacts(),
     ),
-    "pool-doubt": (replace(UP, judgement=replace(UP.judgement, pools={"main": DOUBTED})), AlertFacts()),
+    "pool-doubt": (replace(UP, health=replace(UP.health, pools={"main": DOUBTED})), AlertFacts()),
     "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),
     "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), AlertFacts()),
     "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),
@@ -226,10 +226,10 @@ def test_no_default_alert_fires_for_a_state_that_is_called_ok(snapshot: Snapshot
 
 def test_what_an_operator_wants_is_not_wrong() -> None:
     empty = replace(
-        UP, inventory=Inventory(nodes=(), index=1, read_at=T0), judgement=FleetHealth(), running=running()
+        UP, inventory=Inventory(nodes=(), index=1, read_at=T0), health=FleetHealth(), running=running()
     )
     assert condition(empty).state is State.OK
-    named = replace(empty, judgement=FleetHealth(pools={"later": PoolView(pool="later")}))
+    named = replace(empty, health=FleetHealth(pools={"later": PoolView(pool="later")}))
     assert condition(named).state is State.OK
     out = fleet(asked("a", Status.DOWN), asked("b"), out=("a", "b"))
     drained = _wanting(out, {"a": Intent.DRAIN, "b": Intent.REMOVE})

@@ -41,7 +41,7 @@ def snapshot(*nodes: Node, verdicts: tuple[NodeHealth, ...] = (), **fields: Any)
         "started_at": T0,
         "ready": True,
         "inventory": Inventory(nodes=nodes, index=1, read_at=T0),
-        "judgement": FleetHealth(verdicts={one.node_id: one for one in verdicts}),
+        "health": FleetHealth(nodes={one.node_id: one for one in verdicts}),
         "running": running(*(a_server(node.id) for node in nodes)),
     }
     return Snapshot(**given | fields)
@@ -187,7 +187,7 @@ def test_a_pool_whose_height_stands_still_is_told_and_when_it_moves_again() -> N
 
     def kinds(view: PoolView, at: float) -> list[str]:
         seen = replace(view, stood_at=Instant(T0 + at))
-        return log.kinds(replace(UP, judgement=replace(UP.judgement, pools={"main": seen})), at=at)
+        return log.kinds(replace(UP, health=replace(UP.health, pools={"main": seen})), at=at)
 
     assert [kinds(view, at) for at in (0, 199, 201, 300)] == [[], [], ["pool-still"], []]
     assert kinds(replace(view, height=11, height_at=Instant(T0 + 300)), 301) == ["pool-moving"]
@@ -197,13 +197,13 @@ def test_an_ordinary_gap_between_the_blocks_of_a_slow_chain_is_no_stall() -> Non
     criteria = Criteria(min_stall=Seconds(7200))
     for gap, is_stalled in ((3600, False), (7300, True)):
         view = PoolView(pool="main", height=10, height_at=T0, stood_at=Instant(T0 + gap), criteria=criteria)
-        shown = replace(UP, judgement=replace(UP.judgement, pools={"main": view}))
+        shown = replace(UP, health=replace(UP.health, pools={"main": view}))
         assert ("pool-still" in Log().kinds(shown, at=gap)) is is_stalled
 
 
 def test_a_pool_that_nobody_witnesses_does_not_stand_still() -> None:
     view = PoolView(pool="main", height=10, height_at=T0, stood_at=Instant(T0 + 5000), step=Seconds(1.0))
-    dead = replace(DOWN, judgement=replace(DOWN.judgement, pools={"main": view}))
+    dead = replace(DOWN, health=replace(DOWN.health, pools={"main": view}))
     assert "pool-still" not in Log().kinds(dead, at=5000)
 
 

@@ -38,7 +38,7 @@ def snapshot(verdict: NodeHealth, intent: Intent = Intent.SERVE, **fields: Any) 
         "at": T0,
         "started_at": T0,
         "ready": True,
-        "judgement": FleetHealth(verdicts={"a": verdict}),
+        "health": FleetHealth(nodes={"a": verdict}),
         "inventory": Inventory(nodes=(an_iri("a", intent=intent),), index=1, read_at=T0),
         "running": running(a_server("a")),
     }
@@ -71,7 +71,7 @@ def test_a_node_lags_behind_its_pool_or_behind_what_it_knows_of(
 
 def test_only_a_node_that_should_serve_and_is_not_judged_is_unknown() -> None:
     assert unknown(snapshot(a_verdict("a", Status.UNKNOWN))) == {"node/a"}
-    assert unknown(snapshot(a_verdict("a"), judgement=FleetHealth())) == {"node/a"}
+    assert unknown(snapshot(a_verdict("a"), health=FleetHealth())) == {"node/a"}
     assert unknown(snapshot(a_verdict("a", Status.DOWN))) == frozenset()
     assert unknown(snapshot(a_verdict("a", Status.UNKNOWN), Intent.DRAIN)) == frozenset()
 

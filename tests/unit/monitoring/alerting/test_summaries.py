@@ -103,7 +103,7 @@ def test_a_dead_node_that_safety_keeps_in_service_does_not_count_as_serving() ->
     shown = Snapshot(
         at=T0,
         started_at=T0,
-        judgement=FleetHealth(verdicts=verdicts),
+        health=FleetHealth(nodes=verdicts),
         inventory=Inventory(nodes=(an_iri("a"), an_iri("b")), index=1, read_at=T0),
         running=running(a_server("a"), a_server("b")),
     )

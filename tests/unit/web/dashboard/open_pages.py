@@ -144,9 +144,7 @@ async def a_daemon(directory: Path) -> DaemonDouble:
     daemon.facts = {"storage_faults": tuple(f"disk {number} is full" for number in range(3))}
     daemon.refresh()
     empty_pools = {f"p{number}": PoolView(pool=f"p{number}") for number in range(8)}
-    daemon.snapshot = replace(
-        daemon.snapshot, judgement=replace(daemon.snapshot.judgement, pools=empty_pools)
-    )
+    daemon.snapshot = replace(daemon.snapshot, health=replace(daemon.snapshot.health, pools=empty_pools))
     daemon.gateways = GatewaysDocument(
         me="east",
         gateways=(

@@ -31,7 +31,7 @@ async def test_a_node_that_calls_itself_syncing_may_join_where_it_stands_with_th
     fleet: int | None, good: bool
 ) -> None:
     view = PoolView(pool="main", height=fleet)
-    snapshot = Snapshot(at=T0, started_at=T0, judgement=FleetHealth(pools={"main": view}))
+    snapshot = Snapshot(at=T0, started_at=T0, health=FleetHealth(pools={"main": view}))
     app = web.Application()
     app.router.add_post("/", answer)
     runner = web.AppRunner(app)

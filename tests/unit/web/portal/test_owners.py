@@ -31,9 +31,9 @@ MINE = Registration(
 
 def page(registration: Registration = MINE, status: Status = Status.UP, **node: Any) -> dict[str, Any]:
     """What the page has of the node, which is in the registry."""
-    judgement = FleetHealth(verdicts={"n": a_verdict("n", status, reasons=("it lags",))})
+    fleet_health = FleetHealth(nodes={"n": a_verdict("n", status, reasons=("it lags",))})
     inventory = Inventory(nodes=(an_iri("n", **node),), index=1, read_at=T0)
-    snapshot = Snapshot(at=T0, started_at=T0, ready=True, judgement=judgement, inventory=inventory)
+    snapshot = Snapshot(at=T0, started_at=T0, ready=True, health=fleet_health, inventory=inventory)
     settings = Settings.model_validate({"portal": {"probation": 100}}).portal
     return owned_node(registration, snapshot, Instant(T0), settings)
 

@@ -36,7 +36,7 @@ def seen(status: Status | None, intent: Intent = Intent.SERVE, *, fleet_up: bool
     verdict = (
         None if status is None else NodeHealth(node_id="n", status=status, since=NOW, reasons=("it is ill",))
     )
-    return NodeState(node=node, verdict=verdict, fleet_up=fleet_up)
+    return NodeState(node=node, health=verdict, fleet_up=fleet_up)
 
 
 def after(
@@ -126,7 +126,7 @@ def test_whoever_was_not_told_in_time_is_told_before_the_node_is_removed(tell_af
 
 
 @pytest.mark.parametrize(
-    "what", [seen(Status.UP, Intent.REMOVE), NodeState(node=None, verdict=None, fleet_up=True)]
+    "what", [seen(Status.UP, Intent.REMOVE), NodeState(node=None, health=None, fleet_up=True)]
 )
 def test_a_node_that_an_operator_removes_is_told_to_its_owner(what: NodeState) -> None:
     gone, mail = after(ACTIVE, what)

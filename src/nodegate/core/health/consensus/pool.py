@@ -63,7 +63,7 @@ def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidat
     Drained nodes are not, which lets an operator overrule a wrong majority."""
     found = []
     for node in nodes:
-        health = facts.judgement.verdicts[node.id]
+        health = facts.health.nodes[node.id]
         observation = facts.observations.get(node.id)
         if node.intent is not Intent.SERVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
             continue

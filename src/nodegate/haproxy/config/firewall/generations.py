@@ -80,18 +80,18 @@ class Trust:
     nodes: frozenset[str]
 
 
-def trust_of(nodes: Iterable[Node], judgement: FleetHealth) -> dict[str, Trust]:
+def trust_of(nodes: Iterable[Node], fleet_health: FleetHealth) -> dict[str, Trust]:
     """By pool. A node is trusted while it is healthy and, where nodes are compared, on the majority's chain."""
-    trusted: dict[str, set[str]] = {pool: set() for pool in judgement.pools}
+    trusted: dict[str, set[str]] = {pool: set() for pool in fleet_health.pools}
     for node in nodes:
-        health = judgement.verdicts.get(node.id)
-        view = judgement.pools.get(node.pool)
+        health = fleet_health.nodes.get(node.id)
+        view = fleet_health.pools.get(node.pool)
         if health is None or view is None or not health.status.is_healthy:
             continue
         if view.consensus.head is None or node.id in view.consensus.verified:
             trusted[node.pool].add(node.id)
     return {
-        pool: Trust(chain=_chain_id(judgement.pools[pool].chain or ""), nodes=frozenset(ids))
+        pool: Trust(chain=_chain_id(fleet_health.pools[pool].chain or ""), nodes=frozenset(ids))
         for pool, ids in trusted.items()
     }
 

@@ -85,7 +85,7 @@ class Publisher:
         """Sync soon if a node's status in `snapshot` differs from the previous one."""
         if not self._settings.registry.publish_verdict:
             return
-        statuses = {name: health.status.value for name, health in snapshot.judgement.verdicts.items()}
+        statuses = {name: health.status.value for name, health in snapshot.health.nodes.items()}
         if statuses != self._statuses:
             self._statuses = statuses
             self.wake()
@@ -216,7 +216,7 @@ class Publisher:
         now = asyncio.get_running_loop().time()
         jobs = []
         for name, node in self._nodes(services, snapshot):
-            health = snapshot.judgement.verdicts.get(node.id)
+            health = snapshot.health.nodes.get(node.id)
             status, output = health_status(health)
             published = self._published.get(name)
             refresh_interval = self._settings.registry.verdict_ttl / 3

@@ -236,7 +236,7 @@ def _trial(frame: Frame, kind: str) -> None:
                 try:
                     context = frame.context
                     found = of_kind(context.policies.in_use(), kind)
-                    pools = context.snapshot().judgement.pools
+                    pools = context.snapshot().health.pools
                     heads = [pools[pool].height for pool in found.pools if pool in pools]
                     policy = found.loaded.policy
                     if found.key_required_pools:

@@ -66,7 +66,7 @@ def test_a_node_is_trusted_while_it_is_healthy_and_passes_its_pools_comparison()
         for id in pools
     }
     nodes = [replace(an_iri(id), pool=name) for id, name in pools.items()]
-    assert trust_of(nodes, FleetHealth(verdicts=verdicts, pools={view.pool: view for view in views})) == {
+    assert trust_of(nodes, FleetHealth(nodes=verdicts, pools={view.pool: view for view in views})) == {
         "evm": Trust(chain=10, nodes=frozenset({"right"})),
         "iota": Trust(chain=0, nodes=frozenset({"uncompared"})),
     }

@@ -239,7 +239,7 @@ def judged(**statuses: Status) -> Snapshot:
     verdicts = {
         name: NodeHealth(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
     }
-    return Snapshot(at=Instant(0.0), started_at=Instant(0.0), judgement=FleetHealth(verdicts=verdicts))
+    return Snapshot(at=Instant(0.0), started_at=Instant(0.0), health=FleetHealth(nodes=verdicts))
 
 
 def test_a_round_begins_when_a_verdict_has_changed_and_verdicts_are_published() -> None:

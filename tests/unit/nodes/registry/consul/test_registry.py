@@ -368,7 +368,7 @@ def judged(*nodes: Node, status: Status = Status.UP) -> Callable[[], Snapshot]:
         at=Instant(0.0),
         started_at=Instant(0.0),
         inventory=inventory,
-        judgement=FleetHealth(verdicts=verdicts),
+        health=FleetHealth(nodes=verdicts),
     )
 
 
