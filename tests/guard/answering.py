@@ -1,4 +1,4 @@
-"""The answers that the native library keeps, as HAProxy's rules use them."""
+"""The native library's response cache, called as HAProxy's rules call it."""
 
 from __future__ import annotations
 
@@ -70,8 +70,8 @@ def _text(text: bytes | str) -> _Text:
     return _Text(data, len(data))
 
 
-class Told(NamedTuple):
-    """What the library says of a request: the word, and for an answer its text, else what it needs later on."""
+class Lookup(NamedTuple):
+    """The result of a cache lookup: its outcome (`word`), and the response of a hit or the state for the next step."""
 
     word: str
     text: bytes
@@ -79,7 +79,7 @@ class Told(NamedTuple):
 
     @property
     def json(self) -> Any:
-        """The answer."""
+        """The cached response."""
         return json.loads(self.text)
 
     @property
@@ -94,7 +94,7 @@ class Told(NamedTuple):
 
 
 class Answers:
-    """Those of one pool under a policy, with a clock of its own (ms)."""
+    """One pool's cache under a policy, with its own clock (ms)."""
 
     def __init__(self, policy: Policy) -> None:
         entries = guard_entries(policy)
@@ -115,12 +115,12 @@ class Answers:
         block: int = 0,
         paid: bool = False,
     ) -> None:
-        """What nodegate tells of the pool: the height that nodes have reached, and how long a block lasts (ms)."""
+        """Set the pool's state as the daemon does: the height that nodes have reached, and how long a block lasts (ms)."""
         seen = _Seen(generation, reached, 600, block, level, affine, paid)
         _library().cache_update_pool(_text(self.pool), ctypes.byref(seen), self.now)
 
     def announce(self, height: int, node: str = "1") -> None:
-        """Subscribers hear of this block, which `node` has."""
+        """Announce a block that `node` has to subscribers."""
         _library().cache_announce(_text(self.pool), height, _text(node), _text(f"node-{node}"), self.now)
 
     def trust(self, *, chain: int = 0, distrusted: str = "") -> None:
@@ -133,7 +133,7 @@ class Answers:
         report = "|".join((f"{max(heights)},12000,{min(heights)},{min(heights)},1", *nodes))
         assert _library().routing_update(_text(self.pool), _text(report), self.now)
 
-    def read(self, hit: Told, capacity: int = LONGEST) -> bytes:
+    def read(self, hit: Lookup, capacity: int = LONGEST) -> bytes:
         """The body of a hit as its client gets it, read in chunks of at most `capacity` bytes."""
         if not hit.text.startswith(b"@"):
             return hit.text
@@ -153,15 +153,15 @@ class Answers:
         method: str = "",
         path: str = "/",
         headers: bytes = b"",
-    ) -> Told:
-        """A request."""
+    ) -> Lookup:
+        """Look a request up."""
         asker = "|".join((near, client, self.pool, method, path, "")).encode() + headers
         out = ctypes.create_string_buffer(LONGEST)
         length = _library().cache_lookup(self._policy, _text(asker), _text(body), self.now, out, LONGEST)
-        return _told(out.raw[:length])
+        return _parse_lookup(out.raw[:length])
 
     def divide(self, body: bytes, *, mixed: bool, client: str = "192.0.2.1", headers: bytes = b"") -> str:
-        """Which calls of a batch have answers, if it is to be divided for them."""
+        """Which calls of a batch are cached, if the batch should be split to serve them."""
         asker = f"0|{client}|{self.pool}||/|".encode() + headers
         out = ctypes.create_string_buffer(LONGEST)
         length = _library().cache_split(
@@ -173,14 +173,14 @@ class Answers:
         """The client sends a transaction."""
         _library().cache_add_writer(_text(self.pool), _text(client), self.now)
 
-    def again(self, told: Told, *, gone: bool = False) -> Told:
-        """One that waits looks again."""
+    def again(self, lookup: Lookup, *, gone: bool = False) -> Lookup:
+        """Poll a request that waits for an identical one in flight."""
         out = ctypes.create_string_buffer(LONGEST)
-        length = _library().cache_poll(self._policy, _text(told.line), gone, self.now, out, LONGEST)
-        return _told(out.raw[:length])
+        length = _library().cache_poll(self._policy, _text(lookup.line), gone, self.now, out, LONGEST)
+        return _parse_lookup(out.raw[:length])
 
     def keep(
-        self, told: Told, answer: bytes, *, node: str = "1", headers: bytes = b"", filled: bool = False
+        self, lookup: Lookup, answer: bytes, *, node: str = "1", headers: bytes = b"", filled: bool = False
     ) -> None:
         """A node has responded; `filled`: on the fill route."""
         _library().cache_store(
@@ -188,18 +188,18 @@ class Answers:
             _text(node),
             _text(f"node-{node}"),
             filled,
-            _text(told.line),
+            _text(lookup.line),
             _text(headers),
             _text(answer),
             self.now,
         )
 
-    def end(self, told: Told, *, left: bool = False) -> None:
-        """There is no answer that could be kept."""
-        _library().cache_end(_text(told.line), left)
+    def end(self, lookup: Lookup, *, left: bool = False) -> None:
+        """End a miss without a cacheable response."""
+        _library().cache_end(_text(lookup.line), left)
 
     def forget(self, method: str = "", text: str = "") -> int:
-        """Delete answers; how many there were."""
+        """Purge entries, and return their number."""
         out = ctypes.create_string_buffer(LONGEST)
         length = _library().cache_purge(_text(method), _text(text), out, LONGEST)
         return int(out.raw[:length])
@@ -211,6 +211,6 @@ def faults() -> int:
     return count
 
 
-def _told(line: bytes) -> Told:
+def _parse_lookup(line: bytes) -> Lookup:
     word, _, text = line.partition(b"|")
-    return Told(word.decode().rstrip("-"), text, line)
+    return Lookup(word.decode().rstrip("-"), text, line)

@@ -139,7 +139,7 @@ global
 defaults
     mode http
     timeout connect 2s
-    timeout client {patience:.0f}s
+    timeout client {timeout:.0f}s
     timeout server 10s
     option http-buffer-request
 frontend guarded
@@ -172,7 +172,7 @@ class InHAProxy:
         self._config.write_text(
             CONFIG.format(
                 socket=self.socket,
-                patience=TEST_TIMEOUT,
+                timeout=TEST_TIMEOUT,
                 lua=program,
                 library=library.FILE,
                 map=self.map,
@@ -221,7 +221,7 @@ class InHAProxy:
         return self.exchange("POST", b"/", HONEST, body)[1]
 
     def set_heights(self, heights: Heights) -> None:
-        """Tell the guard how far the pool is."""
+        """Set the pool's heights in the guard."""
         assert self.command(wire.set_heights("main", heights)).strip() == ""
 
     @classmethod
@@ -327,7 +327,7 @@ def write_map(path: Path, entries: Mapping[str, str]) -> None:
 
 @contextmanager
 def in_haproxy(policy: Policy, place: Path, *, native: bool = True) -> Iterator[InHAProxy]:
-    """A started HAProxy that judges by `policy`."""
+    """A started HAProxy that enforces `policy`."""
     engine = InHAProxy(policy, place, native=native)
     try:
         engine.start()

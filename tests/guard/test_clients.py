@@ -34,7 +34,7 @@ def guard() -> Guard:
     return Guard("evm", [entries[f"evm/{version}/{number}"] for number in range(int(count))])
 
 
-def judge(guard: Guard, peer: str, *headers: tuple[str, bytes], body: bytes = CALL) -> Decision:
+def decide(guard: Guard, peer: str, *headers: tuple[str, bytes], body: bytes = CALL) -> Decision:
     return guard.validate("POST", b"/", [("Content-Type", b"application/json"), *headers], body, peer=peer)
 
 
@@ -60,19 +60,19 @@ def rule_of(decision: Decision) -> str | None:
 def test_a_client_is_counted_by_its_address_behind_trusted_proxies(
     guard: Guard, peer: str, forwarded: bytes, client: str, account: str
 ) -> None:
-    found = judge(guard, peer, *([(FORWARDED, forwarded)] if forwarded else []))
+    found = decide(guard, peer, *([(FORWARDED, forwarded)] if forwarded else []))
     assert (bool(found.allowed), found.client, found.account) == (True, client, account)
 
 
 @pytest.mark.parametrize("peer", ["192.0.2.1", "2001:db8:5:1::1"])
 def test_a_denied_network_is_refused(guard: Guard, peer: str) -> None:
-    assert rule_of(judge(guard, peer)) == "network-denied"
+    assert rule_of(decide(guard, peer)) == "network-denied"
 
 
 def test_a_key_has_an_account_limits_and_methods_of_its_own(guard: Guard) -> None:
-    found = judge(guard, "198.51.100.1", (KEY, b"secret"))
+    found = decide(guard, "198.51.100.1", (KEY, b"secret"))
     assert (found.key, found.account, found.limits.budget_10s) == ("reader", "evm|key:reader", 5)
-    assert rule_of(judge(guard, "198.51.100.1", (KEY, b"secret"), body=OTHER)) == "key-method"
-    assert rule_of(judge(guard, "198.51.100.1", (KEY, b"guess"))) == "key-unknown"
+    assert rule_of(decide(guard, "198.51.100.1", (KEY, b"secret"), body=OTHER)) == "key-method"
+    assert rule_of(decide(guard, "198.51.100.1", (KEY, b"guess"))) == "key-unknown"
     batch = b"[" + CALL + b"," + OTHER + b"]"
-    assert judge(guard, "198.51.100.1", (KEY, b"secret"), body=batch).outcome is Outcome.SINGLE
+    assert decide(guard, "198.51.100.1", (KEY, b"secret"), body=batch).outcome is Outcome.SINGLE

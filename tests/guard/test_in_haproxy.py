@@ -49,7 +49,7 @@ def test_a_prepared_policy_changes_nothing_until_it_is_committed(haproxy: InHAPr
 
 
 @pytest.mark.parametrize("damage", ["missing", "not json", "unknown part", "cut"])
-def test_a_policy_that_is_not_whole_leaves_the_one_before_in_force(haproxy: InHAProxy, damage: str) -> None:
+def test_an_incomplete_policy_leaves_the_previous_one_active(haproxy: InHAProxy, damage: str) -> None:
     before = haproxy.exchange("POST", b"/", HONEST, INFO)
     entries = guard_entries(changed("[methods.getNodeInfo]\ndeny = true"))
     version, count = entries["iri"].split()
@@ -113,7 +113,7 @@ def test_under_load_every_request_gets_one_of_the_two_policies(haproxy: InHAProx
     assert set(costs) == {"11", "22"}
 
 
-def test_a_chunked_body_that_does_not_fit_is_not_judged_in_any_chunking(haproxy: InHAProxy) -> None:
+def test_an_oversized_chunked_body_is_not_validated_however_it_is_chunked(haproxy: InHAProxy) -> None:
     head = b"POST / HTTP/1.1\r\nhost: x\r\nx-iota-api-version: 1\r\ntransfer-encoding: chunked\r\n\r\n"
     small = b"%x\r\n%b\r\n" % (len(INFO), INFO)
     for padding in (b"20000\r\n" + b" " * 0x20000 + b"\r\n", b"40\r\n" + b" " * 64 + b"\r\n"):

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from guard.answering import Answers, Told, faults
+from guard.answering import Answers, Lookup, faults
 from guard.policies import shipped
 from nodegate.common.documents import parse
 from nodegate.nodes.kinds.policies import load_policy
@@ -106,7 +106,7 @@ def test_a_command_is_answered_by_the_whole_text_unless_the_node_does_not_know()
 def test_a_rest_answer_is_for_all_who_ask_the_same_host_for_the_same_form() -> None:
     kept = answers("hornet", "[methods.treasury]\ncache = 60\n")
 
-    def ask(headers: bytes, path: str = "/api/core/v2/treasury") -> Told:
+    def ask(headers: bytes, path: str = "/api/core/v2/treasury") -> Lookup:
         return kept.ask(b"", headers=headers, method="treasury", path=path)
 
     headers = b"host: a\r\naccept: */*\r\nuser-agent: x\r\n\r\n"
@@ -314,9 +314,9 @@ def test_new_clients_share_the_head_as_soon_as_responses_show_that_all_nodes_hav
     kept.probe(5, 4)
     words = []
     for client, node in zip("abcd", "1211", strict=True):
-        told = kept.ask(number, client=client)
-        words.append(told.word)
-        kept.keep(told, result("0x6"), node=node)
+        lookup = kept.ask(number, client=client)
+        words.append(lookup.word)
+        kept.keep(lookup, result("0x6"), node=node)
     assert words == ["first", "first", "first", "hit"]
 
 
@@ -357,14 +357,14 @@ def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: 
     for _ in range(3000):
         calls = [written(random) for _ in range(random.choice([1, 1, 2, 5]))]
         several = len(calls) > 1 or random.random() < 0.2
-        told = kept.ask(batch(*(text for text, _, _ in calls)) if several else calls[0][0])
+        lookup = kept.ask(batch(*(text for text, _, _ in calls)) if several else calls[0][0])
         said = [{"jsonrpc": "2.0", "id": id, "result": asked} for _, asked, id in calls]
-        if told.word == "hit":
+        if lookup.word == "hit":
             hits += 1
-            assert told.json == (said if several else said[0])
-        elif told.word:
+            assert lookup.json == (said if several else said[0])
+        elif lookup.word:
             random.shuffle(said)
-            kept.keep(told, json.dumps(said if several else said[0]).encode())
+            kept.keep(lookup, json.dumps(said if several else said[0]).encode())
     assert hits > 1000
 
 
@@ -409,25 +409,25 @@ def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -> None
         """What is said of two equal calls each, when nodes are at block 6."""
         found = []
         for call, said in ((number, "0x6"), (chain, "0x1")):
-            told = kept.ask(call)
-            found.append(told.word)
-            if told.word != "hit":
-                kept.keep(told, result(said))
-            told = kept.ask(call)
-            kept.end(told)
-            found.append(told.word)
+            lookup = kept.ask(call)
+            found.append(lookup.word)
+            if lookup.word != "hit":
+                kept.keep(lookup, result(said))
+            lookup = kept.ask(call)
+            kept.end(lookup)
+            found.append(lookup.word)
         return found
 
     assert words() == ["first", "hit", "first", "hit"]
     kept.see(6)
-    assert words() == ["hit", "hit", "hit", "hit"]  # the head was told already
+    assert words() == ["hit", "hit", "hit", "hit"]  # the head has been returned before
     kept.see(7)
     assert words() == ["first", "first", "hit", "hit"]  # the node is behind
     kept.see(6, generation=2)
     assert words() == ["first", "hit", "first", "hit"]
 
 
-def test_nobody_gets_an_older_head_than_anybody_was_told() -> None:
+def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen() -> None:
     kept = answers()
     number = rpc("eth_blockNumber")
     kept.keep(kept.ask(number), result("0x5"))
@@ -435,11 +435,11 @@ def test_nobody_gets_an_older_head_than_anybody_was_told() -> None:
     own = kept.ask(number, headers=OWN)
     assert own.word == "own"
     kept.keep(own, result("0x6"))
-    told = kept.ask(number)
-    assert told.word == "first"
+    lookup = kept.ask(number)
+    assert lookup.word == "first"
     later = kept.ask(number)
     kept.announce(7)
-    kept.keep(told, result("0x6"))  # who asked before may have it
+    kept.keep(lookup, result("0x6"))  # a request from before may still get it
     assert [kept.again(later).word, kept.ask(number).word] == ["hit", "first"]
     kept.see(5)  # what nodegate saw is older than what clients know
     assert kept.ask(number, headers=OWN).head == 7
@@ -528,10 +528,10 @@ def test_what_is_kept_has_a_bound_and_what_nobody_asks_for_goes_first() -> None:
     kept = answers(toml=OPEN + "[cache]\nmax_answers = 3\nmax_bytes = 1000\n")
 
     def read(number: int, size: int = 1) -> str:
-        told = kept.ask(rpc("read", number))
-        if told.word == "first":
-            kept.keep(told, result("1" * size))
-        return told.word
+        lookup = kept.ask(rpc("read", number))
+        if lookup.word == "first":
+            kept.keep(lookup, result("1" * size))
+        return lookup.word
 
     assert [read(number) for number in (1, 2, 3, 1, 4, 1, 2)] == ["first"] * 3 + [
         "hit",
@@ -576,10 +576,10 @@ def test_whatever_is_asked_or_said_no_fault_ends_the_work(seed: int) -> None:
             if kept is kinds[0]
             else b'{"command":"getNodeInfo"}'
         )
-        told = kept.ask(cut(random, body), near=random.choice(["", "0", "1"]))
+        lookup = kept.ask(cut(random, body), near=random.choice(["", "0", "1"]))
         said = cut(random, batch(result([1, {"a": None}]), result("x", id="7")))
-        kept.keep(told._replace(line=cut(random, told.line)) if random.random() < 0.3 else told, said)
-        kept.keep(told, cut(random, gzip.compress(said)), headers=GZIP)
-        kept.again(told._replace(line=cut(random, told.line)), gone=random.random() < 0.5)
-        kept.end(told)
+        kept.keep(lookup._replace(line=cut(random, lookup.line)) if random.random() < 0.3 else lookup, said)
+        kept.keep(lookup, cut(random, gzip.compress(said)), headers=GZIP)
+        kept.again(lookup._replace(line=cut(random, lookup.line)), gone=random.random() < 0.5)
+        kept.end(lookup)
     assert faults() == before

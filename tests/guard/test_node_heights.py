@@ -1,4 +1,4 @@
-"""Routing by height in the native library: which node gets a call for a new block, and which heights are believed."""
+"""Routing by height in the native library: which node gets a call for a new block, and which heights are trusted."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def test_a_range_needs_a_check_unless_all_nodes_have_its_last_block_backups_incl
     assert [pool.server(REQUIRED_BLOCK + block) for block in (4, 5, 6, 7)] == ["", "?", "?", "?"]
 
 
-def test_an_absurd_height_is_not_believed_from_a_response_or_a_probe() -> None:
+def test_an_absurd_height_from_a_response_or_a_probe_is_ignored() -> None:
     pool = Pool()
     pool.probed(100, a=100, b=2**40)
     assert not pool.report("a", 0xFFFFFFFFFF)

@@ -99,10 +99,10 @@ def test_a_pools_verdicts_depend_on_its_own_document_alone(
         assert part_of("mine", both) == part_of("mine", alone)
         files = {"mine": place / "mine.toml", "theirs": None if theirs is None else place / "theirs.toml"}
         for pool, file in files.items():
-            _judges_by(kind, pool, both, Reference(load_policy(kind, file).policy))
+            _assert_matches_reference(kind, pool, both, Reference(load_policy(kind, file).policy))
 
 
-def _judges_by(kind: str, pool: str, gateway: GuardedPools, reference: Reference) -> None:
+def _assert_matches_reference(kind: str, pool: str, gateway: GuardedPools, reference: Reference) -> None:
     """The guard's program for the pool in HAProxy's map says what the reference says by the pool's document."""
     engine = Native(gateway.names[pool], gateway.maps()["guard"])
     assert engine.whole(*UPGRADE, b"") == reference.whole(*UPGRADE, b"")

@@ -497,7 +497,7 @@ async def test_a_client_is_banned_and_set_free(own_stage: Stage) -> None:
         await expect(page.locator(".message")).to_contain_text("is not an IP address")
 
 
-async def test_a_request_is_tried_and_what_strangers_say_is_shown_as_it_is(stage: Stage) -> None:
+async def test_a_request_can_be_dry_run_and_untrusted_text_is_escaped(stage: Stage) -> None:
     async with stage.logged_in("/ui/policy") as window:
         page = window.page
         await page.get_by_role("button", name="Validate").click()
@@ -732,7 +732,7 @@ async def test_everything_can_be_reached_by_keyboard(stage: Stage) -> None:
         outline = await page.evaluate("getComputedStyle(document.activeElement).outlineStyle")
         assert outline == "solid"
         count = page.locator("tr", has_text="iri-4").locator("td[data-label=Requests]")
-        for _ in range(2):  # the table is drawn anew, and the place is kept
+        for _ in range(2):  # the table is redrawn, and keeps its position
             before = await count.inner_text()
             await expect(count).not_to_have_text(before)
         await until(
@@ -795,7 +795,7 @@ async def test_theme_and_time_zone_are_kept_for_the_session(stage: Stage) -> Non
         await open_at(page, f"{stage.url}/ui/events")
 
         async def started() -> datetime:
-            """When the gateway was started, as the page says. With the time zone the page begins anew, without a filter."""
+            """When the gateway was started, as the page says. Setting the time zone reloads the page without a filter."""
             await is_live(page)
             await page.get_by_label("Filter events").fill("was started")
             row = page.locator("tbody tr", has_text="was started").first

@@ -39,12 +39,12 @@ ALERTS = """
 [alerts]
 group = 0
 
-[alerts.channels.told]
+[alerts.channels.file]
 kind = "command"
-command = ["/bin/sh", "-c", "cat >> {told}; echo >> {told}"]
+command = ["/bin/sh", "-c", "cat >> {alert_log}; echo >> {alert_log}"]
 severity = "info"
 """
-MEMBERS = "friend@example.org", "stranger@example.org"
+MEMBERS = "friend@example.org", "outsider@example.org"
 
 
 @dataclass
@@ -57,7 +57,7 @@ class Stage:
     mails: MailServer
     lab: Lab
     browser: Browser
-    told: Path
+    alert_log: Path
     """What the alerts' channel was given, one document a line."""
 
     @asynccontextmanager
@@ -88,19 +88,19 @@ async def stage() -> AsyncIterator[Stage]:
         listen = f"127.0.0.1:{free_port()}"
         service = f"gw{free_port()}"
         gateways = []
-        told = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ngtold-"))) / "told"
-        portal = portal_toml(mails.port, listen, more="approval = true") + ALERTS.format(told=told)
+        alert_log = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ngalert-"))) / "alerts"
+        portal = portal_toml(mails.port, listen, more="approval = true") + ALERTS.format(alert_log=alert_log)
         for name, more in (("east", portal), ("west", "")):
             cluster = CLUSTER.format(consul=consul.url, name=name, service=service, peers=free_port())
             toml = cluster + AFFINE.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n') + more
             gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
         browser = await stack.enter_async_context(chromium())
-        yield Stage(*gateways, f"http://{listen}", mails, lab, browser, told)
+        yield Stage(*gateways, f"http://{listen}", mails, lab, browser, alert_log)
 
 
-def said(told: Path) -> str:
+def said(alert_log: Path) -> str:
     """All that the channel was given so far."""
-    return told.read_text() if told.exists() else ""
+    return alert_log.read_text() if alert_log.exists() else ""
 
 
 async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stage: Stage) -> None:
@@ -113,11 +113,12 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
     assert await stage.first.nodes() == {}
     await until(
         lambda: (
-            len(re.findall("is registered and is waiting for approval", said(stage.told))) >= len(MEMBERS)
+            len(re.findall("is registered and is waiting for approval", said(stage.alert_log)))
+            >= len(MEMBERS)
         ),
-        what="the operator is told of both",
+        what="the operator is notified of both",
     )
-    friend, stranger = (node.url for node in stage.lab.nodes)
+    friend, outsider = (node.url for node in stage.lab.nodes)
     async with stage.logged_in() as window:
         page = window.page
         await open_at(page, f"http://{stage.first.admin}/ui/registrations")
@@ -142,21 +143,21 @@ async def test_an_operator_approves_one_owner_and_rejects_another_by_clicks(stag
         assert (row["state"], row["node"]) == ("active", name)
         await stage.mails.mail("friend@example.org", "is in")
 
-        await page.get_by_role("button", name=f"Review the registration of {stranger}").click()
+        await page.get_by_role("button", name=f"Review the registration of {outsider}").click()
         await dialog.get_by_label("Reason, e-mailed to the owner").fill("<b>members only</b>")
         await dialog.get_by_role("button", name="Reject").click()
-        await expect(page.locator(".message")).to_contain_text(f"the registration of {stranger} has ended")
+        await expect(page.locator(".message")).to_contain_text(f"the registration of {outsider} has ended")
         await expect(waiting.locator("tbody tr")).to_have_count(0)
         await expect(page.get_by_text("No pending registrations.")).to_be_visible()
         others = page.get_by_role("table", name="Registrations", exact=True)
-        await expect(others.locator("tr", has_text=stranger)).to_contain_text("<b>members only</b>")
+        await expect(others.locator("tr", has_text=outsider)).to_contain_text("<b>members only</b>")
         await expect(others.locator("tr", has_text=friend)).to_contain_text("active")
         await expect(page.get_by_role("button", name=f"End the registration of {friend}")).to_be_in_viewport(
             ratio=1
         )
-        assert (await stage.rows())["stranger@example.org"]["state"] == "rejected"
+        assert (await stage.rows())["outsider@example.org"]["state"] == "rejected"
         assert list(await stage.first.nodes()) == [name]
-        assert "members only" in (await stage.mails.mail("stranger@example.org", "was not accepted")).text
+        assert "members only" in (await stage.mails.mail("outsider@example.org", "was not accepted")).text
         await window.screenshots("dashboard-registrations-decided")
         assert await window.axe() == []
 
@@ -182,11 +183,11 @@ async def test_the_other_gateways_are_shown_with_what_is_wrong_with_them(stage: 
         await window.screenshots("dashboard-cluster-gone")
         assert await window.axe() == []
 
-        async def told() -> bool:
+        async def loss_is_logged() -> bool:
             # Where the machine is busy it may have been missed for a moment before.
             path = "/api/v1/events?kind=peer-lost&kind=peer-back&subject=peer/west"
             found = (await stage.first.api("GET", path))["events"]
             return bool(found) and found[-1]["kind"] == "peer-lost"
 
-        await until(told, what="the loss is an event")
+        await until(loss_is_logged, what="the loss is an event")
         assert window.faults == []

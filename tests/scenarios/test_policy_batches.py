@@ -1,4 +1,4 @@
-"""Batches of JSON-RPC in a real HAProxy: each call is judged, priced, limited, logged and answered by itself."""
+"""Batches of JSON-RPC in a real HAProxy: each call is validated, priced, limited, logged and answered separately."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ async def test_a_write_is_counted_in_a_batch_as_alone_and_the_rest_is_served() -
         assert int(whole.headers["retry-after"]) > 0
 
 
-async def test_a_write_whose_node_breaks_off_is_not_sent_again_and_its_call_is_told() -> None:
+async def test_a_write_whose_node_disconnects_is_not_retried_and_its_call_gets_an_error() -> None:
     def breaks_off(request: Request) -> bytes | None:
         return None if b"eth_sendRawTransaction" in request.body else node(request)
 
@@ -144,11 +144,16 @@ async def test_a_call_without_an_id_reaches_a_node_and_gets_no_answer() -> None:
 
     async with PolicyRig(kind="evm") as rig:
         served = await rig.serve(answer=silent)
-        told = {"jsonrpc": "2.0", **WRITE}
-        alone = await rig.ask(json.dumps(told).encode())
+        notification = {"jsonrpc": "2.0", **WRITE}
+        alone = await rig.ask(json.dumps(notification).encode())
         closed = await rig.ask(json.dumps({"jsonrpc": "2.0", **CLOSED}).encode())
-        assert [(one.status, one.body) for one in (alone, closed, await ask(rig, told))] == [(200, b"")] * 3
-        assert by_id(await ask(rig, call(1), told, call(2))) == {1: "eth_blockNumber", 2: "eth_blockNumber"}
+        assert [(one.status, one.body) for one in (alone, closed, await ask(rig, notification))] == [
+            (200, b"")
+        ] * 3
+        assert by_id(await ask(rig, call(1), notification, call(2))) == {
+            1: "eth_blockNumber",
+            2: "eth_blockNumber",
+        }
         assert len([one for one in served.requests if b"eth_sendRaw" in one.body]) == 3
 
 
@@ -161,7 +166,7 @@ async def test_calls_that_no_node_takes_are_answered_with_their_ids() -> None:
         assert together.headers["x-nodegate-rule"] == "no-node"
 
 
-async def test_a_node_that_answers_a_batch_with_one_error_tells_it_to_each_call() -> None:
+async def test_a_nodes_single_error_for_a_batch_is_returned_for_each_call() -> None:
     whole = b'{"jsonrpc":"2.0","id":null,"error":{"code":-32000,"message":"no batches here"}}'
     async with PolicyRig(kind="evm") as rig:
         await rig.serve(answer=lambda request: http(whole) if request.body[:1] == b"[" else node(request))

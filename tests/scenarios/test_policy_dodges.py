@@ -129,7 +129,7 @@ async def test_ipv4_clients_of_an_ipv6_listener_are_found_in_ipv4_networks() -> 
 
 
 @pytest.mark.parametrize("toml", ["", BEHIND], ids=["short way", "long way"])
-async def test_what_a_node_tells_browsers_of_other_origins_is_not_passed_on(toml: str) -> None:
+async def test_a_nodes_own_cors_headers_are_not_forwarded(toml: str) -> None:
     open_node = "Access-Control-Allow-Origin: *\r\n"
     async with PolicyRig(toml + '[cors]\norigins = ["https://wallet.example"]\n') as rig:
         await rig.serve(answer=lambda _: http(headers=open_node))

@@ -502,7 +502,7 @@ async def test_a_pass_that_began_before_a_new_policy_does_not_bring_the_old_one_
         assert await rig.pass_() == ()
         kept = rig.driver.paths.map_file("guard").read_text()
         assert f"iri {rig.policies.version('iri')} " in kept
-        # Nor does it hide from the next policy what is in force.
+        # Nor does it hide the active policy from the next one.
         assert await rig.driver.apply(Plan(changes=(change,)), before, old) == ()
         await rig.put(BEHIND + "[methods.getNodeInfo]\ncost = 5\n")
         assert (await rig.ask()).status == 200

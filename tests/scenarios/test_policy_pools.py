@@ -141,7 +141,7 @@ async def test_a_websocket_opens_only_in_the_pool_whose_document_lets_it(
         assert nodes[pool].requests == []
 
 
-async def test_the_calls_of_a_batch_are_judged_by_the_policy_of_their_pool(
+async def test_the_calls_of_a_batch_are_validated_against_their_pools_policy(
     rig: tuple[TwoOfEach, dict[str, Node]],
 ) -> None:
     gateway, nodes = rig

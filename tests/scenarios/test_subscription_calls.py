@@ -1,4 +1,4 @@
-"""Calls in WebSockets reach the nodes as by HTTP: judged, once each, and with answers that can be read."""
+"""Calls in WebSockets reach the nodes as over HTTP: validated, once each, and with readable responses."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ async def test_answers_can_be_read_and_cookies_stay_with_their_clients() -> None
         assert not front.cookies
 
 
-async def test_calls_are_judged_and_reach_a_node_once_however_long_they_are() -> None:
+async def test_calls_of_any_size_are_validated_and_reach_a_node_once() -> None:
     async with fronted() as (front, gateway, session), session.ws_connect(gateway.url) as socket:
         assert "result" in await ask(socket, call("eth_subscribe", "newHeads"))
         unknown = call("eth_getBlockByNumber", UNKNOWN_BLOCK, False)

@@ -1,4 +1,4 @@
-"""Odd clients of WebSockets and filters are told what is wrong, and others do not notice."""
+"""Misbehaving WebSocket and filter clients get a clear error, and other clients are unaffected."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ async def apply(gateway: Gateway, policy: str) -> None:
     assert (await gateway.cli("policy", "apply", str(file))).code == 0
 
 
-async def test_odd_clients_are_told_what_is_wrong_and_others_do_not_notice() -> None:
+async def test_misbehaving_clients_get_a_clear_error_and_others_are_unaffected() -> None:
     async with (
         SharedChain("one") as chain,
         Gateway(chain.peers, toml=AFFINE, strict=True) as gateway,

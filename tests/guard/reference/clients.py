@@ -16,7 +16,7 @@ from nodegate.enforcement.dry_run import Client
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 MAX_HOPS = 4
-"""Proxies believed at most in one X-Forwarded-For; HAProxy walks as far."""
+"""The maximum number of trusted proxies in one X-Forwarded-For, as in HAProxy."""
 
 _BROWSER_HEADERS = frozenset({"origin", "sec-fetch-site"})
 _PROXY_HEADERS = frozenset({
@@ -90,8 +90,8 @@ def standing(policy: Policy, address: Address) -> str:
 
 
 def client_address(peer: Address, forwarded: Sequence[bytes], proxies: Sequence[str]) -> Address:
-    """Walk X-Forwarded-For from the right for as long as the last speaker is a trusted proxy. What is no
-    address ends the walk: the last believed speaker is the client then."""
+    """Walk X-Forwarded-For from the right while the last hop is a trusted proxy. An invalid
+    address ends the walk: the last trusted hop is then the client."""
     networks = [ipaddress.ip_network(text) for text in proxies]
     hops = [part.strip() for value in forwarded for part in value.split(b",")]
     address = _plain(peer)

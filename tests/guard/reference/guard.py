@@ -86,7 +86,7 @@ def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
             segments, _ = read_target(request.target)
             lane = lane_of_path(counted, policy.methods[counted], segments, request.heights)
             return _verdict(policy, Calls((rest_call(policy, counted)._replace(lane=lane),)), client)
-        return _verdict(policy, judge_body(policy, request.body, request.heights), client)
+        return _verdict(policy, validate_body(policy, request.body, request.heights), client)
     except Refusal as refusal:
         return refused(policy, refusal, client)
 
@@ -95,7 +95,7 @@ def body_line(policy: Policy, body: bytes, heights: Heights) -> str:
     """The line of a request of which the body alone is known."""
     policy = policy_for(policy, Client(), None, ())
     try:
-        return line_of(_verdict(policy, judge_body(policy, body, heights), Client()))
+        return line_of(_verdict(policy, validate_body(policy, body, heights), Client()))
     except Refusal as refusal:
         return line_of(refused(policy, refusal))
 
@@ -123,8 +123,8 @@ def rest_call(policy: Policy, name: str) -> Call:
     return Call(name, method, method.cost.base, name, route=route)
 
 
-def judge_body(policy: Policy, body: bytes, heights: Heights) -> Calls:
-    """The calls of a JSON body; those of a batch of several are judged each by itself. Raises Refusal."""
+def validate_body(policy: Policy, body: bytes, heights: Heights) -> Calls:
+    """The calls of a JSON body; each call of a batch is validated separately. Raises Refusal."""
     _check_size(policy, body)
     if not body:
         raise Refusal("body-empty")
@@ -167,8 +167,8 @@ def facts_of(policy: Policy, calls: Sequence[Call]) -> Facts:
 
 def _verdict(policy: Policy, calls: Calls, client: Client) -> DryRunResult:
     """The verdict on a request with these calls. The calls of a batch that cannot stay together, or whose key covers
-    some methods only, are sent one by one, and judged so."""
-    accepted = [call for call in calls.judged if isinstance(call, Call)]
+    some methods only, are sent and validated one by one."""
+    accepted = [call for call in calls.validated if isinstance(call, Call)]
     many = len(accepted) > 1
     fits = not many or (
         not _limited(policy, client) and sum(call.cost for call in accepted) <= policy.body.max_cost
@@ -176,7 +176,7 @@ def _verdict(policy: Policy, calls: Calls, client: Client) -> DryRunResult:
     if calls.together and fits:
         _check_key(policy, client, [call.name for call in accepted])
         return DryRunResult(outcome=Outcome.ALLOWED, facts=facts_of(policy, accepted), client=client)
-    verdicts = tuple(_alone(policy, call, client) for call in calls.judged)
+    verdicts = tuple(_alone(policy, call, client) for call in calls.validated)
     return DryRunResult(outcome=Outcome.SPLIT, calls=verdicts, client=client)
 
 

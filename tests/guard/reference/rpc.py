@@ -52,9 +52,9 @@ class Call(NamedTuple):
 
 
 class Calls(NamedTuple):
-    """The calls of one request, judged each by itself. `together`: they may go to a node as they came."""
+    """The calls of one request, each validated separately. `together`: they may go to a node as they came."""
 
-    judged: Sequence[Call | Refusal]
+    validated: Sequence[Call | Refusal]
     together: bool = True
 
 
@@ -113,7 +113,7 @@ def _route(name: str, method: Method, params: Value, heights: Heights, *, notifi
 
 
 def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
-    """The calls of a batch, each judged by itself. Raises Refusal for what is wrong with the batch as a whole."""
+    """The calls of a batch, each validated separately. Raises Refusal if the batch as a whole is invalid."""
     if policy.body.max_batch == 0:
         raise Refusal("batch-forbidden")
     if not items:
@@ -124,10 +124,10 @@ def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
     if len(items) == 1:
         call = call_of(policy, items[0], heights)
         return Calls((call,), together=most != 1 and call.route is Route.NODE)
-    judged = tuple(_judged(policy, item, heights) for item in items)
+    validated = tuple(_validate_call(policy, item, heights) for item in items)
     # What is refused, or counted or limited by itself, goes alone.
-    stay = all(isinstance(call, Call) and call.stays for call in judged)
-    return Calls(judged, together=stay and (not most or len(items) <= most))
+    stay = all(isinstance(call, Call) and call.stays for call in validated)
+    return Calls(validated, together=stay and (not most or len(items) <= most))
 
 
 def refuse_large(items: Sequence[Value], large: int) -> None:
@@ -164,7 +164,7 @@ def admit(method: Method, asked: str | None) -> None:
         raise Refusal(rule, asked or "asked for", method=asked)
 
 
-def _judged(policy: Policy, item: Value, heights: Heights) -> Call | Refusal:
+def _validate_call(policy: Policy, item: Value, heights: Heights) -> Call | Refusal:
     try:
         return call_of(policy, item, heights)
     except Refusal as refusal:

@@ -1,4 +1,4 @@
-"""How `nodegate why` tells what is known of a request; where it learns that is tested in test_clients.py."""
+"""How `nodegate why` prints a request's details; test_clients.py tests where it gets them."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ NOTHING = dict.fromkeys(Explanation.model_fields) | {"times": (), "batch": (), "
 WAIT = (Stretch(name="queue", ms=2), Stretch(name="node", ms=5))
 
 
-def told(**known: Any) -> dict[str, object]:
-    """What is told beyond the request, what it asked and its outcome."""
+def extra_fields(**known: Any) -> dict[str, object]:
+    """The fields that are printed besides the request, its calls and its outcome."""
     facts = _facts(Explanation.model_construct(**NOTHING | known))
     return {
         name.strip(): value for name, value in facts.items() if name not in {"request", "asked", "outcome"}
@@ -38,5 +38,5 @@ def told(**known: Any) -> dict[str, object]:
         ({"termination": Termination.model_construct(code="SH", text="it closed")}, {"ended": "it closed (SH)"}),
     ],
 )  # fmt: skip
-def test_only_what_is_known_is_told(known: dict[str, Any], words: dict[str, object]) -> None:
-    assert told(**known) == words
+def test_only_known_fields_are_printed(known: dict[str, Any], words: dict[str, object]) -> None:
+    assert extra_fields(**known) == words

@@ -35,5 +35,5 @@ def test_what_owners_decide_is_no_decision_of_an_operator() -> None:
         assert bool(operator_override(replace(NODE, intent=intent), 100)) is (intent is not Intent.SERVE)
     for node in (None, replace(NODE, tier=2), replace(NODE, maxconn=1), replace(NODE, weight=1)):
         assert operator_override(node, 100)
-    told = [operator_override(node, 100) for node in (None, replace(NODE, intent=Intent.DRAIN))]
-    assert told == ["an operator has removed this node", "an operator has drained this node"]
+    reasons = [operator_override(node, 100) for node in (None, replace(NODE, intent=Intent.DRAIN))]
+    assert reasons == ["an operator has removed this node", "an operator has drained this node"]

@@ -80,7 +80,7 @@ methods = ["getNodeInfo"]
     assert budgets["reader"]["per_1m"] == budgets[None]["per_1m"]
 
 
-def test_the_buffer_holds_the_largest_head_and_a_body_that_haproxy_judges_together() -> None:
+def test_the_buffer_holds_the_largest_head_together_with_a_body_that_haproxy_validates() -> None:
     compiled = compile_policy(policy())
     assert compiled.buffer > MAX_BUFFERED_BYTES > policy().head.max_bytes
 
@@ -101,7 +101,7 @@ def test_clients_get_errors_in_the_form_of_their_api() -> None:
     assert compile_policy(policy()).style is Style.PLAIN
 
 
-def test_browsers_are_told_the_origins_that_may_ask() -> None:
+def test_allowed_cors_origins_are_compiled_into_a_map() -> None:
     assert compile_policy(policy("[cors]\norigins = ['*']")).maps["cors-iri"] == {".": "*"}
     named = compile_policy(policy("[cors]\norigins = ['https://*.a.example']")).maps["cors-iri"]
     assert named == {r"^https://.*\.a\.example$": "\\0"}
@@ -116,6 +116,6 @@ def test_what_a_node_with_a_longer_history_is_asked_again_has_room() -> None:
     assert request_buffer_bytes(load_policy("http", post).policy) == MAX_BUFFERED_BYTES
 
 
-def test_an_argument_with_one_value_is_told_as_that() -> None:
+def test_an_argument_with_a_single_allowed_value_is_described_by_that_value() -> None:
     assert describe_arg("depth", ArgRule(type="integer", min=5, max=5)) == "depth must be an integer 5"
     assert describe_arg("depth", ArgRule(type="integer", min=5)) == "depth must be an integer at least 5"

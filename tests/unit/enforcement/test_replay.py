@@ -177,7 +177,7 @@ def test_keys_are_known_by_name():
     assert needed["now_refused"] == 1
 
 
-def test_without_bodies_argument_rules_are_not_judged_and_that_is_said():
+def test_without_bodies_argument_rules_are_skipped_with_a_caveat():
     asked = {"method": "getTransactionsToApprove", "cost": 260}
     toml = "[methods.getTransactionsToApprove.args.depth]\nmax = 2"
     blind = replayed(toml, line(**asked))

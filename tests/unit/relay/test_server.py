@@ -38,7 +38,7 @@ async def test_it_ends_when_haproxys_directory_is_gone_already(tmp_path: Path) -
             await serve(tmp_path / "gone", listener, asyncio.Event())
 
 
-async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_come_back(
+async def test_a_websocket_is_counted_served_without_a_gateway_and_closed_with_service_restart(
     tmp_path: Path,
 ) -> None:
     server = Server(Paths(directory=tmp_path))
@@ -51,7 +51,7 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
         asyncio.timeout(TEST_TIMEOUT),
     ):
 
-        async def told(path: str) -> Any:
+        async def get_json(path: str) -> Any:
             async with session.get(f"http://service{path}") as response:
                 return await response.json()
 
@@ -59,8 +59,8 @@ async def test_a_websocket_is_counted_answered_without_a_gateway_and_told_to_com
         answer = await socket.receive_json()
         assert (answer["id"], answer["error"]["code"]) == (7, INTERNAL_ERROR)
         numbers = {"websockets": 1, "subscriptions": {}, "filters": 0}
-        assert (await told("/"))["pools"] == {"main": numbers}
-        assert await told("/clients") == [{"pool": "main", "client": "ann", **numbers}]
+        assert (await get_json("/"))["pools"] == {"main": numbers}
+        assert await get_json("/clients") == [{"pool": "main", "client": "ann", **numbers}]
         for headers, status in ((client, 426), ({"Upgrade": "websocket", CONNECTION: "1-1"}, 204)):
             async with session.get("http://service/", headers=headers) as response:
                 assert response.status == status

@@ -46,7 +46,7 @@ class Site:
         self.server = Server(self.paths)
         self.chain = ["0a"]
         self.client: aiohttp.ClientSession
-        self.told: list[str] = []
+        self.announced: list[str] = []
         self.refusal: dict[str, Any] = {}  # the error that clients get for other calls
 
     def block(self, name: str) -> dict[str, Any]:
@@ -66,7 +66,7 @@ class Site:
 
     async def reads(self, request: web.BaseRequest) -> web.StreamResponse:
         if ANNOUNCED in request.headers:
-            self.told.append(request.headers[ANNOUNCED].partition(" ")[0])
+            self.announced.append(request.headers[ANNOUNCED].partition(" ")[0])
             return web.Response()
         if "upgrade" in request.headers:
             return web.Response(status=503)
@@ -101,7 +101,7 @@ class Site:
 
 
 class Client:
-    """A client that calls, and keeps what it is told."""
+    """A client that sends calls, and records the messages that it receives."""
 
     def __init__(self, connection: aiohttp.ClientWebSocketResponse) -> None:
         self.connection = connection
@@ -156,7 +156,7 @@ async def test_subscribers_hear_of_each_block_and_log_also_when_the_chain_turns(
             ("0x3b", False),
             ("0x4b", False),
         ]
-        assert site.told[-1] == "4"
+        assert site.announced[-1] == "4"
 
         main = site.server.state()["pools"]["main"]
         assert (main["websockets"], main["subscriptions"], main["head"], main["node"]) == (

@@ -101,15 +101,15 @@ def test_a_trial_by_a_document_knows_networks_and_keys(command: Command, tmp_pat
     assert json.loads(command(*tips, "--header", "X-Api-Key: guess").out)["rule"] == "key-unknown"
 
 
-def test_a_trial_tells_the_price_and_as_whom_the_client_counts(command: Command):
-    def told(body: str, *more: str) -> str:
+def test_try_prints_the_cost_and_the_clients_identity(command: Command):
+    def try_body(body: str, *more: str) -> str:
         return words(command("policy", "try", "--kind", "iri", "--body", body, *more).out)
 
-    allowed = told('{"command": "getNodeInfo"}', "--from", "2001:db8::1")
+    allowed = try_body('{"command": "getNodeInfo"}', "--from", "2001:db8::1")
     assert "verdict allow method getNodeInfo class, lane read, read cost 1 unit budget" in allowed
     assert "client 2001:db8::1, counted as 2001:db8::/64 assumed X-IOTA-API-Version: 1" in allowed
-    assert "client 192.0.2.1 assumed" in told('{"command": "getNodeInfo"}', "--from", "192.0.2.1")
-    refused = told('{"command": "addNeighbors"}', "--bare", "--header", "X-IOTA-API-Version: 1")
+    assert "client 192.0.2.1 assumed" in try_body('{"command": "getNodeInfo"}', "--from", "192.0.2.1")
+    refused = try_body('{"command": "addNeighbors"}', "--bare", "--header", "X-IOTA-API-Version: 1")
     assert "verdict refuse rule method-denied reason the method addNeighbors" in refused
     assert "assumed" not in refused
     assert "client" not in refused
@@ -134,8 +134,8 @@ def test_each_call_of_a_batch_with_a_closed_one_has_its_verdict(command: Command
     calls = [
         {"jsonrpc": "2.0", "id": 1, "method": method, "params": []} for method in ("eth_chainId", "eth_sign")
     ]
-    told = words(command("policy", "try", "--kind", "evm", "--body", json.dumps(calls)).out)
-    assert "call 1 allow eth_chainId, 1 unit call 2 refuse, by the rule method-denied: the method" in told
+    output = words(command("policy", "try", "--kind", "evm", "--body", json.dumps(calls)).out)
+    assert "call 1 allow eth_chainId, 1 unit call 2 refuse, by the rule method-denied: the method" in output
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_a_body_may_come_from_standard_input(command: Command, monkeypatch: pyte
     assert json.loads(done.out)["rule"] == "method-denied"
 
 
-def test_show_tells_every_method_in_words_and_in_json(command: Command):
+def test_show_lists_every_method_as_text_and_as_json(command: Command):
     text = command("policy", "show", "--kind", "iri")
     assert text.code == 0
     row = next(line for line in text.out.splitlines() if line.startswith("getTransactionsToApprove"))
@@ -235,7 +235,9 @@ def test_keygen_shows_a_key_once_and_the_line_for_the_policy(command: Command):
     assert command("policy", "keygen", "no such name").code == 3
 
 
-def test_replay_streams_a_log_and_counts_what_it_cannot_judge(command: Command, own: Path, tmp_path: Path):
+def test_replay_streams_a_log_and_counts_the_lines_that_it_cannot_evaluate(
+    command: Command, own: Path, tmp_path: Path
+):
     log = tmp_path / "access.log"
     lines = [
         raw(0),
@@ -300,7 +302,7 @@ def test_troubleshooting_names_every_rule_that_is_not_the_guards():
 # ---- with a gateway ------------------------------------------------------------------------------------
 
 
-def test_apply_says_what_changes_and_the_version_in_force(
+def test_apply_prints_the_changes_and_the_active_version(
     command: Command, daemon: DaemonDouble, state: Path, own: Path
 ):
     done = command("policy", "apply", str(own))

@@ -34,7 +34,7 @@ def policy(text: str = "") -> Policy:
         ("", "API keys", ""),
     ],
 )  # fmt: skip
-def test_what_holds_for_all_requests_is_told_in_words(text: str, name: str, words: str) -> None:
+def test_rules_for_all_requests_are_described_in_words(text: str, name: str, words: str) -> None:
     assert policy_facts(policy(text))[name] == words
 
 

@@ -63,7 +63,7 @@ def ask(
         ("::ffff:203.0.113.5", None, "203.0.113.5"),
     ],
 )
-def test_forwarded_addresses_are_believed_from_trusted_proxies_only(
+def test_forwarded_addresses_are_accepted_from_trusted_proxies_only(
     peer: str, forwarded: bytes | None, client: str
 ) -> None:
     assert validate_request(policy(), ask(peer, forwarded=forwarded)).client.address == client
@@ -71,7 +71,7 @@ def test_forwarded_addresses_are_believed_from_trusted_proxies_only(
 
 @settings(max_examples=100)
 @given(forwarded=st.binary(max_size=40))
-def test_whatever_is_forwarded_a_stranger_stays_who_he_is(forwarded: bytes) -> None:
+def test_an_untrusted_peer_keeps_its_own_address_whatever_it_forwards(forwarded: bytes) -> None:
     assert validate_request(policy(), ask("203.0.113.5", forwarded=forwarded)).client.address == "203.0.113.5"
 
 

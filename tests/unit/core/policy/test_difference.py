@@ -112,7 +112,7 @@ def test_one_change_is_one_sentence(toml: str, expected: tuple[str, str, str]):
         ("range = { start = '0', end = '1', max = 5 }", "block range: at most 5, was no limit"),
     ],
 )
-def test_what_a_method_needs_is_told_beside_what_it_needed(toml: str, text: str):
+def test_a_methods_new_requirement_is_listed_beside_its_old_one(toml: str, text: str):
     after = policy(f"[methods.eth_chainId]\n{toml}", "evm")
     assert [each.text for each in differences(policy("", "evm"), after)] == [text]
 
@@ -128,7 +128,7 @@ def test_keys_are_compared_without_showing_their_hashes():
     assert found_in("", before) == [("keys.bob", "closes", "the key is no longer accepted")]
 
 
-def test_a_closed_methods_numbers_are_not_told():
+def test_changes_to_a_closed_methods_limits_are_not_listed():
     assert found_in("[methods.attachToTangle]\ncost = 7\ntimeout = 9") == []
 
 
@@ -177,12 +177,12 @@ def test_a_price_of_one_is_one_unit():
 
 
 def test_an_argument_that_becomes_accepted_is_optional_and_one_that_stays_forbidden_is_no_difference():
-    def told(toml: str) -> list[str]:
+    def texts_for(toml: str) -> list[str]:
         closed, rule = (f"[methods.eth_call.args.2]\n{each}" for each in ("forbidden = true", toml))
         return [each.text for each in differences(policy(closed, "evm"), policy(rule, "evm"))]
 
-    assert told("forbidden = false") == ["argument 2 may be given; was: argument 2 is not accepted"]
-    assert told('forbidden = true\ntype = "object"') == []
+    assert texts_for("forbidden = false") == ["argument 2 may be given; was: argument 2 is not accepted"]
+    assert texts_for('forbidden = true\ntype = "object"') == []
 
 
 def test_a_method_that_is_not_named_is_as_open_as_all_others():
@@ -191,8 +191,8 @@ def test_a_method_that_is_not_named_is_as_open_as_all_others():
     assert not is_open(policy("default = 'allow'\n[unlisted]\ndeny = true"), "own")
 
 
-def test_what_holds_for_unlisted_methods_is_told_where_they_are_let_through():
+def test_changes_for_unlisted_methods_are_listed_only_if_those_are_allowed():
     assert found_in("[unlisted]\ncost = 9") == []
     allowed = "default = 'allow'\n"
-    told = found_in(f"{allowed}[unlisted]\ncost = 9", allowed)
-    assert told == [("unlisted", "tightens", "cost: 9 units, was 1 unit")]
+    changes = found_in(f"{allowed}[unlisted]\ncost = 9", allowed)
+    assert changes == [("unlisted", "tightens", "cost: 9 units, was 1 unit")]

@@ -1,4 +1,4 @@
-"""Calls of JSON-RPC: what a batch may hold, and whose fault is told how."""
+"""JSON-RPC calls: what a batch may contain, and how each error is reported."""
 
 from __future__ import annotations
 

@@ -12,20 +12,20 @@ from support.access_lines import line, refused
 
 
 def test_a_client_that_is_refused_on_each_request_shows_how_often_why_and_what_it_costs_the_nodes() -> None:
-    told = parse_line(
+    refusal = parse_line(
         refused(rule="method-denied", reason="the method getTips does not exist", method="getTips")
     )
-    served = line(client=told.client)
-    failed = line(client=told.client, verdict="failed", response_ms="-1")
-    [(account, use)] = recent_use([told, told, served, failed], served.at).items()
-    assert account == (told.kind, told.client)
+    served = line(client=refusal.client)
+    failed = line(client=refusal.client, verdict="failed", response_ms="-1")
+    [(account, use)] = recent_use([refusal, refusal, served, failed], served.at).items()
+    assert account == (refusal.kind, refusal.client)
     assert (use.requests, use.refused, use.failed, use.node_ms) == (4, 2, 1, served.response_ms)
     assert (use.rule, use.reason, use.asked) == (
         "method-denied",
         "the method getTips does not exist",
         "getTips",
     )
-    assert use.request == told.id
+    assert use.request == refusal.id
 
 
 def test_what_is_older_than_a_minute_does_not_count() -> None:
@@ -48,7 +48,7 @@ def test_what_is_older_than_a_minute_does_not_count() -> None:
         ("getTips", {"method": "getTipsToo"}, False),
     ],
 )
-def test_the_requests_of_a_client_a_key_a_node_and_a_method_are_told_apart(
+def test_requests_are_filtered_by_client_key_node_or_method(
     asked: str, fields: dict[str, str], is_its: bool
 ) -> None:
     text, belongs = request_filter(asked)
@@ -62,6 +62,6 @@ def test_a_request_without_a_method_shows_its_path() -> None:
 
 
 def test_a_clients_refusals_are_those_of_the_log_or_of_haproxy_whichever_are_more() -> None:
-    told = parse_line(refused(rule="method-denied"))
-    [use] = recent_use([told, told], told.at).values()
+    refusal = parse_line(refused(rule="method-denied"))
+    [use] = recent_use([refusal, refusal], refusal.at).values()
     assert [refusals(1, None), refusals(1, use), refusals(5, use)] == [1, 2, 5]

@@ -25,7 +25,7 @@ from nodegate.nodes.kinds.policies import load_policy
 
 
 class Obedient:
-    """A data plane that takes what it is given, unless told to refuse."""
+    """A data plane that accepts every policy, unless it is set to refuse."""
 
     def __init__(self) -> None:
         self.given: list[GuardedPools] = []
@@ -99,7 +99,7 @@ def test_a_kind_whose_package_has_no_good_policy_is_closed_and_the_others_go_on(
     assert found.kinds() == ("iri", "odd")
 
 
-async def test_what_is_applied_is_on_disk_and_in_force_and_can_be_withdrawn(tmp_path: Path) -> None:
+async def test_an_applied_policy_is_stored_and_active_and_can_be_withdrawn(tmp_path: Path) -> None:
     found = policies(tmp_path, main={"kind": "iri"})
     shipped = found.version("iri")
     applied = await found.put("iri", parse('kind = "iri"\n[methods.getNodeInfo]\ncost = 9\n', file="x"))
@@ -121,7 +121,7 @@ async def test_an_apply_waits_for_what_the_guards_program_does_not_hold_too(
     assert applied.version != applied.before
 
 
-async def test_of_two_applies_at_once_each_tells_what_it_changed(tmp_path: Path) -> None:
+async def test_concurrent_applies_each_report_their_own_changes(tmp_path: Path) -> None:
     found = policies(tmp_path, main={"kind": "iri"})
     documents = [
         parse(f'kind = "iri"\n[methods.getNodeInfo]\ncost = {cost}\n', file="x") for cost in (3, 4, 4)

@@ -20,7 +20,7 @@ NODES = (
     an_iri("second", url="http://10.0.0.5:9001"),
     an_iri("named", url="http://node.example:9000"),
     an_iri("six", url="http://[2001:db8:5::1]:9000"),
-    an_iri("stranger", url="http://stranger.example:9000", address="198.51.100.7"),
+    an_iri("owned", url="http://owned.example:9000", address="198.51.100.7"),
 )
 SNAPSHOT = Snapshot(
     at=T0,
@@ -62,13 +62,13 @@ def test_a_node_is_known_by_its_address_and_among_several_by_its_port(
         ("2001:db8:6::2", "is not the address of a node"),
     ],
 )
-def test_strangers_and_nodes_of_owners_block_nobody(source: str, words: str) -> None:
+def test_unknown_senders_and_owners_nodes_cannot_block_clients(source: str, words: str) -> None:
     with pytest.raises(Refused, match=words):
         sender(source, 9000, SNAPSHOT, RemoteFirewallSettings(networks=("2001:db8:6::1",)))
 
 
 def test_an_operator_may_want_nodes_of_owners_to_be_obeyed() -> None:
-    assert sender("198.51.100.7", 9000, SNAPSHOT, RemoteFirewallSettings(registered_nodes=True)) == "stranger"
+    assert sender("198.51.100.7", 9000, SNAPSHOT, RemoteFirewallSettings(registered_nodes=True)) == "owned"
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_an_operator_may_want_nodes_of_owners_to_be_obeyed() -> None:
         ("::1", "gateway"),
         ("10.0.0.6", "node named"),
         ("2001:db8:5::99", "node six"),  # a ban covers its whole /64
-        ("198.51.100.7", "node stranger"),
+        ("198.51.100.7", "node owned"),
         ("192.0.2.200", "trusted network"),
         ("2001:db8:7::1", "trusted network"),
         ("203.0.113.1", "trusted proxy"),

@@ -75,7 +75,7 @@ async def test_a_node_never_shortens_a_ban(daemon: DaemonDouble, node: httpx.Asy
     assert (ban.until, ban.node) == (T0 + 3600, "n1")
 
 
-async def test_a_node_that_takes_the_gateway_for_a_client_is_told_of_once_and_blocks_nobody(
+async def test_a_node_that_tries_to_block_the_gateway_is_logged_once_and_blocks_nobody(
     daemon: DaemonDouble, node: httpx.AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.WARNING):
@@ -119,11 +119,13 @@ async def test_nor_by_many_requests_at_once(
     ]
 
 
-async def test_strangers_neither_block_nor_learn_who_is_blocked(daemon: DaemonDouble) -> None:
-    async with connected(daemon, "203.0.113.9") as stranger:
-        refused = await stranger.post("/block_addresses", json=block("203.0.113.5"))
+async def test_unknown_senders_can_neither_block_clients_nor_list_the_blocked_ones(
+    daemon: DaemonDouble,
+) -> None:
+    async with connected(daemon, "203.0.113.9") as outsider:
+        refused = await outsider.post("/block_addresses", json=block("203.0.113.5"))
         assert (refused.status_code, "remote_firewall.networks" in refused.text) == (403, True)
-        assert (await stranger.get("/list_addresses")).status_code == 403
+        assert (await outsider.get("/list_addresses")).status_code == 403
     assert daemon.firewall.counts.bans == ()
 
 

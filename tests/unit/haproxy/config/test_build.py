@@ -236,7 +236,7 @@ def test_an_acme_server_is_answered_by_its_client_on_each_address_that_may_be_as
         )
 
 
-def test_who_asks_for_health_is_told_of_all_pools_or_of_one() -> None:
+def test_the_health_frontend_reports_on_all_pools_or_on_one() -> None:
     assert "frontend health" not in text_of()
     pools = {name: {"kind": "iri", "hosts": [f"{name}.example.org"]} for name in ("a", "b")}
     lines = block(text_of({"gateway": {"health": "127.0.0.1:9000"}, "pools": pools}), "frontend health")
@@ -246,7 +246,7 @@ def test_who_asks_for_health_is_told_of_all_pools_or_of_one() -> None:
 
 
 @pytest.mark.parametrize(
-    ("pool", "traffic", "told"),
+    ("pool", "traffic", "forwarded"),
     [
         ({}, Traffic(), True),
         ({"preserve_host": True}, Traffic(), False),
@@ -254,11 +254,11 @@ def test_who_asks_for_health_is_told_of_all_pools_or_of_one() -> None:
         ({}, IRI, False),
     ],
 )
-def test_a_node_is_told_the_host_that_was_asked_for_where_it_may_write_links_and_does_not_see_it(
-    pool: dict[str, Any], traffic: Traffic, told: bool
+def test_x_forwarded_host_is_set_if_a_node_may_generate_links_and_gets_another_host_header(
+    pool: dict[str, Any], traffic: Traffic, forwarded: bool
 ) -> None:
     text = text_of({"pools": {"main": {"kind": "iri", **pool}}}, traffic)
-    assert any("X-Forwarded-Host" in line for line in block(text, "backend pool_main")) is told
+    assert any("X-Forwarded-Host" in line for line in block(text, "backend pool_main")) is forwarded
 
 
 def test_the_pool_of_a_request_is_looked_up_only_where_there_are_several() -> None:

@@ -34,14 +34,14 @@ async def test_bans_come_back_as_they_were_and_ended_ones_do_not(tmp_path: Path)
     assert book.bans(Instant(2000.0)) == ()
 
 
-async def test_the_file_knows_which_node_asked_for_a_ban_that_haproxy_tells_of(tmp_path: Path) -> None:
+async def test_the_file_adds_the_requesting_node_to_a_ban_that_haproxy_lists(tmp_path: Path) -> None:
     book = await opened(tmp_path / "bans.json")
     book.put(ban("192.0.2.1", node="n1"))
     book.put(ban("192.0.2.2"))
-    told = (ban("192.0.2.1", until=2001.0), ban("192.0.2.2"), ban("192.0.2.3"))
-    assert [each.node for each in book.with_nodes(told, NOW)] == ["n1", None, None]
+    listed = (ban("192.0.2.1", until=2001.0), ban("192.0.2.2"), ban("192.0.2.3"))
+    assert [each.node for each in book.with_nodes(listed, NOW)] == ["n1", None, None]
     assert book.with_nodes([ban("192.0.2.1", automatic=True)], NOW)[0].node is None
-    assert book.with_nodes(told, Instant(2000.5))[0].node is None
+    assert book.with_nodes(listed, Instant(2000.5))[0].node is None
 
 
 async def test_a_haproxy_that_knows_nothing_lifts_nothing_and_a_lifted_ban_is_forgotten(
@@ -68,7 +68,7 @@ async def test_what_did_not_change_is_not_written_again(tmp_path: Path) -> None:
     assert not file.exists()
 
 
-async def test_a_disk_that_fails_is_told_and_tried_again(tmp_path: Path) -> None:
+async def test_a_failed_write_is_reported_and_retried(tmp_path: Path) -> None:
     folder = tmp_path / "state"
     book = await opened(folder / "bans.json")
     book.put(ban("192.0.2.1"))

@@ -131,7 +131,7 @@ async def test_a_refused_configuration_is_offered_again_only_after_a_while(
     assert [await offers(other) for _ in range(2)] == [1, 1]
 
 
-async def test_connections_are_told_without_those_that_are_reserved_and_missing_maps_left_out(
+async def test_connection_counts_exclude_reserved_ones_and_missing_maps_are_omitted(
     rig: Rig,
 ) -> None:
     running = await rig.driver.running()
@@ -142,7 +142,7 @@ async def test_connections_are_told_without_those_that_are_reserved_and_missing_
         await rig.driver.running()
 
 
-async def test_a_changed_policy_is_put_in_force_without_a_reload_and_the_guard_last(rig: Rig) -> None:
+async def test_a_changed_policy_is_activated_without_a_reload_and_the_guard_is_updated_last(rig: Rig) -> None:
     iri = guarded(policy())
     await rig.apply(
         static=(shape := rig.driver.static_config(["main"], {"main": Traffic(method_key="command")}, iri))
@@ -163,18 +163,21 @@ async def test_a_changed_policy_is_put_in_force_without_a_reload_and_the_guard_l
     assert await rig.driver.set_policies(GuardedPools()) == "the static config changes"
 
 
-async def test_only_a_gateway_with_policies_is_told_how_far_its_pools_are(rig: Rig) -> None:
+async def test_pool_heights_are_sent_to_haproxy_only_if_it_has_policies(rig: Rig) -> None:
     seen = {"main": PoolSnapshot(view=PoolView(pool="main", height=5), level=True)}
 
-    async def told(shape: StaticConfig) -> set[str]:
+    async def commands_sent(shape: StaticConfig) -> set[str]:
         rig.haproxy.maps = {"guard": {}}
         await rig.apply(static=shape)
         await rig.driver.set_heights({"main": Heights(head=5)})
         await rig.driver.set_pools(seen)
         return {command.split()[1] for command in rig.haproxy.heard("nodegate")}
 
-    assert await told(rig.shape) == set()
-    assert await told(rig.driver.static_config(["main"], {}, guarded(policy()))) == {"heights", "seen"}
+    assert await commands_sent(rig.shape) == set()
+    assert await commands_sent(rig.driver.static_config(["main"], {}, guarded(policy()))) == {
+        "heights",
+        "seen",
+    }
 
 
 async def test_a_haproxy_that_answers_is_adopted(rig: Rig) -> None:

@@ -40,8 +40,8 @@ def test_metrics_name_nodes_by_id_whatever_their_servers_are_called() -> None:
         b'haproxy_server_weight{proxy="pool_main",server="two"} 8\n'
         b'haproxy_server_weight{proxy="registration",server="page1"} 1\n'
     )
-    told = by_node(text, servers).decode().splitlines()
-    assert told[1:] == [
+    lines = by_node(text, servers).decode().splitlines()
+    assert lines[1:] == [
         'haproxy_server_status{proxy="pool_main",server="one",state="UP"} 1',
         'haproxy_server_weight{proxy="pool_other",server="three"} 7',
         'haproxy_server_weight{proxy="pool_main",server="two"} 8',
@@ -90,7 +90,9 @@ async def test_an_exporter_that_answers_with_an_error_or_not_at_all_is_unavailab
     assert await found.obeys("iri", "v1") is False
 
 
-async def test_a_policy_is_in_force_once_every_thread_that_is_asked_says_so(haproxy: HaproxyDouble) -> None:
+async def test_a_policy_is_active_once_every_queried_thread_reports_its_version(
+    haproxy: HaproxyDouble,
+) -> None:
     answers = itertools.chain(["v2"] * exporter.VERSION_CHECKS, ["v2", "v1"])
     async with http(haproxy.paths.exporter_socket, lambda _: web.Response(text=next(answers))) as found:
         assert await found.obeys("iri", "v2") is True

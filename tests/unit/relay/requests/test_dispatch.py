@@ -135,7 +135,7 @@ async def test_a_read_or_transaction_goes_to_another_node_when_the_first_one_fai
 
 
 @pytest.mark.parametrize("rule", [b"queue", b"no-node"])
-async def test_what_holds_for_all_nodes_is_told_at_once(rule: bytes) -> None:
+async def test_a_refusal_that_applies_to_all_nodes_is_returned_without_a_retry(rule: bytes) -> None:
     async with running() as gateway:
         gateway.answers = [
             b"HTTP/1.1 503 x\r\nX-Nodegate-Rule: %s\r\ncontent-length: 2\r\n\r\n{}" % rule,
@@ -158,13 +158,13 @@ async def test_a_call_ends_when_its_client_leaves() -> None:
     async with running() as gateway:
         _, writer = await begin(gateway, len(READ))
         writer.write(READ)
-        await until(lambda: gateway.bodies, what="the call is under way")
+        await until(lambda: gateway.bodies, what="the call is in flight")
         writer.close()
         await until(lambda: gateway.left == 1, what="it has ended")
 
 
 @pytest.mark.parametrize("target", [b"http://x/", b"HTTPS://x:80"])
-async def test_an_absolute_target_is_judged_by_its_path(target: bytes) -> None:
+async def test_an_absolute_target_is_validated_by_its_path(target: bytes) -> None:
     async with running() as gateway:
         gateway.answers = [GOOD, GOOD]
         await ask(gateway, READ, target)

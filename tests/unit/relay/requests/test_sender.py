@@ -1,4 +1,4 @@
-"""What HAProxy is told of a client whose calls come back, and what it has told."""
+"""The client's data in the headers between HAProxy and the relay, in both directions."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def test_calls_have_what_their_client_says_but_not_what_is_about_its_connection(
         Heights(head=7, blocks=Retention(5, 4), receipts=Retention(6, 5), final=3),
     ],
 )
-def test_heights_are_read_as_haproxy_was_told(heights: Heights) -> None:
+def test_heights_are_decoded_as_they_were_encoded_for_haproxy(heights: Heights) -> None:
     assert heights_of(make_mocked_request("POST", "/", {HEIGHTS: encode_heights(heights)})) == heights
 
 

@@ -82,7 +82,7 @@ async def haproxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
         await looking.close()
 
 
-async def test_clients_are_told_of_a_worker_that_ends(
+async def test_clients_of_an_old_worker_are_closed_with_service_restart(
     haproxy: Haproxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connection = haproxy.connect("a client")
@@ -95,13 +95,13 @@ async def test_clients_are_told_of_a_worker_that_ends(
 
 
 @pytest.mark.parametrize("connections", [1, 50, 10_000])
-def test_they_are_told_one_after_the_other(connections: int) -> None:
+def test_clients_of_an_old_worker_are_closed_gradually(connections: int) -> None:
     most = count_to_drop(connections, OLD_WORKER_SPREAD_SECONDS)
     left = connections
     for seconds in range(int(OLD_WORKER_SPREAD_SECONDS), 0, -1):
-        told = count_to_drop(left, seconds)
-        assert told <= most
-        left -= told
+        dropped = count_to_drop(left, seconds)
+        assert dropped <= most
+        left -= dropped
     assert (most <= connections / OLD_WORKER_SPREAD_SECONDS + 1, left) == (True, 0)
 
 

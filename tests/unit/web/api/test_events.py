@@ -123,9 +123,9 @@ async def test_an_alert_is_listed_from_its_beginning_and_a_silence_with_it(
     async def notified() -> Any:
         return (await row())["told_at"]
 
-    await until(notified, what="it is told")
+    await until(notified, what="the notification is sent")
     deliveries = [await desk.store.deliveries(name) for name in CHANNELS]
-    # The pool lost its only node, which is told by a rule of its own.
+    # The pool lost its only node, which a separate rule reports.
     assert all(sum('"node-down"' in parcel.payload for parcel in waiting) == 1 for waiting in deliveries)
 
 
@@ -144,7 +144,7 @@ async def test_without_an_event_log_the_api_says_so(daemon: DaemonDouble) -> Non
         assert (await client.get("/api/v1/events")).status_code == 503
 
 
-async def test_a_watch_tells_of_a_nodes_neighbour_and_an_alert_fires(
+async def test_a_neighbour_report_from_a_watch_becomes_an_event_and_fires_an_alert(
     desk: Desk, api: httpx.AsyncClient
 ) -> None:
     report = {"node": "a", "neighbour": "tcp://192.0.2.7:15600", "dead": True, "quiet": 1800}

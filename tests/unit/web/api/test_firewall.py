@@ -31,7 +31,7 @@ def a_client(client: str, **fields: Any) -> ClientCount:
     return ClientCount(**{"kind": "iri", "client": client, "key": None} | numbers | fields)
 
 
-async def test_the_policies_in_force_are_listed_and_shown_whole(daemon: DaemonDouble, api: httpx.AsyncClient):
+async def test_the_active_policies_are_listed_and_shown_in_full(daemon: DaemonDouble, api: httpx.AsyncClient):
     daemon.policies.faults = ("policies/evm.toml:3: budget: unknown key",)
     listed = (await api.get("/api/v1/policies")).json()
     assert listed["faults"] == ["policies/evm.toml:3: budget: unknown key"]
@@ -233,7 +233,7 @@ async def test_a_preview_says_who_would_be_treated_differently_and_changes_nothi
         f'kind = "iri"\n[client]\nkey_required = true\n[keys.a]\nhash = "{"0" * 64}"\n',
     ],
 )
-async def test_a_policy_that_shuts_strangers_out_is_known_without_any_traffic(
+async def test_the_preview_detects_a_policy_that_locks_out_the_public_without_any_traffic(
     daemon: DaemonDouble, api: httpx.AsyncClient, toml: str
 ):
     assert (await api.post("/api/v1/policies/iri/preview", json={"toml": toml})).json()["locks_out"] is True

@@ -40,7 +40,9 @@ async def api(daemon: DaemonDouble, past: History) -> AsyncIterator[httpx.AsyncC
         yield api
 
 
-async def test_without_a_series_only_their_names_are_told(api: httpx.AsyncClient, past: History) -> None:
+async def test_without_a_series_parameter_only_the_names_are_returned(
+    api: httpx.AsyncClient, past: History
+) -> None:
     document = (await api.get("/api/v1/history")).json()
     assert document["names"] == list(past.names())
     assert {REQUESTS, "nodes/up", "refusals/too-big"} <= set(document["names"])
@@ -70,7 +72,7 @@ async def test_patterns_choose_several_and_what_there_is_not_is_left_out(api: ht
     assert [row["name"] for row in document["series"]] == ["nodes/up", "refusals/banned", "refusals/too-big"]
 
 
-async def test_a_nodes_height_and_latency_are_told_and_a_stranger_is_not_found(
+async def test_a_nodes_height_and_latency_are_returned_and_an_unknown_node_is_not_found(
     api: httpx.AsyncClient,
 ) -> None:
     document = (await api.get("/api/v1/history?node=a")).json()

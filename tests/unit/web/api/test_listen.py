@@ -1,4 +1,4 @@
-"""Listeners that strangers reach, towards clients that bring no request, or none that ends."""
+"""Public listeners, against clients that send no request or never finish one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 @pytest.fixture
 async def port(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[int]:
-    """A server whose patience is a fifth of a second."""
+    """A server with a timeout of 0.2 seconds."""
     monkeypatch.setattr(listen, "HEADER_TIMEOUT", 0.2)
     place = free_port()
     with bind_listener(f"127.0.0.1:{place}", key="portal.listen", advice="") as listener:

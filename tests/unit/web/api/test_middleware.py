@@ -40,7 +40,7 @@ GUARDED = [
         "Bearer \u00fcmlaut",
     ],
 )
-async def test_without_the_token_nothing_is_told_and_nothing_is_done(
+async def test_without_the_token_every_route_returns_401_and_changes_nothing(
     daemon: DaemonDouble, anyone: httpx.AsyncClient, authorization: str | None
 ):
     stored = daemon.add(an_iri("a"))
@@ -194,7 +194,7 @@ async def test_a_fault_of_our_own_is_said_without_its_details(daemon: DaemonDoub
         ("POST", "/api/v1/status", "GET"),
     ],
 )
-async def test_a_wrong_method_is_told_all_that_the_path_takes(
+async def test_a_wrong_method_gets_405_with_the_methods_that_the_path_allows(
     api: httpx.AsyncClient, method: str, path: str, allowed: str
 ):
     answer = await api.request(method, path, json={})

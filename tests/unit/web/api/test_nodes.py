@@ -527,7 +527,7 @@ async def test_a_dry_run_changes_nothing(daemon: DaemonDouble, api: httpx.AsyncC
 
 
 @pytest.mark.parametrize("dry_run", [True, False])
-async def test_one_node_that_cannot_be_taken_stops_all_and_every_fault_is_told(
+async def test_one_invalid_node_aborts_the_import_and_every_error_is_reported(
     daemon: DaemonDouble, api: httpx.AsyncClient, dry_run: bool
 ) -> None:
     daemon.add(an_iri("eth-1", kind="evm", pool="eth", url="http://192.0.2.98:8545"))

@@ -16,7 +16,7 @@ IRI = load_policy("iri", None).policy
 HEADERS = "\n".join(f"{name}: {value}" for name, value in conventions_of("iri").headers.items())
 
 
-def judged(**fields: Any) -> dict[str, Any]:
+def dry_run(**fields: Any) -> dict[str, Any]:
     given = {
         "method": "POST",
         "path": "/",
@@ -28,7 +28,7 @@ def judged(**fields: Any) -> dict[str, Any]:
 
 
 def test_an_ordinary_call_is_let_through_with_its_price() -> None:
-    document = judged(client=" 192.0.2.7 ")
+    document = dry_run(client=" 192.0.2.7 ")
     assert document["verdict"] == "allow"
     assert document["cost"] == 1
     assert document["client"]["counted_as"] == "192.0.2.7"
@@ -42,26 +42,26 @@ def test_the_form_begins_with_a_call_that_the_kinds_policy_lets_through(kind: st
 
 
 def test_a_closed_command_is_refused_with_its_rule() -> None:
-    document = judged(body='{"command": "addNeighbors", "uris": []}')
+    document = dry_run(body='{"command": "addNeighbors", "uris": []}')
     assert (document["verdict"], document["rule"]) == ("refuse", "method-denied")
 
 
 def test_headers_count() -> None:
-    assert judged(headers="\n")["rule"] == "header-required"
-    assert judged(headers=HEADERS + "\nUpgrade: websocket\nConnection: upgrade")["verdict"] == "refuse"
+    assert dry_run(headers="\n")["rule"] == "header-required"
+    assert dry_run(headers=HEADERS + "\nUpgrade: websocket\nConnection: upgrade")["verdict"] == "refuse"
 
 
 @pytest.mark.parametrize("field", [{"headers": "no colon"}, {"headers": ": x"}, {"client": "somewhere"}])
 def test_what_cannot_be_sent_is_said(field: dict[str, str]) -> None:
     with pytest.raises(BadDocument, match=r"NAME: VALUE|IP address"):
-        judged(**field)
+        dry_run(**field)
 
 
-def test_half_a_character_is_judged_like_any_bytes() -> None:
-    assert judged(body="\ud800")["verdict"] == "refuse"
+def test_a_lone_surrogate_is_validated_like_any_other_bytes() -> None:
+    assert dry_run(body="\ud800")["verdict"] == "refuse"
 
 
-def test_an_open_block_range_is_judged_by_the_chains_head_as_the_gateway_does() -> None:
+def test_an_open_block_range_is_validated_against_the_chains_head_as_in_the_gateway() -> None:
     call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [{"fromBlock": hex(990)}]}
     asked = ordinary_request("evm") | {"body": json.dumps(call)}
     policy = load_policy("evm").policy

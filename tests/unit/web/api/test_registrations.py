@@ -49,7 +49,7 @@ async def test_a_waiting_node_is_approved_once(portal: httpx.AsyncClient, daemon
     assert (await portal.get("/registrations?state=odd")).status_code == 422
 
 
-async def test_a_rejected_node_never_joins_and_its_owner_is_told(
+async def test_a_rejected_node_never_joins_and_its_owner_is_notified(
     portal: httpx.AsyncClient, daemon: DaemonDouble
 ) -> None:
     row = (await portal.post("/registrations/r1/reject", json={"reason": "members only"})).json()

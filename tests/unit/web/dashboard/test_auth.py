@@ -142,7 +142,7 @@ class Socket:
 
     @property
     def texts(self) -> list[str]:
-        """What the page was told before that."""
+        """The messages that the page received before that."""
         return [message["text"] for message in self.sent if message["type"] == "websocket.send"]
 
 
@@ -166,7 +166,7 @@ def cookie_of(answer: httpx.Response) -> str:
 
 
 @pytest.mark.parametrize("path", ["/ui/", "/ui/nodes", "/ui/nodes/iri-1?x=1", "/ui/anything"])
-async def test_a_stranger_is_sent_to_the_login_and_back_afterwards(
+async def test_an_anonymous_visitor_is_redirected_to_the_login_and_back_afterwards(
     rig: Rig, browser: httpx.AsyncClient, path: str
 ) -> None:
     answer = await browser.get(path)
@@ -420,8 +420,8 @@ async def test_a_new_password_logs_its_role_out(rig: Rig, browser: httpx.AsyncCl
 async def test_every_answer_has_the_headers_and_pages_cannot_loosen_them(browser: httpx.AsyncClient) -> None:
     await login(browser)
     answers = [await browser.get(path) for path in ("/ui/", "/ui/login", "/ui")]
-    async with httpx.AsyncClient(transport=browser._transport, base_url=f"http://{HOST}") as stranger:
-        answers += [await stranger.get(path) for path in ("/ui/", "/ui/login", "/ui/_nicegui/x")]
+    async with httpx.AsyncClient(transport=browser._transport, base_url=f"http://{HOST}") as anonymous:
+        answers += [await anonymous.get(path) for path in ("/ui/", "/ui/login", "/ui/_nicegui/x")]
     for answer in answers:
         policy = answer.headers["content-security-policy"]
         assert "default-src 'none'" in policy
@@ -480,7 +480,7 @@ async def test_a_socket_without_a_session_is_refused(rig: Rig, cookie: str | Non
     assert socket.refused
 
 
-async def test_a_page_whose_session_is_over_is_told_to_load_itself_anew(rig: Rig) -> None:
+async def test_a_page_whose_session_has_expired_gets_an_error_that_makes_it_reload(rig: Rig) -> None:
     """Otherwise it would try again for ever and show old data, as after a restart of nodegate."""
     socket = rig.socket("nodegate_80=of a former life")
     await socket.run("40", '42["event",{}]')
@@ -489,12 +489,12 @@ async def test_a_page_whose_session_is_over_is_told_to_load_itself_anew(rig: Rig
     assert json.loads(socket.texts[1][2:]) == {"message": "Implicit handshake failed"}
     assert rig.pages.scopes == []
     for cookie, origin in ((None, f"http://{HOST}"), ("nodegate_80=x", "http://evil.example")):
-        stranger = rig.socket(cookie, origin=origin)
-        await stranger.run("40")
-        assert (stranger.refused, stranger.texts) == (True, [])
+        anonymous = rig.socket(cookie, origin=origin)
+        await anonymous.run("40")
+        assert (anonymous.refused, anonymous.texts) == (True, [])
 
 
-async def test_whoever_comes_with_a_session_that_is_over_is_told_so(
+async def test_the_login_page_says_so_when_a_session_has_expired(
     rig: Rig, browser: httpx.AsyncClient
 ) -> None:
     await login(browser)

@@ -77,7 +77,7 @@ def browser(app: ASGIApp, **headers: str) -> httpx.AsyncClient:
     )
 
 
-async def test_a_file_is_packed_once_kept_and_told_to_be_kept() -> None:
+async def test_a_static_file_is_compressed_once_and_cached_by_the_server_and_the_browser() -> None:
     pages = Pages()
     async with browser(Files(pages.app)) as client:
         first = await client.get("/ui/_nicegui/1/vue.js")

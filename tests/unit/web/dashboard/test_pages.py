@@ -227,7 +227,7 @@ def test_the_page_of_a_node_shows_its_traffic_events_and_methods(pages: Pages) -
     assert any(text.startswith("There is no such node") for text in pages["viewer /nodes/none"]["texts"])
 
 
-def test_a_search_tells_of_nodes_methods_clients_and_requests(pages: Pages) -> None:
+def test_a_search_finds_nodes_methods_clients_and_requests(pages: Pages) -> None:
     found = {text: set(pages[f"operator /search?q={text}"]["texts"]) for text in SEARCHES}
     assert {text for text in SEARCHES if "Nothing found" in found[text]} == {"nobody"}
     assert {text for text in SEARCHES if f"Latest errors of {text}" in found[text]} == {

@@ -29,7 +29,7 @@ def passwords(tmp_path: Path) -> Passwords:
     return Passwords(tmp_path)
 
 
-def test_a_password_tells_the_role(passwords: Passwords) -> None:
+def test_a_password_determines_the_role(passwords: Passwords) -> None:
     passwords.put(Role.OPERATOR, GOOD)
     passwords.put(Role.VIEWER, GOOD + " staple")
     assert passwords.role_of(GOOD) is Role.OPERATOR
@@ -96,7 +96,7 @@ def test_a_broken_file_is_no_empty_one(passwords: Passwords, text: str) -> None:
         passwords.hashes()
 
 
-def test_whoever_may_not_read_the_file_is_not_told_to_remove_it(passwords: Passwords) -> None:
+def test_the_error_for_an_unreadable_file_does_not_advise_removing_it(passwords: Passwords) -> None:
     passwords.path.mkdir()
     with pytest.raises(Unavailable, match=r"cannot be read: Is a directory$"):
         passwords.hashes()

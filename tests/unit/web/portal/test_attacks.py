@@ -1,4 +1,4 @@
-"""What strangers try at the registration page, and what happens when two people act at the same time."""
+"""Abuse of the registration page, and concurrent actions by two users."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def test_an_address_is_here_if_it_is_asked_from_itself() -> None:
         assert is_local(probe.getsockname()[0])
 
 
-async def test_asking_for_a_link_writes_as_much_for_a_stranger_as_for_an_owner(
+async def test_a_link_request_for_an_unknown_address_is_counted_like_an_owners_and_sends_no_mail(
     rig: Rig, browser: Browser
 ) -> None:
     await browser.get("/link")
@@ -267,7 +267,7 @@ async def test_two_who_let_a_node_join_at_once_write_one_mail(rig: Rig, browser:
     assert ["is in" in str(mail["Subject"]) for mail in await rig.post()] == [True]
 
 
-async def test_leaving_twice_at_once_is_told_once(rig: Rig, browser: Browser) -> None:
+async def test_leaving_twice_concurrently_sends_one_mail(rig: Rig, browser: Browser) -> None:
     one = await confirmed(rig, browser)
     session = browser.http.cookies["nodegate_owner"]
     owners = rig.service.owners

@@ -18,7 +18,9 @@ def new_events(rig: Rig) -> list[tuple[str, object]]:
     return found
 
 
-async def test_a_confirmed_node_is_told_and_a_form_alone_is_not(rig: Rig, browser: Browser) -> None:
+async def test_a_confirmed_registration_emits_an_event_and_an_unconfirmed_one_does_not(
+    rig: Rig, browser: Browser
+) -> None:
     await browser.register(rig.node.url)
     [mail] = await rig.post()
     assert rig.events == []
@@ -38,7 +40,7 @@ async def test_a_confirmed_node_is_told_and_a_form_alone_is_not(rig: Rig, browse
 
 
 @pytest.mark.parametrize("rig", [{"approval": True}], indirect=True)
-async def test_approving_is_told_once_and_rejecting_with_its_reason(rig: Rig, browser: Browser) -> None:
+async def test_approval_emits_one_event_and_rejection_one_with_its_reason(rig: Rig, browser: Browser) -> None:
     await browser.register(rig.node.url)
     await browser.press(link_in((await rig.post())[0]))
     assert "is waiting for approval" in rig.events[0].text
@@ -51,7 +53,7 @@ async def test_approving_is_told_once_and_rejecting_with_its_reason(rig: Rig, br
     assert new_events(rig) == [("registration", "rejected")]
 
 
-async def test_a_ban_an_owner_who_leaves_and_a_node_that_stays_out_are_told(
+async def test_a_ban_an_owners_departure_and_a_removal_for_downtime_emit_events(
     rig: Rig, browser: Browser
 ) -> None:
     async def join() -> str:

@@ -57,7 +57,7 @@ def test_an_owner_sees_why_a_node_is_out_and_may_resume_what_he_paused(
         assert found["description"].startswith("You have" if can[1] else "The operator")
 
 
-def test_a_registration_without_a_node_tells_its_own_reason() -> None:
+def test_a_registration_without_a_node_shows_its_own_reason() -> None:
     for state, open_ in ((State.REMOVED, False), (State.WAITING, True)):
         found = page(replace(MINE, state=state))
         assert (found["status"], found["reasons"], found["facts"]) == (state.value, ("as before",), ())
@@ -72,5 +72,5 @@ def test_the_way_to_the_full_weight_ends_at_a_hundred_percent() -> None:
     assert page(replace(MINE, weight=None))["progress"] is None
 
 
-def test_only_what_is_known_is_told() -> None:
+def test_only_known_facts_are_shown() -> None:
     assert [name for name, _ in page()["facts"]] == ["IP address", "Status since"]

@@ -77,7 +77,7 @@ async def test_a_mail_is_due_at_its_time_and_when_a_wrong_clock_has_put_it_off_f
     assert await store.transact(work) == [["now", "odd"], ["now", "soon"]]
 
 
-async def test_the_outbox_tells_how_long_the_oldest_mail_waits_and_what_was_given_up(
+async def test_the_outbox_reports_the_age_of_its_oldest_mail_and_the_abandoned_ones(
     store: queries.Store,
 ) -> None:
     def work(db: queries.DB) -> None:
@@ -101,7 +101,7 @@ async def test_the_outbox_tells_how_long_the_oldest_mail_waits_and_what_was_give
 
 async def test_the_time_to_confirm_begins_with_the_mail_that_asks_for_it(store: queries.Store) -> None:
     def work(db: queries.DB) -> list[Instant | None]:
-        told = []
+        notified_at = []
         for kind, state in (
             (MailKind.CONFIRM, State.UNCONFIRMED),
             (MailKind.CONFIRM, State.ACTIVE),
@@ -111,8 +111,8 @@ async def test_the_time_to_confirm_begins_with_the_mail_that_asks_for_it(store: 
             queries.add_mail(db, mail_to(ONE, kind, T0))
             (mail,) = queries.due_mails(db, T0)
             queries.mail_sent(db, mail, later(7))
-            told.append(queries.get(db, "one").told_at)
-        return told
+            notified_at.append(queries.get(db, "one").told_at)
+        return notified_at
 
     assert await store.transact(work) == [later(7), None, None]
 
@@ -134,7 +134,7 @@ def test_a_ban_applies_to_an_owner_a_mail_domain_or_a_network(subject: str, appl
     assert queries.matches(subject, ONE) is applies
 
 
-async def test_requests_are_counted_within_a_window_and_those_over_the_limit_are_told_how_long_to_wait(
+async def test_requests_are_counted_within_a_window_and_those_over_the_limit_get_a_retry_delay(
     store: queries.Store,
 ) -> None:
     def work(db: queries.DB) -> list[Seconds | None]:
@@ -153,7 +153,7 @@ async def test_what_has_expired_is_deleted(store: queries.Store) -> None:
         for registration in (
             ONE,
             unconfirmed,
-            replace(unconfirmed, id="told", told_at=later(1)),
+            replace(unconfirmed, id="warned", told_at=later(1)),
             replace(unconfirmed, id="mailed"),
             replace(ONE, id="ended", state=State.LEFT, ended_at=later(3 * DAY - queries.ENDED_RETENTION)),
             replace(ONE, id="left", state=State.LEFT, ended_at=later(2 * DAY)),
@@ -166,4 +166,4 @@ async def test_what_has_expired_is_deleted(store: queries.Store) -> None:
         kept = sorted(registration.id for registration in queries.listed(db))
         return kept, queries.link_used(db, "old"), queries.link_used(db, "new")
 
-    assert await store.transact(work) == (["ended", "left", "mailed", "one", "told"], False, True)
+    assert await store.transact(work) == (["ended", "left", "mailed", "one", "warned"], False, True)

@@ -1,4 +1,4 @@
-"""The pages as a browser without scripts sees them, and what strangers cannot do with them."""
+"""The pages as a browser without scripts sees them, and what anonymous visitors cannot do with them."""
 
 from __future__ import annotations
 
@@ -464,7 +464,9 @@ async def test_a_state_directory_of_a_stopped_portal_is_taken_up_again(rig: Rig,
     await later.http.aclose()
 
 
-async def test_a_damaged_store_is_said_in_words_and_never_begun_anew(rig: Rig, browser: Browser) -> None:
+async def test_a_damaged_store_raises_a_clear_error_and_is_never_recreated(
+    rig: Rig, browser: Browser
+) -> None:
     await rig.service.store.close()
     (rig.directory / "portal.db").write_bytes(b"this is no database, and long enough to be read as one" * 50)
     rig.open()

@@ -80,15 +80,15 @@ def test_no_other_time_is(what: NodeState) -> None:
     assert (found.proven, mail) == (0, None)
 
 
-def test_an_outage_is_told_once_and_its_end_once() -> None:
+def test_an_outage_and_its_end_each_send_one_mail() -> None:
     first, mail = after(ACTIVE, seen(Status.DOWN))
     assert (first.out_since, mail) == (NOW, None)
     assert after(first, seen(Status.DOWN), 99)[1] is None
-    told, mail = after(first, seen(Status.DOWN), 100)
+    notified, mail = after(first, seen(Status.DOWN), 100)
     assert mail is not None
     assert (mail.kind, mail.detail, mail.recipient) == (MailKind.OUT, "it is ill", "o@example.org")
-    assert after(told, seen(Status.DOWN), 500)[1] is None
-    back, mail = after(told, seen(Status.UP), 600)
+    assert after(notified, seen(Status.DOWN), 500)[1] is None
+    back, mail = after(notified, seen(Status.UP), 600)
     assert mail is not None
     assert (mail.kind, back.out_since, back.told_at) == (MailKind.BACK, None, None)
     assert after(first, seen(Status.UP), 50)[1] is None  # a short one is not worth a mail
@@ -111,24 +111,24 @@ def test_a_node_of_which_nothing_is_known_is_neither_out_nor_back_nor_removed() 
 
 
 @pytest.mark.parametrize("tell_after", [100.0, 5000.0])
-def test_whoever_was_not_told_in_time_is_told_before_the_node_is_removed(tell_after: float) -> None:
-    """As after a gateway that stood still for weeks."""
+def test_an_owner_who_was_not_warned_in_time_is_warned_before_the_node_is_removed(tell_after: float) -> None:
+    """As after a gateway that was stopped for weeks."""
     portal = PORTAL.model_copy(update={"tell_after": tell_after})
     lead = min(tell_after, 1000.0)
     out = replace(ACTIVE, out_since=NOW)
-    told, mail = next_state(out, seen(Status.DOWN), Instant(NOW + 1e6), Seconds(2.0), portal)
+    notified, mail = next_state(out, seen(Status.DOWN), Instant(NOW + 1e6), Seconds(2.0), portal)
     assert mail is not None
-    assert (told.state, mail.kind) == (State.ACTIVE, MailKind.OUT)
-    kept, mail = next_state(told, seen(Status.DOWN), Instant(NOW + 1e6 + lead - 1), Seconds(2.0), portal)
+    assert (notified.state, mail.kind) == (State.ACTIVE, MailKind.OUT)
+    kept, mail = next_state(notified, seen(Status.DOWN), Instant(NOW + 1e6 + lead - 1), Seconds(2.0), portal)
     assert (kept.state, mail) == (State.ACTIVE, None)
-    gone, _ = next_state(told, seen(Status.DOWN), Instant(NOW + 1e6 + lead), Seconds(2.0), portal)
+    gone, _ = next_state(notified, seen(Status.DOWN), Instant(NOW + 1e6 + lead), Seconds(2.0), portal)
     assert gone.state is State.REMOVED
 
 
 @pytest.mark.parametrize(
     "what", [seen(Status.UP, Intent.REMOVE), NodeState(node=None, health=None, fleet_up=True)]
 )
-def test_a_node_that_an_operator_removes_is_told_to_its_owner(what: NodeState) -> None:
+def test_the_owner_is_notified_when_an_operator_removes_the_node(what: NodeState) -> None:
     gone, mail = after(ACTIVE, what)
     assert mail is not None
     assert (gone.state, mail.kind) == (State.REMOVED, MailKind.REMOVED)

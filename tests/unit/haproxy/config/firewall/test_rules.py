@@ -137,7 +137,7 @@ def test_a_lane_keeps_answers_only_if_it_has_some_and_remembers_nodes_whose_clie
         assert ("srv_id" in text(cache.cache_store_lines(found, "main", "read", sticky=affine))) is affine
 
 
-def test_who_is_refused_for_a_while_is_told_when_to_come_back() -> None:
+def test_temporary_refusals_and_no_others_have_a_retry_after_header() -> None:
     (backend,) = refusals.refusals(ONE)
     answers = [line for line in backend.lines if line[:2] == ("http-request", "return") and "204" not in line]
     statuses = {int(line[line.index("status") + 1]) for line in answers}

@@ -34,7 +34,7 @@ TWO = Sharing(
 SOCKET = Path("/s/peers.sock")
 
 
-def test_a_lone_gateway_tells_its_successor_alone_and_has_plain_keys() -> None:
+def test_a_standalone_gateway_syncs_only_with_its_successor_and_has_plain_keys() -> None:
     (section,) = sections(ALONE, SOCKET)
     assert (section.name, section.lines) == (
         "successor",
