@@ -6,6 +6,7 @@ const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Validator = @import("validator.zig").Validator;
 const heightOf = @import("blocks.zig").heightOf;
+const verify = @import("assertions.zig").verify;
 const Value = json.Value;
 const Error = json.Error;
 const Method = policies.Method;
@@ -14,20 +15,26 @@ const eql = std.mem.eql;
 const max_factor = 1_000_000_000;
 
 fn checkArg(self: *Validator, method: *const Method, rule: *const policies.Arg, found: ?*const Value) Error!void {
-    const value = found orelse return if (rule.required) self.refuse("arg-missing", rule.say) else {};
+    const value = found orelse {
+        if (rule.required) return self.refuse("arg-missing", rule.say);
+        return;
+    };
     if (rule.forbidden) return self.refuse("arg-forbidden", rule.say);
     const inspects_string = switch (rule.item.type) {
         .string, .quantity, .decimal, .block, .duration => true,
         else => rule.single,
     };
     // An escaped string matches no option, and the rule's own message says more.
-    if (value.kind == .escaped and inspects_string and rule.one_of == null) return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
+    if (value.kind == .escaped and inspects_string and rule.one_of == null) {
+        return self.reason.refuse("arg-escape", .{ .argument = .{ method.name, rule.path.label } });
+    }
     if (rule.one_of) |options| {
         for (options) |option| {
             if (value.is(option)) break;
         } else return self.refuse("arg-value", rule.say);
     }
-    if (!matchesFields(self, rule, value) or !matchesArg(self, rule, value)) return self.refuse("arg-value", rule.say);
+    const matches = matchesFields(self, rule, value) and matchesArg(self, rule, value);
+    if (!matches) return self.refuse("arg-value", rule.say);
 }
 
 fn matchesFields(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
@@ -52,7 +59,8 @@ fn matchesArg(self: *const Validator, rule: *const policies.Arg, value: *const V
         if ((rule.min_items orelse 0) > 1 or (rule.max_items orelse 1) < 1) return false;
         return if (rule.items) |*items| compare.matchesItem(items, value) else true;
     }
-    return compare.matchesItem(&rule.item, value) and compare.isInRange(rule, value) and matchesList(self, rule, value);
+    if (!compare.matchesItem(&rule.item, value)) return false;
+    return compare.isInRange(rule, value) and matchesList(self, rule, value);
 }
 
 fn matchesList(self: *const Validator, rule: *const policies.Arg, value: *const Value) bool {
@@ -66,6 +74,7 @@ fn matchesList(self: *const Validator, rule: *const policies.Arg, value: *const 
         if (!compare.matchesItem(items, &self.values[at])) return false;
         at = self.values[at].next;
     }
+    verify(at == value.next); // every item was checked
     return true;
 }
 
@@ -73,7 +82,9 @@ fn refuseUnknown(self: *Validator, method: *const Method, root: *const Value, ig
     if (root.kind == .array) {
         for (0..root.count) |index| {
             for (method.known) |known| {
-                if (known.len > 0 and known[0] != '+' and (std.fmt.parseInt(usize, known, 10) catch continue) == index) break;
+                if (known.len == 0 or known[0] == '+') continue;
+                const position = std.fmt.parseInt(usize, known, 10) catch continue;
+                if (position == index) break;
             } else return self.refuse("arg-unknown", method.name);
         }
         return;
@@ -88,6 +99,7 @@ fn refuseUnknown(self: *Validator, method: *const Method, root: *const Value, ig
         }
         at = self.values[at].next;
     }
+    verify(at == root.next); // every field was checked
 }
 
 const End = struct { block: ?i64, open: bool };
@@ -96,7 +108,8 @@ fn rangeEnd(self: *Validator, method: *const Method, found: ?*const Value) Error
     const height: ?i64 = if (self.heights.head < 0) null else self.heights.head;
     const value = found orelse return .{ .block = height, .open = true };
     if (value.is("earliest")) return .{ .block = 0, .open = false };
-    if (self.heights.final >= 0 and (value.is("finalized") or value.is("safe"))) return .{ .block = self.heights.final, .open = false };
+    const is_final_tag = value.is("finalized") or value.is("safe");
+    if (self.heights.final >= 0 and is_final_tag) return .{ .block = self.heights.final, .open = false };
     if (compare.isTag(value)) return .{ .block = height, .open = true };
     if (heightOf(self, value)) |number| return .{ .block = number, .open = false };
     return self.refuse("range-form", method.name);
@@ -104,11 +117,14 @@ fn rangeEnd(self: *Validator, method: *const Method, found: ?*const Value) Error
 
 pub fn rangeLength(self: *Validator, method: *const Method, root: ?*const Value) Error!i64 {
     const range = if (method.range) |*range| range else return 0;
-    if (range.unless) |unless| if (try self.lookup(root, unless) != null) return 0;
+    if (range.unless) |unless| {
+        if (try self.lookup(root, unless) != null) return 0;
+    }
     const start = try rangeEnd(self, method, try self.lookup(root, range.start));
     const end = try rangeEnd(self, method, try self.lookup(root, range.end));
     if (start.open and end.open) return 0;
     if (start.block == null or end.block == null) return self.refuse("range-open", method.name);
+    verify(start.block.? >= 0 and end.block.? >= 0); // so the difference cannot overflow
     const blocks = @max(0, end.block.? - start.block.?);
     return if (blocks > range.max) self.refuse("range-size", range.say) else blocks;
 }
@@ -124,7 +140,7 @@ pub fn rangeLengthOfCall(self: *Validator, text: []const u8) Error!i64 {
 }
 
 pub fn price(self: *Validator, method: *const Method, root: ?*const Value, ignored_field: []const u8) Error!i64 {
-    if (!method.open) if (root) |value| try refuseUnknown(self, method, value, ignored_field);
+    if (root != null and !method.open) try refuseUnknown(self, method, root.?, ignored_field);
     for (method.args) |*rule| try checkArg(self, method, rule, try self.lookup(root, rule.path));
     if (method.any.len > 0) {
         var present = false;
@@ -133,14 +149,17 @@ pub fn price(self: *Validator, method: *const Method, root: ?*const Value, ignor
     }
     const blocks = try rangeLength(self, method, root);
     var total = method.cost;
-    for (method.items) |item| if (try self.lookup(root, item.path)) |value| {
-        total += item.units * (if (value.kind == .array) value.count else 1);
-    };
-    for (method.prices) |each| if (try self.lookup(root, each.path)) |value| {
+    for (method.items) |item| {
+        const value = try self.lookup(root, item.path) orelse continue;
+        const count = if (value.kind == .array) value.count else 1;
+        total += item.units * count;
+    }
+    for (method.prices) |each| {
+        const value = try self.lookup(root, each.path) orelse continue;
         total += each.units * std.math.clamp(compare.numberOf(value) orelse 0, 0, max_factor);
-    };
-    if (method.range) |*range| if (range.units) |units| {
-        total += @divFloor(blocks, units);
-    };
+    }
+    if (method.range) |*range| {
+        if (range.units) |units| total += @divFloor(blocks, units);
+    }
     return total;
 }

@@ -7,6 +7,7 @@ const Validator = @import("validator.zig").Validator;
 const Request = @import("validator.zig").Request;
 const Totals = @import("validator.zig").Totals;
 const Output = @import("decision.zig").Output;
+const verify = @import("assertions.zig").verify;
 const Value = json.Value;
 const Error = json.Error;
 
@@ -24,11 +25,14 @@ pub const Group = struct {
     fn add(self: *Group, validator: *const Validator, call: Call) void {
         const policy = validator.policy;
         const batchable = call.isBatchable() and !validator.client.hasMethodAllowlist();
-        const is_full = self.calls >= max_part_calls or (policy.split > 0 and self.calls >= policy.split) or self.cost + call.cost > policy.cost;
+        const is_at_split = policy.split > 0 and self.calls >= policy.split;
+        const is_full = self.calls >= max_part_calls or is_at_split or self.cost + call.cost > policy.cost;
         if (!self.is_open or !batchable or is_full) self.end();
         self.calls += 1;
         self.cost += call.cost;
         self.is_open = batchable;
+        verify(self.calls <= max_part_calls);
+        verify(self.calls == 1 or (batchable and self.cost <= policy.cost)); // a group is a valid batch
     }
 
     fn end(self: *Group) void {
@@ -37,6 +41,7 @@ pub const Group = struct {
 };
 
 pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
+    verify(items.kind == .array);
     const policy = self.policy;
     if (policy.batch == 0) return self.refuse("batch-forbidden", "");
     if (items.count == 0) return self.refuse("batch-empty", "");
@@ -48,17 +53,25 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     for (0..items.count) |_| {
         const item = &self.values[at];
         at = item.next;
-        const call = self.parseCall(item) catch |err| if (items.count == 1) return err else {
+        const call = self.parseCall(item) catch |err| {
+            if (items.count == 1) return err;
             split = true;
             continue;
         };
-        if (call.isBatchable() or (items.count == 1 and call.route == .node)) self.add(&totals, call) else split = true;
+        if (call.isBatchable() or (items.count == 1 and call.route == .node)) {
+            self.add(&totals, call);
+        } else {
+            split = true;
+        }
     }
-    if (split) self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split) else try self.writeAllowed(&totals);
+    verify(at == items.next);
+    if (split) return self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split);
+    verify(totals.count == items.count); // no call reaches a node unchecked
+    try self.writeAllowed(&totals);
 }
 
-/// For each call, write a line `GROUP|START|LENGTH` of its source, then its own decision. Calls in the same group may be
-/// sent to a node together. An unparsable body counts as one call.
+/// For each call, write a line `GROUP|START|LENGTH` of its source, then its own decision. Calls in the same group may
+/// be sent to a node together. An unparsable body counts as one call.
 pub fn calls(self: *Validator, request: Request) void {
     const text = request.body;
     self.headers.parse(request.headers);
@@ -74,22 +87,28 @@ pub fn calls(self: *Validator, request: Request) void {
 }
 
 fn writeCall(self: *Validator, text: []const u8, source: []const u8, value: ?*const Value) void {
+    const offset = @intFromPtr(source.ptr) - @intFromPtr(text.ptr);
+    verify(offset + source.len <= text.len); // the relay cuts the call out of its own copy of the body
     const out = &self.out;
     const mark = out.used;
     out.fixed(group_width, 0);
     out.put("|");
-    out.number(@intCast(@intFromPtr(source.ptr) - @intFromPtr(text.ptr)));
+    out.number(@intCast(offset));
     out.put("|");
     out.number(@intCast(source.len));
     out.put("\n");
     self.start = out.used;
     if (value) |found| {
         self.id = self.idOf(found);
-        if (validateCall(self, found)) |call| self.group.add(self, call) else |_| {
+        if (validateCall(self, found)) |call| {
+            self.group.add(self, call);
+        } else |_| {
             self.writeRefusal();
             self.group.end();
         }
-    } else self.writeRefusal();
+    } else {
+        self.writeRefusal();
+    }
     out.put("\n");
     var number: Output = .{ .buffer = out.buffer[mark..] };
     number.fixed(group_width, self.group.number);

@@ -6,6 +6,8 @@ const contract = @import("contract.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Validator = @import("validator.zig").Validator;
+const assert = @import("assertions.zig").assert;
+const verify = @import("assertions.zig").verify;
 const any_block = contract.any_block;
 const Value = json.Value;
 const Error = json.Error;
@@ -17,7 +19,14 @@ pub const Past = extern struct { old: i64 = 0, first: i64 = 0 };
 const all_blocks = 1 << 53;
 /// The history that a pool's nodes have. `head` and `final` (the newest finalised block) are -1 if unknown, and
 /// `cacheable` (the newest block for the persistent cache) while that is not in use.
-pub const Heights = extern struct { head: i64 = -1, state: Past = .{}, blocks: Past = .{}, receipts: Past = .{}, final: i64 = -1, cacheable: i64 = -1 };
+pub const Heights = extern struct {
+    head: i64 = -1,
+    state: Past = .{},
+    blocks: Past = .{},
+    receipts: Past = .{},
+    final: i64 = -1,
+    cacheable: i64 = -1,
+};
 
 /// Routing constraints of a call: a `lane` if only some nodes have the old blocks, and the `newest` block it needs.
 /// `may_be_missing`: it requires a block beyond the pool's head, and the resulting error must not fail a whole batch.
@@ -30,6 +39,12 @@ pub const pending = contract.pending_block;
 pub const required = contract.required_block;
 const max_block = any_block - 1;
 
+comptime {
+    // A batch takes the greatest value of its calls, so the order is that of strictness.
+    assert(any_block < pending);
+    assert(pending < required);
+}
+
 /// Some nodes may still lack blocks this close to the head.
 const recent_blocks = 128;
 
@@ -41,10 +56,14 @@ pub fn heightOf(self: *const Validator, value: *const Value) ?i64 {
     if (!self.policy.decimal) return compare.quantity(value);
     const number = switch (value.kind) {
         .integer => value.number,
-        .string => if (value.text.len < min_hash_bytes) compare.decimal(value.text) orelse return null else return null,
+        .string => decimalHeight(value.text) orelse return null,
         else => return null,
     };
     return if (number < 0 or number > json.max_integer) null else number;
+}
+
+fn decimalHeight(text: []const u8) ?i64 {
+    return if (text.len < min_hash_bytes) compare.decimal(text) else null;
 }
 
 fn isHash(self: *const Validator, value: *const Value) bool {
@@ -81,19 +100,29 @@ pub fn blockAt(self: *Validator, path: ?Path, root: ?*const Value) Error!?*const
     return null;
 }
 
+/// The argument that replaces a method's range of blocks with the hash of one.
+pub fn hashInsteadOfRange(self: *Validator, method: *const Method, root: ?*const Value) Error!?*const Value {
+    const range = if (method.range) |*range| range else return null;
+    return self.lookup(root, range.unless orelse return null);
+}
+
 pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
     const state = try blockAt(self, method.state, root);
     const blocks = try blockAt(self, method.blocks, root);
-    const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(root, unless) else null else null;
+    const by_hash = try hashInsteadOfRange(self, method, root);
     const receipts = by_hash orelse try blockAt(self, method.receipts, root);
     const end = if (method.range) |*range| try self.lookup(root, range.end) else null;
     const lane = try historyLane(self, state, blocks, receipts) orelse try laneFromGenesis(self, method, receipts);
     var needed: Blocks = .{ .lane = if (lane != null) method.old_lane orelse lane else null };
     if (self.heights.head < 0) return needed;
-    if (if (by_hash == null and end != null) heightOf(self, end.?) else null) |last| {
+    const last_block = if (by_hash == null and end != null) heightOf(self, end.?) else null;
+    if (last_block) |last| {
         needed.newest = required + @min(last, max_block);
         needed.may_be_missing = last > self.heights.head;
-    } else needed.newest = newestOf(self, .{ state, blocks, receipts });
+    } else {
+        needed.newest = newestOf(self, .{ state, blocks, receipts });
+    }
+    verify(needed.newest >= 0 and needed.newest <= required + max_block); // it fits into the decision's field
     return needed;
 }
 
@@ -115,7 +144,12 @@ pub fn blocksOfPath(self: *Validator, method: *const Method) Error!Blocks {
 
 /// The lane whose nodes have the history that the call reads, or null if all do. Every node has the genesis block, and
 /// treats its own oldest block as "earliest". With decimal heights, 0 may mean the latest block.
-fn historyLane(self: *Validator, state: ?*const Value, blocks: ?*const Value, receipts: ?*const Value) Error!?[]const u8 {
+fn historyLane(
+    self: *Validator,
+    state: ?*const Value,
+    blocks: ?*const Value,
+    receipts: ?*const Value,
+) Error!?[]const u8 {
     const heights = &self.heights;
     for (
         [_]?*const Value{ state, blocks, receipts },
@@ -159,5 +193,6 @@ fn newestOf(self: *const Validator, named: [3]?*const Value) i64 {
         if (value.is("pending")) return pending;
         newest = @max(newest, @min(heightOf(self, value) orelse 0, max_block));
     };
+    verify(newest < any_block); // a height is never taken for a special value
     return if (newest > self.heights.head - recent_blocks) newest else 0;
 }

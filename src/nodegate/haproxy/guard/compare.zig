@@ -5,6 +5,13 @@ const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Value = json.Value;
 const eql = std.mem.eql;
+const verify = @import("assertions.zig").verify;
+
+const max_name_bytes = 64;
+/// `0x` and the digits of a 64-bit number.
+const max_quantity_bytes = 18;
+/// `0x` and the digits of 32 bytes.
+const hash_bytes = 66;
 
 pub fn containsIgnoreCase(names: []const []const u8, target: []const u8) bool {
     for (names) |name| if (json.eqlIgnoreCase(name, target)) return true;
@@ -17,7 +24,10 @@ pub fn matchesPath(rule: policies.Target, path: []const u8) bool {
         const part = parts.next() orelse return false;
         if (segment.is) |is| {
             if (!eql(u8, is, part)) return false;
-        } else if (part.len == 0 or (segment.atoms != null and !matchesAtoms(segment.atoms.?, part))) return false;
+            continue;
+        }
+        if (part.len == 0) return false;
+        if (segment.atoms != null and !matchesAtoms(segment.atoms.?, part)) return false;
     }
     return rule.rest or parts.next() == null;
 }
@@ -63,7 +73,7 @@ pub fn rawText(value: *const Value) []const u8 {
 }
 
 pub fn isPlainName(text: []const u8) bool {
-    if (text.len == 0 or text.len > 64) return false;
+    if (text.len == 0 or text.len > max_name_bytes) return false;
     for (text, 0..) |char, at| switch (char) {
         'a'...'z', 'A'...'Z', '0'...'9', '_' => {},
         '.', ':', '-' => if (at == 0) return false,
@@ -79,13 +89,15 @@ pub fn isTag(value: *const Value) bool {
 
 /// geth also accepts 0X.
 inline fn hasHexPrefix(text: []const u8) bool {
+    verify(text.len >= "0x".len);
     return text[0] == '0' and std.ascii.toLower(text[1]) == 'x';
 }
 
 /// Parse a hex quantity such as 0x1a, up to 2**53.
 pub fn quantity(value: *const Value) ?i64 {
     const text = value.text;
-    if (value.kind != .string or text.len < 3 or text.len > 18 or !hasHexPrefix(text)) return null;
+    if (value.kind != .string or text.len <= "0x".len or text.len > max_quantity_bytes) return null;
+    if (!hasHexPrefix(text)) return null;
     var number: u64 = 0;
     for (text[2..]) |digit| number = number << 4 | (json.hex(digit) orelse return null);
     return if (number > json.max_integer) null else @intCast(number);
@@ -125,7 +137,11 @@ pub fn duration(value: *const Value) ?i64 {
         var digits: u128 = 0;
         var scale: u128 = 1;
         for (number, 0..) |char, at| {
-            if (char == '.') scale = std.math.pow(u128, 10, number.len - at - 1) else digits = digits * 10 + (char - '0');
+            if (char == '.') {
+                scale = std.math.pow(u128, 10, number.len - at - 1);
+            } else {
+                digits = digits * 10 + (char - '0');
+            }
         }
         rest = rest[number.len..];
         const name, const nanoseconds = for (time_units) |unit| {
@@ -139,7 +155,7 @@ pub fn duration(value: *const Value) ?i64 {
 
 /// True for a block or transaction hash.
 pub fn isHash(value: *const Value) bool {
-    return value.kind == .string and value.text.len == 66 and hasHexPrefix(value.text);
+    return value.kind == .string and value.text.len == hash_bytes and hasHexPrefix(value.text);
 }
 
 pub fn numberOf(value: *const Value) ?i64 {
@@ -163,6 +179,7 @@ pub fn matchesItem(rule: *const policies.Item, value: *const Value) bool {
     if (!has_type) return false;
     if (rule.shortest == null and rule.longest == null and rule.atoms == null) return true;
     if (value.kind != .string and rule.type != .text) return false;
+    verify(isText(value)); // so it has two quotes
     const length = rawText(value).len - 2;
     if (rule.shortest) |min| if (length < min) return false;
     if (rule.longest) |max| if (length > max) return false;

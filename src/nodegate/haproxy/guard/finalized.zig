@@ -1,7 +1,7 @@
 //! Recognises calls about finalized blocks, which the relay serves from its persistent cache.
 //!
-//! A hash does not say whether its block is final. So the first call for one goes to the relay, which reports the hashes
-//! that are not. Further calls for those go straight to nodes, until finality has reached them.
+//! A hash does not say whether its block is final. So the first call for one goes to the relay, which reports the
+//! hashes that are not. Further calls for those go straight to nodes, until finality has reached them.
 
 const std = @import("std");
 const api = @import("lua.zig");
@@ -23,18 +23,23 @@ const hex_hash_bytes = 66;
 pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
     const path = method.persist orelse return false;
     if (self.heights.cacheable < 0) return false;
-    const by_hash = if (method.range) |*range| if (range.unless) |unless| try self.lookup(params, unless) else null else null;
+    const by_hash = try blocks.hashInsteadOfRange(self, method, params);
     const value = by_hash orelse try blocks.blockAt(self, path, params) orelse return false;
     for (method.persist_if) |condition| if (!try holds(self, condition, params)) return false;
     const decimal = self.policy.decimal;
-    if (blocks.heightOf(self, value)) |number| return number + method.persist_depth <= self.heights.cacheable and !(decimal and number == 0);
+    if (blocks.heightOf(self, value)) |number| {
+        const may_mean_latest = decimal and number == 0;
+        return number + method.persist_depth <= self.heights.cacheable and !may_mean_latest;
+    }
     if (value.kind != .string) return false;
-    return if (decimal) value.text.len >= min_hash_bytes and mayBeFinal(self, value.text) else isBlock(self, value.text);
+    if (!decimal) return isBlock(self, value.text);
+    return value.text.len >= min_hash_bytes and mayBeFinal(self, value.text);
 }
 
 fn holds(self: *Validator, condition: Condition, params: ?*const Value) json.Error!bool {
     const value = try self.lookup(params, condition.path) orelse return false;
-    for (condition.one_of orelse return false) |option| if (std.mem.eql(u8, option, compare.rawText(value))) return true;
+    const options = condition.one_of orelse return false;
+    for (options) |option| if (std.mem.eql(u8, option, compare.rawText(value))) return true;
     return false;
 }
 
@@ -51,7 +56,9 @@ pub fn isPath(self: *const Validator, method: *const Method, verb: []const u8, t
 fn isBlock(self: *const Validator, text: []const u8) bool {
     if (text.len < min_hash_bytes) return (compare.decimal(text) orelse return false) <= self.heights.cacheable;
     if (text[0] == '0' and text.len != hex_hash_bytes) return false; // base58 has no zero
-    if (self.is_new) |isNew| if (text.len == hex_hash_bytes and isNew(self.pool, text)) return false;
+    if (self.is_new) |isNew| {
+        if (text.len == hex_hash_bytes and isNew(self.pool, text)) return false;
+    }
     return mayBeFinal(self, text);
 }
 
@@ -70,6 +77,7 @@ fn locate(pool: []const u8, hash: []const u8) struct { *std.atomic.Value(u64), u
 /// unfinalized(POOL, HASH, HEIGHT): calls for this hash are not cacheable until the block at that height is.
 pub fn luaUnfinalized(lua: *api.Lua) callconv(.c) c_int {
     const slot, const fingerprint = locate(api.toString(lua, 1), api.toString(lua, 2));
-    slot.store(fingerprint | @as(u64, @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask))), .monotonic);
+    const height: u64 = @intCast(std.math.clamp(api.toInteger(lua, 3), 0, height_mask));
+    slot.store(fingerprint | height, .monotonic);
     return 0;
 }

@@ -1,6 +1,8 @@
-//! Request headers as HAProxy serialises them: `name: value` lines with lower-case names and "\r\n", then an empty line.
+//! Request headers as HAProxy serialises them: `name: value` lines with lower-case names and "\r\n", then an empty
+//! line.
 
 const std = @import("std");
+const verify = @import("assertions.zig").verify;
 
 extern "c" fn memchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
 extern "c" fn memrchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
@@ -18,10 +20,14 @@ pub inline fn findLast(text: []const u8, char: u8) ?usize {
     return @intFromPtr(found) - @intFromPtr(text.ptr);
 }
 
+const bucket_count = 32;
+/// Offsets into a block of headers. An `end` of 0 means that there is no line.
+const Span = struct { start: u32 = 0, end: u32 = 0 };
+
 pub const Headers = struct {
     block: []const u8 = "",
     /// For each `bucket`, the span of the lines whose names are in it. Most lookups are for absent headers.
-    spans: [32][2]u32 = @splat(.{ 0, 0 }),
+    spans: [bucket_count]Span = @splat(.{}),
     /// Some header must not reach nodes because it describes the client or a proxy in between. X-Forwarded-For does not
     /// count: it is always rewritten.
     needs_stripping: bool = false,
@@ -31,8 +37,8 @@ pub const Headers = struct {
         var at: usize = 0;
         while (find(block, at, '\n')) |end| : (at = end + 1) {
             const span = &self.spans[bucket(block[at], find(block[at..end], 0, ':') orelse 0)];
-            if (span[1] == 0) span[0] = @intCast(at);
-            span[1] = @intCast(end + 1);
+            if (span.end == 0) span.start = @intCast(at);
+            span.end = @intCast(end + 1);
             if (isStripped(block[at..end])) self.needs_stripping = true;
         }
     }
@@ -40,7 +46,8 @@ pub const Headers = struct {
     fn isStripped(line: []const u8) bool {
         if (line.len == 0) return false;
         return switch (line[0]) {
-            'x' => startsWith(line, "x-real-ip:") or (startsWith(line, "x-forwarded-") and !startsWith(line, "x-forwarded-for:")),
+            'x' => startsWith(line, "x-real-ip:") or
+                (startsWith(line, "x-forwarded-") and !startsWith(line, "x-forwarded-for:")),
             'f' => startsWith(line, "forwarded:"),
             'c' => startsWith(line, "cookie:"),
             'u' => startsWith(line, "upgrade:"),
@@ -50,12 +57,13 @@ pub const Headers = struct {
 
     /// A hash of a name's first letter and length.
     fn bucket(letter: u8, length: usize) usize {
-        return (letter +% length) % 32;
+        return (letter +% length) % bucket_count;
     }
 
     fn lines(self: *const Headers, name: []const u8) Lines {
-        const start, const end = self.spans[bucket(name[0], name.len)];
-        return .{ .rest = self.block[start..end] };
+        const span = self.spans[bucket(name[0], name.len)];
+        verify(span.end == 0 or self.block[span.end - 1] == '\n'); // a span has only whole lines
+        return .{ .rest = self.block[span.start..span.end] };
     }
 
     pub fn has(self: *const Headers, name: []const u8) bool {
@@ -66,7 +74,10 @@ pub const Headers = struct {
     /// True if the client accepts an encoding that the guard cannot inflate: br or zstd.
     pub fn acceptsOpaqueEncoding(self: *const Headers) bool {
         var found = self.values("accept-encoding");
-        while (found.next()) |value| for (value) |char| if (char | 0x20 == 'b' or char | 0x20 == 's') return true;
+        while (found.next()) |value| {
+            // Of the common codings, only these two have a b or an s.
+            for (value) |char| if (char | 0x20 == 'b' or char | 0x20 == 's') return true;
+        }
         return false;
     }
 
@@ -96,9 +107,10 @@ pub const Values = struct {
 
     fn search(self: *Values) ?[]const u8 {
         while (self.lines.next()) |line| {
-            if (line.len < self.name.len + 2 or line[self.name.len] != ':' or line[self.name.len + 1] != ' ') continue;
+            if (line.len < self.name.len + ": ".len) continue;
+            if (line[self.name.len] != ':' or line[self.name.len + 1] != ' ') continue;
             if (!std.mem.startsWith(u8, line, self.name)) continue;
-            return std.mem.trimEnd(u8, line[self.name.len + 2 ..], "\r");
+            return std.mem.trimEnd(u8, line[self.name.len + ": ".len ..], "\r");
         }
         return null;
     }

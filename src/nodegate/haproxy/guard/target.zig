@@ -10,6 +10,7 @@ const Request = @import("validator.zig").Request;
 const Error = json.Error;
 const Method = policies.Method;
 const eql = std.mem.eql;
+const verify = @import("assertions.zig").verify;
 
 /// The next step: none, parsing the body, or applying the rules of a REST method.
 const Next = union(enum) { decided, body, method: *const Method };
@@ -18,12 +19,15 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
     const policy = self.policy;
     const verb = request.verb;
     // The empty line that ends the headers does not count.
-    if (request.headers.len > policy.head_bytes + 2) return self.refuseWithLimit("head-size", policy.head_bytes);
+    if (request.headers.len > policy.head_bytes + "\r\n".len) {
+        return self.refuseWithLimit("head-size", policy.head_bytes);
+    }
     if (policy.url_bytes) |max| if (request.target.len > max) return self.refuseWithLimit("url-size", max);
     const upgrades = wantsWebsocket(self);
     var websocket = policy.websocket and json.eqlIgnoreCase(verb, "get");
     const is_url_call = policy.url_calls and !upgrades and eql(u8, verb, "GET");
-    if (!compare.containsIgnoreCase(policy.http, verb) and !(upgrades and websocket) and !is_url_call) return self.refuse("http-method", "");
+    const is_allowed_verb = compare.containsIgnoreCase(policy.http, verb) or (upgrades and websocket) or is_url_call;
+    if (!is_allowed_verb) return self.refuse("http-method", "");
     const target = try parseTarget(self, request.target, &self.scratch.path);
     try checkHeaders(self, verb);
     if (json.eqlIgnoreCase(verb, "options")) {
@@ -32,19 +36,16 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
         return .decided;
     }
     if (is_url_call) return acceptUrlCall(self, request, target.path);
-    const rest = if (policy.form == .rest) try matchRest(self, verb, target) else fixed: {
-        for (policy.paths) |path| {
-            if (compare.matchesPath(path, target.path)) break;
-        } else return self.refuse("path-unknown", "");
-        if (target.query and !policy.query) return self.refuse("query", "");
-        break :fixed null;
-    };
+    const rest = if (policy.form == .rest) try matchRest(self, verb, target) else null;
+    if (rest == null) try checkFixedPath(self, target);
     if (upgrades) {
         const method_websocket = if (rest) |method| method.websocket else null;
         if (method_websocket) |accepts| websocket = accepts and json.eqlIgnoreCase(verb, "get");
         if (!websocket) return self.refuse("upgrade", "");
         if (method_websocket != true) {
-            if (self.client.hasMethodAllowlist() and !relaysWebsockets(policy)) return self.refuse("key-method", "a WebSocket");
+            if (self.client.hasMethodAllowlist() and !relaysWebsockets(policy)) {
+                return self.refuse("key-method", "a WebSocket");
+            }
             self.writeOutcome(.upgrade);
             return .decided;
         }
@@ -52,11 +53,21 @@ pub fn validate(self: *Validator, request: Request) Error!Next {
     return if (rest) |method| .{ .method = method } else .body;
 }
 
-/// `GET /METHOD`. Restricted methods are excluded, because a web page can send a GET that does not look like a browser's.
+/// Policies other than REST list the paths that take a body.
+fn checkFixedPath(self: *Validator, target: Target) Error!void {
+    for (self.policy.paths) |path| {
+        if (compare.matchesPath(path, target.path)) break;
+    } else return self.refuse("path-unknown", "");
+    if (target.query and !self.policy.query) return self.refuse("query", "");
+}
+
+/// `GET /METHOD`. Restricted methods are excluded, because a web page can send a GET that does not look like a
+/// browser's.
 fn acceptUrlCall(self: *Validator, request: Request, name: []const u8) Error!Next {
     const method = self.policy.by_name.get(name) orelse return self.refuse("path-unknown", "");
     self.method_name = method.name;
-    if (method.deny or method.restricted or eql(u8, method.lane, "subscriptions")) return self.refuse("path-unknown", "");
+    const is_excluded = method.deny or method.restricted or eql(u8, method.lane, "subscriptions");
+    if (is_excluded) return self.refuse("path-unknown", "");
     const has_body = request.body.len > 0 or (request.size orelse 0) > 0 or self.headers.has("transfer-encoding");
     if (has_body) return self.refuse("http-method", "");
     self.writeUrlCall();
@@ -74,7 +85,9 @@ fn wantsWebsocket(self: *const Validator) bool {
     var values = self.headers.values("upgrade");
     while (values.next()) |value| {
         var names = std.mem.splitScalar(u8, value, ',');
-        while (names.next()) |name| if (json.eqlIgnoreCase(std.mem.trim(u8, name, " \t"), "websocket")) return true;
+        while (names.next()) |name| {
+            if (json.eqlIgnoreCase(std.mem.trim(u8, name, " \t"), "websocket")) return true;
+        }
     }
     return false;
 }
@@ -101,7 +114,8 @@ fn parseTarget(self: *Validator, text: []const u8, buffer: *[json.max_path_bytes
                 if (part.len - at < 3) return self.refuse("path-encoding", "");
                 const high = json.hex(part[at + 1]) orelse return self.refuse("path-encoding", "");
                 char = high << 4 | (json.hex(part[at + 2]) orelse return self.refuse("path-encoding", ""));
-                if (char < 32 or char == 127 or std.mem.indexOfScalar(u8, "/\\%;", char) != null) return self.refuse("path-encoding", "");
+                const is_ambiguous = std.ascii.isControl(char) or std.mem.indexOfScalar(u8, "/\\%;", char) != null;
+                if (is_ambiguous) return self.refuse("path-encoding", "");
                 at += 2;
             }
             buffer[used] = char;
@@ -113,6 +127,7 @@ fn parseTarget(self: *Validator, text: []const u8, buffer: *[json.max_path_bytes
             used += 1;
         }
     }
+    verify(used < path.len); // decoding never lengthens a path, so it fits into the buffer
     const decoded = buffer[0..used];
     parts = std.mem.splitScalar(u8, decoded, '/');
     while (parts.next()) |part| {
@@ -124,11 +139,14 @@ fn parseTarget(self: *Validator, text: []const u8, buffer: *[json.max_path_bytes
 
 fn checkHeaders(self: *Validator, verb: []const u8) Error!void {
     var encodings = self.headers.values("content-encoding");
-    while (encodings.next()) |value| if (!json.eqlIgnoreCase(value, "identity")) return self.refuse("content-encoding", "");
+    while (encodings.next()) |value| {
+        if (!json.eqlIgnoreCase(value, "identity")) return self.refuse("content-encoding", "");
+    }
     for (self.policy.headers) |*rule| {
         var values = self.headers.values(rule.name);
         const value = values.next() orelse {
-            if (rule.required and !compare.containsIgnoreCase(rule.except, verb)) return self.refuse("header-required", rule.name);
+            const is_required = rule.required and !compare.containsIgnoreCase(rule.except, verb);
+            if (is_required) return self.refuse("header-required", rule.name);
             continue;
         };
         if (rule.forbidden) return self.refuse("header-forbidden", rule.name);
@@ -138,7 +156,9 @@ fn checkHeaders(self: *Validator, verb: []const u8) Error!void {
     }
     if (self.policy.agents.len == 0) return;
     var agents = self.headers.values("user-agent");
-    while (agents.next()) |agent| if (compare.matchesAnyGlob(self.policy.agents, agent, true)) return self.refuse("user-agent", "");
+    while (agents.next()) |agent| {
+        if (compare.matchesAnyGlob(self.policy.agents, agent, true)) return self.refuse("user-agent", "");
+    }
 }
 
 fn matchRest(self: *Validator, verb: []const u8, target: Target) Error!*const Method {
@@ -158,7 +178,7 @@ fn matchRest(self: *Validator, verb: []const u8, target: Target) Error!*const Me
     if (method.token) {
         var bearers = self.headers.values("authorization");
         while (bearers.next()) |value| {
-            if (value.len >= 7 and json.eqlIgnoreCase(value[0..7], "bearer ")) break;
+            if (std.ascii.startsWithIgnoreCase(value, "bearer ")) break;
         } else return self.refuse("token", "");
     }
     if (method.types) |types| {
