@@ -16,6 +16,8 @@ const poolOf = @import("miss.zig").poolOf;
 const toString = api.toString;
 
 threadlocal var out: [cache.max_output_bytes]u8 = undefined;
+/// The length of `Action.text`.
+const action_bytes = 5;
 
 fn execute(writer: *std.Io.Writer, kind: @FieldType(dispatch.Operation, "kind")) []const u8 {
     var operation: dispatch.Operation = .{ .now = clock.monotonic(), .out = writer, .kind = kind };
@@ -41,7 +43,14 @@ fn policyOf(pool: ?[]const u8) ?*const policies.Policy {
 
 // ---- Native converters
 
-var fetches: struct { body: *const haproxy.Fetch, headers: *const haproxy.Fetch, target: *const haproxy.Fetch, server: *const haproxy.Fetch, response_body: *const haproxy.Fetch, response_headers: *const haproxy.Fetch } = undefined;
+var fetches: struct {
+    body: *const haproxy.Fetch,
+    headers: *const haproxy.Fetch,
+    target: *const haproxy.Fetch,
+    server: *const haproxy.Fetch,
+    response_body: *const haproxy.Fetch,
+    response_headers: *const haproxy.Fetch,
+} = undefined;
 threadlocal var input_copy: [cache.max_output_bytes]u8 = undefined;
 
 pub fn register() !void {
@@ -90,9 +99,17 @@ fn convert(sample: *Sample, kind: Mode) c_int {
     return @intFromBool(found.len > 0);
 }
 
-fn lookupRequest(kind: Mode, input: []const u8, last_server: i64, target: []const u8, headers: []const u8, body: []const u8) []const u8 {
+fn lookupRequest(
+    kind: Mode,
+    input: []const u8,
+    last_server: i64,
+    target: []const u8,
+    headers: []const u8,
+    body: []const u8,
+) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
-    const pool, const decision = .{ each.first(), each.rest() };
+    const pool = each.first();
+    const decision = each.rest();
     // Trusted clients, which have no account, get every response from a node: see docs/decisions/caching.md.
     if (decisions.extract(decision, .account).len == 0) return "";
     var digits: [20]u8 = undefined;
@@ -105,27 +122,33 @@ fn lookupRequest(kind: Mode, input: []const u8, last_server: i64, target: []cons
         .path = target,
         .headers = headers,
     };
-    return switch (kind) {
-        .lookup => executeLookup(policy, .{ .lookup = .{ .policy = policy, .requester = requester, .body = body } }),
-        .split => executeLookup(policy, .{ .split = .{ .policy = policy, .requester = requester, .body = body, .mixed = decisions.isMixed(decision) } }),
-    };
+    if (kind == .lookup) {
+        return executeLookup(policy, .{ .lookup = .{ .policy = policy, .requester = requester, .body = body } });
+    }
+    const mixed = decisions.isMixed(decision);
+    return executeLookup(policy, .{
+        .split = .{ .policy = policy, .requester = requester, .body = body, .mixed = mixed },
+    });
 }
 
-/// Converter: ACTION and DECISION, concatenated, to the decision for the access log, where cached responses cost nothing.
+/// Converter: ACTION and DECISION, concatenated, to the decision for the access log, where cached responses cost
+/// nothing.
 fn logged(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     haproxy.setString(sample, withoutCost(copySample(sample) orelse return 0));
     return 1;
 }
 
 fn withoutCost(input: []const u8) []const u8 {
-    if (input.len < 5) return "";
-    const action, const decision = .{ std.mem.trimEnd(u8, input[0..5], "-"), input[5..] };
+    if (input.len < action_bytes) return "";
+    const action = std.mem.trimEnd(u8, input[0..action_bytes], "-");
+    const decision = input[action_bytes..];
     // The cost is the last log field.
     const call = decisions.extract(decision, .call);
     const end = @intFromPtr(call.ptr) - @intFromPtr(decision.ptr) + call.len;
     const colon = std.mem.lastIndexOfScalar(u8, decision[0..end], ':') orelse return decision;
     var writer: std.Io.Writer = .fixed(&out);
-    append(&writer, &.{ decision[0 .. colon + 1], "0,\"cache\":\"", action, "\"", decision[end..] }) catch return decision;
+    const before = decision[0 .. colon + 1];
+    append(&writer, &.{ before, "0,\"cache\":\"", action, "\"", decision[end..] }) catch return decision;
     return writer.buffered();
 }
 
@@ -143,7 +166,14 @@ fn storeFrom(route: cache.Route, input: []const u8, server: []const u8, headers:
     const separator = std.mem.findScalar(u8, input, '|') orelse return;
     const line = input[separator + 1 ..];
     const policy = policyOf(poolOf(line)) orelse return;
-    _ = executeShort(.{ .store_response = .{ .policy = policy, .node = .{ .id = input[0..separator], .server = server }, .route = route, .miss_line = line, .headers = headers, .body = body } });
+    _ = executeShort(.{ .store_response = .{
+        .policy = policy,
+        .node = .{ .id = input[0..separator], .server = server },
+        .route = route,
+        .miss_line = line,
+        .headers = headers,
+        .body = body,
+    } });
 }
 
 // ---- Lua
@@ -159,7 +189,9 @@ fn luaSplit(lua: *Lua) callconv(.c) c_int {
 }
 
 fn luaConvert(lua: *Lua, kind: Mode) c_int {
-    const found = lookupRequest(kind, toString(lua, 1), api.toInteger(lua, 2), toString(lua, 3), toString(lua, 4), toString(lua, 5));
+    const last_server = api.toInteger(lua, 2);
+    const target = toString(lua, 3);
+    const found = lookupRequest(kind, toString(lua, 1), last_server, target, toString(lua, 4), toString(lua, 5));
     return if (found.len > 0) api.pushString(lua, found) else 0;
 }
 
@@ -170,7 +202,8 @@ fn luaLogged(lua: *Lua) callconv(.c) c_int {
 
 /// store(INPUT, SERVER, HEADERS, BODY, FILLED): same as the converter. FILLED: the response took the `fill` route.
 fn luaStore(lua: *Lua) callconv(.c) c_int {
-    storeFrom(if (api.toBoolean(lua, 5)) .fill else .lane, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
+    const route: cache.Route = if (api.toBoolean(lua, 5)) .fill else .lane;
+    storeFrom(route, toString(lua, 1), toString(lua, 2), toString(lua, 3), toString(lua, 4));
     return 0;
 }
 
@@ -181,8 +214,14 @@ fn luaRead(lua: *Lua) callconv(.c) c_int {
 
 /// wait(MISS_LINE, LEADER_GONE): the next action for a request that waits for a leader.
 fn luaWait(lua: *Lua) callconv(.c) c_int {
-    const policy = policyOf(poolOf(toString(lua, 1))) orelse return 0;
-    return api.pushString(lua, executeLookup(policy, .{ .poll = .{ .policy = policy, .miss_line = toString(lua, 1), .leader_gone = api.toBoolean(lua, 2) } }));
+    const miss_line = toString(lua, 1);
+    const policy = policyOf(poolOf(miss_line)) orelse return 0;
+    const action = executeLookup(policy, .{ .poll = .{
+        .policy = policy,
+        .miss_line = miss_line,
+        .leader_gone = api.toBoolean(lua, 2),
+    } });
+    return api.pushString(lua, action);
 }
 
 /// ended(MISS_LINE, DISCONNECTED): the request ended without a cacheable response.
@@ -197,15 +236,23 @@ fn toUnsigned(lua: *Lua, index: c_int) u64 {
 
 /// update_pool(POOL, GENERATION, HEIGHT, MAX_LEAD, BLOCK_MS, IN_SYNC, STICKY, PAID): see `PoolState` in `store.zig`.
 fn luaUpdatePool(lua: *Lua) callconv(.c) c_int {
-    const generation: u64 = @bitCast(api.toInteger(lua, 2));
-    const in_sync = api.toInteger(lua, 6) != 0;
-    _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{ .generation = generation, .height = toUnsigned(lua, 3), .max_lead = toUnsigned(lua, 4), .block_ms = api.toInteger(lua, 5), .in_sync = in_sync, .sticky = api.toInteger(lua, 7) != 0, .paid = api.toInteger(lua, 8) != 0 } } });
+    _ = executeShort(.{ .update_pool = .{ .pool = toString(lua, 1), .state = .{
+        .generation = @bitCast(api.toInteger(lua, 2)),
+        .height = toUnsigned(lua, 3),
+        .max_lead = toUnsigned(lua, 4),
+        .block_ms = api.toInteger(lua, 5),
+        .in_sync = api.toInteger(lua, 6) != 0,
+        .sticky = api.toInteger(lua, 7) != 0,
+        .paid = api.toInteger(lua, 8) != 0,
+    } } });
     return 0;
 }
 
 /// set_trust(POOL, CHAIN, DISTRUSTED): see `Store.setTrust`.
 fn luaSetTrust(lua: *Lua) callconv(.c) c_int {
-    _ = executeShort(.{ .set_trust = .{ .pool = toString(lua, 1), .chain = toUnsigned(lua, 2), .distrusted = toString(lua, 3) } });
+    _ = executeShort(.{
+        .set_trust = .{ .pool = toString(lua, 1), .chain = toUnsigned(lua, 2), .distrusted = toString(lua, 3) },
+    });
     return 0;
 }
 

@@ -1,6 +1,8 @@
 //! A reference-counted text, which cache entries share with each other and with the responses that are being sent.
 
 const std = @import("std");
+const assert = @import("../assertions.zig").assert;
+const verify = @import("../assertions.zig").verify;
 const Segment = @import("gzip.zig").Segment;
 
 /// Results of this size are sent from their blob and keep their compressed form. Shorter ones are copied.
@@ -24,15 +26,19 @@ pub const Blob = struct {
 
     /// The bytes that count towards limits. Hex-encoded data compresses to about half, for which space is reserved.
     pub fn size(self: *const Blob) usize {
-        return self.text.len + if (self.text.len < min_shared_bytes) 0 else self.text.len / 2;
+        if (self.text.len < min_shared_bytes) return self.text.len;
+        return self.text.len + self.text.len / 2;
     }
 
     pub fn retain(self: *Blob) *Blob {
+        verify(self.references > 0);
         self.references += 1;
         return self;
     }
 
     pub fn release(self: *Blob, allocator: std.mem.Allocator) void {
+        // A reader gives up its count before its reference. Otherwise this could free a text that is being sent.
+        assert(self.readers < self.references);
         self.references -= 1;
         if (self.references > 0) return;
         if (self.compressed) |segment| allocator.free(segment.blocks);

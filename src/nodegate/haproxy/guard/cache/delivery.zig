@@ -1,9 +1,11 @@
-//! Cache hits that are too large for an HAProxy rule, or compressed: a Lua applet reads them in chunks. A delivery holds
-//! references to its results, so it is unaffected by their eviction. All functions need the cache's lock.
+//! Cache hits that are too large for an HAProxy rule, or compressed: a Lua applet reads them in chunks. A delivery
+//! holds references to its results, so it is unaffected by their eviction. All functions need the cache's lock.
 
 const std = @import("std");
 const blobs = @import("blob.zig");
 const gzip = @import("gzip.zig");
+const assert = @import("../assertions.zig").assert;
+const verify = @import("../assertions.zig").verify;
 const Allocator = std.mem.Allocator;
 const Blob = blobs.Blob;
 
@@ -12,6 +14,7 @@ const max_held_bytes = 128 << 20;
 const max_deliveries = 20_000;
 /// An applet does not report that its client has left, so a delivery expires when it is not read.
 const idle_timeout_ms = 60_000;
+const sweep_interval_ms = 1000;
 
 /// A piece of a response: a cached result, or the text around it.
 pub const Piece = union(enum) {
@@ -40,12 +43,13 @@ const Delivery = struct {
 pub const Deliveries = struct {
     open: std.AutoHashMapUnmanaged(u64, Delivery) = .empty,
     last_id: u64 = 0,
+    /// The size of all blobs that have readers. Each counts once, however many it has.
     held_bytes: usize = 0,
     swept_at: i64 = 0,
 
     /// Begin to deliver `pieces`, and return the delivery's id.
     pub fn begin(self: *Deliveries, allocator: Allocator, pieces: []const Piece, compressed: bool, now: i64) !u64 {
-        if (now - self.swept_at >= 1000) self.sweep(allocator, now);
+        if (now - self.swept_at >= sweep_interval_ms) self.sweep(allocator, now);
         if (self.held_bytes > max_held_bytes or self.open.count() >= max_deliveries) return error.Full;
         var delivery: Delivery = .{ .trailer = if (compressed) .{} else null, .read_at = now };
         errdefer self.release(allocator, &delivery);
@@ -59,6 +63,7 @@ pub const Deliveries = struct {
             if (copied.items.len > 0) self.hold(&delivery, try .create(allocator, try copied.toOwnedSlice(allocator)));
             if (is_shared) self.hold(&delivery, piece.result.retain());
         }
+        verify(copied.items.len == 0); // every piece is in a part
         self.last_id += 1;
         try self.open.put(allocator, self.last_id, delivery);
         return self.last_id;
@@ -67,11 +72,13 @@ pub const Deliveries = struct {
     fn hold(self: *Deliveries, delivery: *Delivery, blob: *Blob) void {
         if (blob.readers == 0) self.held_bytes += blob.size();
         blob.readers += 1;
+        verify(blob.readers <= blob.references);
         delivery.parts.appendAssumeCapacity(blob);
     }
 
     fn release(self: *Deliveries, allocator: Allocator, delivery: *Delivery) void {
         for (delivery.parts.items) |blob| {
+            assert(blob.readers > 0);
             blob.readers -= 1;
             if (blob.readers == 0) self.held_bytes -= blob.size();
             blob.release(allocator);
@@ -87,7 +94,12 @@ pub const Deliveries = struct {
         if (delivery.trailer != null and !delivery.started) try out.writeAll(gzip.header);
         delivery.started = true;
         for (delivery.parts.items[delivery.index..]) |blob| {
-            const bytes = if (delivery.trailer == null) blob.text else (blob.compressed orelse return blob).blocks;
+            var bytes = blob.text;
+            if (delivery.trailer != null) {
+                const segment = blob.compressed orelse return blob;
+                verify(segment.length == blob.text.len);
+                bytes = segment.blocks;
+            }
             const length = @min(bytes.len - delivery.offset, out.unusedCapacityLen());
             try out.writeAll(bytes[delivery.offset..][0..length]);
             delivery.offset += length;
@@ -96,6 +108,7 @@ pub const Deliveries = struct {
             delivery.index += 1;
             delivery.offset = 0;
         }
+        verify(delivery.index == delivery.parts.items.len and delivery.offset == 0);
         if (delivery.trailer) |trailer| {
             const bytes = trailer.bytes();
             if (out.unusedCapacityLen() < bytes.len) return null;
@@ -113,6 +126,7 @@ pub const Deliveries = struct {
             self.release(allocator, entry.value_ptr);
             self.open.removeByPtr(entry.key_ptr);
         };
+        assert(self.open.count() > 0 or self.held_bytes == 0);
         // Removals leave tombstones, which slow every lookup down.
         if (self.open.capacity() > 0) self.open.rehash(std.hash_map.AutoContext(u64){});
     }

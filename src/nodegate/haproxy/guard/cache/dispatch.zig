@@ -17,7 +17,14 @@ pub const Operation = struct {
         lookup: struct { policy: *const policies.Policy, requester: cache.Requester, body: []const u8 },
         split: struct { policy: *const policies.Policy, requester: cache.Requester, body: []const u8, mixed: bool },
         poll: struct { policy: *const policies.Policy, miss_line: []const u8, leader_gone: bool },
-        store_response: struct { policy: *const policies.Policy, node: storage.Node, route: cache.Route, miss_line: []const u8, headers: []const u8, body: []const u8 },
+        store_response: struct {
+            policy: *const policies.Policy,
+            node: storage.Node,
+            route: cache.Route,
+            miss_line: []const u8,
+            headers: []const u8,
+            body: []const u8,
+        },
         end: struct { miss_line: []const u8, disconnected: bool },
         update_pool: struct { pool: []const u8, state: storage.PoolState },
         set_trust: struct { pool: []const u8, chain: u64, distrusted: []const u8 },
@@ -40,34 +47,30 @@ pub const Operation = struct {
             .lookup => |args| try self.cacheFor(args.policy).lookup(args.requester, args.body, self.out),
             .split => |args| try self.cacheFor(args.policy).split(args.requester, args.body, args.mixed, self.out),
             .poll => |args| try self.cacheFor(args.policy).poll(args.miss_line, args.leader_gone, self.out),
-            .store_response => |args| self.cacheFor(args.policy).storeResponse(args.node, args.route, args.miss_line, args.headers, args.body),
+            .store_response => |args| {
+                const subject = self.cacheFor(args.policy);
+                subject.storeResponse(args.node, args.route, args.miss_line, args.headers, args.body);
+            },
             .end => |args| cache.finish(args.miss_line, args.disconnected),
             .read => |id| try cache.read(id, self.out, self.now),
-            else => {
-                const store = cache.lock();
-                defer cache.unlock();
-                switch (self.kind) {
-                    .update_pool => |args| try store.updatePool(args.pool, args.state, self.now),
-                    .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
-                    .announce => |args| {
-                        store.announce(args.pool, args.block, self.now);
-                        new_hashes.add(args.pool, args.block.hashes, self.now);
-                    },
-                    .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
-                    .list => {
-                        var entries = store.iterator();
-                        while (entries.next()) |entry| try self.out.print("{s} {s} {d}\n", .{ entry.pool(), entry.method(), entry.size() });
-                    },
-                    .stats => {
-                        var pools = store.pools.iterator();
-                        while (pools.next()) |pool| {
-                            const stats = pool.value_ptr.stats;
-                            try self.out.print("{s} {d} {d} {d} {d} {d}\n", .{ pool.key_ptr.*, stats.hits, stats.misses, stats.coalesced, stats.entries, stats.bytes });
-                        }
-                    },
-                    else => unreachable,
-                }
+            else => try self.dispatchToStore(),
+        }
+    }
+
+    fn dispatchToStore(self: *Operation) !void {
+        const store = cache.lock();
+        defer cache.unlock();
+        switch (self.kind) {
+            .update_pool => |args| try store.updatePool(args.pool, args.state, self.now),
+            .set_trust => |args| try store.setTrust(args.pool, args.chain, args.distrusted, self.now),
+            .announce => |args| {
+                store.announce(args.pool, args.block, self.now);
+                new_hashes.add(args.pool, args.block.hashes, self.now);
             },
+            .purge => |args| try self.out.print("{d}", .{store.purge(args.method, args.text)}),
+            .list => try writeEntries(store, self.out),
+            .stats => try writeStats(store, self.out),
+            else => unreachable,
         }
     }
 
@@ -81,6 +84,26 @@ pub const Operation = struct {
     }
 };
 
+fn writeEntries(store: *storage.Store, out: *Writer) !void {
+    var entries = store.iterator();
+    while (entries.next()) |entry| try out.print("{s} {s} {d}\n", .{ entry.pool(), entry.method(), entry.size() });
+}
+
+fn writeStats(store: *const storage.Store, out: *Writer) !void {
+    var pools = store.pools.iterator();
+    while (pools.next()) |pool| {
+        const stats = pool.value_ptr.stats;
+        try out.print("{s} {d} {d} {d} {d} {d}\n", .{
+            pool.key_ptr.*,
+            stats.hits,
+            stats.misses,
+            stats.coalesced,
+            stats.entries,
+            stats.bytes,
+        });
+    }
+}
+
 fn executeInto(out: [*]u8, capacity: usize, now: i64, kind: @FieldType(Operation, "kind")) usize {
     var text: Writer = .fixed(out[0..capacity]);
     var operation: Operation = .{ .now = now, .out = &text, .kind = kind };
@@ -88,27 +111,78 @@ fn executeInto(out: [*]u8, capacity: usize, now: i64, kind: @FieldType(Operation
 }
 
 /// `requester` has the fields of `Requester`, separated by `|`.
-export fn cache_lookup(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, now: i64, out: [*]u8, capacity: usize) usize {
+export fn cache_lookup(
+    loaded: *const guard.LoadedPolicy,
+    requester: guard.String,
+    body: guard.String,
+    now: i64,
+    out: [*]u8,
+    capacity: usize,
+) usize {
     const parsed = parseFields(cache.Requester, requester.slice()) orelse return 0;
-    return executeInto(out, capacity, now, .{ .lookup = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice() } });
+    return executeInto(out, capacity, now, .{ .lookup = .{
+        .policy = &loaded.policy,
+        .requester = parsed,
+        .body = body.slice(),
+    } });
 }
 
-export fn cache_split(loaded: *const guard.LoadedPolicy, requester: guard.String, body: guard.String, mixed: bool, now: i64, out: [*]u8, capacity: usize) usize {
+export fn cache_split(
+    loaded: *const guard.LoadedPolicy,
+    requester: guard.String,
+    body: guard.String,
+    mixed: bool,
+    now: i64,
+    out: [*]u8,
+    capacity: usize,
+) usize {
     const parsed = parseFields(cache.Requester, requester.slice()) orelse return 0;
-    return executeInto(out, capacity, now, .{ .split = .{ .policy = &loaded.policy, .requester = parsed, .body = body.slice(), .mixed = mixed } });
+    return executeInto(out, capacity, now, .{ .split = .{
+        .policy = &loaded.policy,
+        .requester = parsed,
+        .body = body.slice(),
+        .mixed = mixed,
+    } });
 }
 
 export fn cache_add_writer(pool: guard.String, client: guard.String, now: i64) void {
     writes.addWriter(pool.slice(), client.slice(), now);
 }
 
-export fn cache_poll(loaded: *const guard.LoadedPolicy, miss_line: guard.String, leader_gone: bool, now: i64, out: [*]u8, capacity: usize) usize {
-    return executeInto(out, capacity, now, .{ .poll = .{ .policy = &loaded.policy, .miss_line = miss_line.slice(), .leader_gone = leader_gone } });
+export fn cache_poll(
+    loaded: *const guard.LoadedPolicy,
+    miss_line: guard.String,
+    leader_gone: bool,
+    now: i64,
+    out: [*]u8,
+    capacity: usize,
+) usize {
+    return executeInto(out, capacity, now, .{ .poll = .{
+        .policy = &loaded.policy,
+        .miss_line = miss_line.slice(),
+        .leader_gone = leader_gone,
+    } });
 }
 
-export fn cache_store(loaded: *const guard.LoadedPolicy, node: guard.String, server: guard.String, filled: bool, miss_line: guard.String, headers: guard.String, body: guard.String, now: i64) void {
+export fn cache_store(
+    loaded: *const guard.LoadedPolicy,
+    node: guard.String,
+    server: guard.String,
+    filled: bool,
+    miss_line: guard.String,
+    headers: guard.String,
+    body: guard.String,
+    now: i64,
+) void {
     var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .store_response = .{ .policy = &loaded.policy, .node = .{ .id = node.slice(), .server = server.slice() }, .route = if (filled) .fill else .lane, .miss_line = miss_line.slice(), .headers = headers.slice(), .body = body.slice() } });
+    _ = executeInto(&none, 0, now, .{ .store_response = .{
+        .policy = &loaded.policy,
+        .node = .{ .id = node.slice(), .server = server.slice() },
+        .route = if (filled) .fill else .lane,
+        .miss_line = miss_line.slice(),
+        .headers = headers.slice(),
+        .body = body.slice(),
+    } });
 }
 
 export fn cache_end(miss_line: guard.String, disconnected: bool) void {
@@ -124,12 +198,20 @@ export fn cache_update_pool(pool: guard.String, state: *const storage.PoolState,
 /// Record that subscribers receive block `height` from this node.
 export fn cache_announce(pool: guard.String, height: u64, node: guard.String, server: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .block = .{ .height = height, .node = .{ .id = node.slice(), .server = server.slice() } } } });
+    const block: storage.Announcement = .{
+        .height = height,
+        .node = .{ .id = node.slice(), .server = server.slice() },
+    };
+    _ = executeInto(&none, 0, now, .{ .announce = .{ .pool = pool.slice(), .block = block } });
 }
 
 export fn cache_set_trust(pool: guard.String, chain: u64, distrusted: guard.String, now: i64) void {
     var none: [0]u8 = undefined;
-    _ = executeInto(&none, 0, now, .{ .set_trust = .{ .pool = pool.slice(), .chain = chain, .distrusted = distrusted.slice() } });
+    _ = executeInto(&none, 0, now, .{ .set_trust = .{
+        .pool = pool.slice(),
+        .chain = chain,
+        .distrusted = distrusted.slice(),
+    } });
 }
 
 export fn cache_read(id: u64, now: i64, out: [*]u8, capacity: usize) usize {

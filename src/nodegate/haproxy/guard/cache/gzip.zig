@@ -2,12 +2,22 @@
 //! a response is a sequence of independently compressed segments, whose checksums are combined.
 
 const std = @import("std");
+const verify = @import("../assertions.zig").verify;
 const flate = std.compress.flate;
 const Allocator = std.mem.Allocator;
 
 pub const header = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03";
 /// Shorter texts are not worth a compressor, and are stored as they are.
 const min_compressed_bytes = 512;
+/// The checksum and the length, with which a stream ends.
+const footer_bytes = 8;
+/// The decompressor asks for space before it finds the end of the stream.
+const spare_bytes = 512;
+/// The header of a deflate block that is neither compressed nor final.
+const stored_block = 0;
+const empty_final_block = "\x03\x00";
+/// That of CRC-32. As in all polynomials here, the highest bit is x^0.
+const generator_polynomial = 0xEDB88320;
 
 /// True if these request headers accept gzip.
 pub fn isAccepted(headers: []const u8) bool {
@@ -30,19 +40,21 @@ pub fn isAccepted(headers: []const u8) bool {
 
 /// Decompress `body`; null if it is damaged, truncated, or longer than `limit` bytes. The caller frees the result.
 pub fn inflate(allocator: Allocator, body: []const u8, limit: usize) ?[]u8 {
-    if (body.len < header.len + 8) return null;
+    if (body.len < header.len + footer_bytes) return null;
     const size = std.mem.readInt(u32, body[body.len - 4 ..][0..4], .little);
     if (size > limit) return null;
-    // The decompressor asks for space before it finds the end of the stream.
-    const buffer = allocator.alloc(u8, size + 512) catch return null;
+    return inflateExactly(allocator, body, size) catch null;
+}
+
+fn inflateExactly(allocator: Allocator, body: []const u8, size: usize) ![]u8 {
+    const buffer = try allocator.alloc(u8, size + spare_bytes);
+    errdefer allocator.free(buffer);
     var input: std.Io.Reader = .fixed(body);
     var out: std.Io.Writer = .fixed(buffer);
     var stream: flate.Decompress = .init(&input, .gzip, &.{});
-    if (stream.reader.streamRemaining(&out)) |length| {
-        if (length == size) if (allocator.realloc(buffer, size)) |text| return text else |_| {};
-    } else |_| {}
-    allocator.free(buffer);
-    return null;
+    const length = try stream.reader.streamRemaining(&out);
+    if (length != size) return error.WrongLength;
+    return allocator.realloc(buffer, size);
 }
 
 /// A text as deflate blocks that end at a byte boundary, none of them final.
@@ -56,7 +68,7 @@ pub const Segment = struct {
         defer out.deinit();
         if (text.len < min_compressed_bytes) {
             const length: u16 = @intCast(text.len);
-            try out.writer.writeByte(0);
+            try out.writer.writeByte(stored_block);
             try out.writer.writeInt(u16, length, .little);
             try out.writer.writeInt(u16, ~length, .little);
             try out.writer.writeAll(text);
@@ -67,6 +79,7 @@ pub const Segment = struct {
             try state.compressor.writer.writeAll(text);
             try state.compressor.writer.flush();
         }
+        verify(out.writer.end > 0);
         return .{ .blocks = try out.toOwnedSlice(), .crc = std.hash.Crc32.hash(text), .length = text.len };
     }
 };
@@ -78,7 +91,7 @@ pub const Trailer = struct {
 
     /// CRCs are linear: appending n bytes multiplies the CRC so far by x^(8n), modulo the generator polynomial.
     pub fn add(self: *Trailer, segment: Segment) void {
-        var power: u32 = 1 << (31 - 8);
+        var power: u32 = 1 << (31 - 8); // x^8
         var rest = segment.length;
         while (rest != 0) : (rest >>= 1) {
             if (rest & 1 != 0) self.crc = multiply(self.crc, power);
@@ -90,20 +103,21 @@ pub const Trailer = struct {
 
     /// An empty final block, the checksum and the length.
     pub fn bytes(self: Trailer) [10]u8 {
-        var out: [10]u8 = "\x03\x00".* ++ @as([8]u8, @splat(0));
+        var out: [10]u8 = empty_final_block.* ++ @as([footer_bytes]u8, @splat(0));
         std.mem.writeInt(u32, out[2..6], self.crc, .little);
         std.mem.writeInt(u32, out[6..10], self.length, .little);
         return out;
     }
 };
 
-/// The product of two polynomials modulo that of CRC-32. The highest bit is x^0.
+/// The product of two polynomials, modulo the generator polynomial.
 fn multiply(left: u32, right: u32) u32 {
     var product: u32 = 0;
-    var factors, var term = .{ left, right };
+    var factors = left;
+    var term = right;
     while (factors != 0) : (factors <<= 1) {
         if (factors >> 31 != 0) product ^= term;
-        term = term >> 1 ^ (term & 1) * 0xEDB88320;
+        term = term >> 1 ^ (term & 1) * generator_polynomial;
     }
     return product;
 }

@@ -8,11 +8,17 @@ const keys = @import("keys.zig");
 /// False if `result` contradicts `call`, or the pool's `chain` id (0 if unknown).
 pub fn matches(document: keys.Document, result: *const json.Value, call: *const keys.Call, chain: u64) bool {
     const name = call.method.subject orelse return true;
-    if (name.len == 0) return chain == 0 or (std.fmt.parseInt(u64, result.text, 0) catch return false) == chain;
+    if (name.len == 0) return chain == 0 or isChainId(result, chain);
     var strings = std.mem.splitScalar(u8, call.key, '"');
     _ = strings.first();
     const argument = strings.next() orelse return true;
     if (!std.mem.startsWith(u8, argument, "0x")) return true; // a tag such as "latest"
-    const found = (if (result.kind == .object) document.field(result, name) else null) orelse return false;
+    if (result.kind != .object) return false;
+    const found = document.field(result, name) orelse return false;
     return json.eqlIgnoreCase(found.text, argument);
+}
+
+fn isChainId(result: *const json.Value, chain: u64) bool {
+    const id = std.fmt.parseInt(u64, result.text, 0) catch return false;
+    return id == chain;
 }

@@ -1,10 +1,12 @@
-//! Cache keys: normalises calls by stripping ids and whitespace, so that equal calls from different clients share an entry.
+//! Cache keys: normalises calls by stripping ids and whitespace, so that equal calls from different clients share an
+//! entry.
 
 const std = @import("std");
 const json = @import("../json.zig");
 const policies = @import("../policy.zig");
 const find = @import("../headers.zig").find;
 const rawText = @import("../compare.zig").rawText;
+const verify = @import("../assertions.zig").verify;
 const Value = json.Value;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
@@ -13,6 +15,8 @@ const eql = std.mem.eql;
 pub const max_calls = 256;
 /// Large enough for a multicall of twenty calls.
 pub const max_call_bytes = 7 * 1024;
+/// The only control character that JSON allows unescaped.
+const delete_char = std.ascii.control_code.del;
 
 /// `id` is as sent. `key` is the method, a newline and the normalised arguments.
 pub const Call = struct { method: *const policies.Method, id: []const u8 = "", key: []const u8 };
@@ -25,12 +29,20 @@ pub const Document = struct {
 
     pub fn parse(scratch: *json.Scratch, text: []const u8, depth: u32, max_values: u32) ?Document {
         var reason: json.Reason = .{};
-        var scanner: json.Scanner = .{ .text = text, .scratch = scratch, .reason = &reason, .depth = depth, .max_values = max_values };
+        var scanner: json.Scanner = .{
+            .text = text,
+            .scratch = scratch,
+            .reason = &reason,
+            .depth = depth,
+            .max_values = max_values,
+        };
         return .{ .values = scanner.parse() catch return null };
     }
 
     pub fn firstChild(self: Document, container: *const Value) usize {
-        return (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value) + 1;
+        const index = (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
+        verify(index < self.values.len); // it is a value of this document
+        return index + 1;
     }
 
     pub fn field(self: Document, object: *const Value, name: []const u8) ?*const Value {
@@ -60,7 +72,7 @@ pub fn compact(out: *Writer, text: []const u8) Uncacheable!void {
     while (at < text.len) : (at += 1) switch (text[at]) {
         '"' => quoted = !quoted,
         '\\' => at += 1,
-        0x7f => return error.Uncacheable,
+        delete_char => return error.Uncacheable,
         ' ', '\t', '\n', '\r' => if (!quoted) {
             try append(out, &.{text[start..at]});
             start = at + 1;
@@ -84,7 +96,14 @@ pub const Calls = struct {
         const root = &document.values[0];
         const is_batch = root.kind == .array;
         const items = if (is_batch) root.count else 1;
-        return if (items > max_calls) null else .{ .policy = policy, .document = document, .out = .fixed(buffer), .at = @intFromBool(is_batch), .remaining = items };
+        if (items > max_calls) return null;
+        return .{
+            .policy = policy,
+            .document = document,
+            .out = .fixed(buffer),
+            .at = @intFromBool(is_batch),
+            .remaining = items,
+        };
     }
 
     /// Yields an error for an uncacheable call.
@@ -94,6 +113,7 @@ pub const Calls = struct {
         const values = self.document.values[self.at..item.next];
         self.at = item.next;
         self.remaining -= 1;
+        verify(self.remaining > 0 or self.at == self.document.values.len);
         // Escapes could disguise one call as another. Pending state changes independently of the head.
         for (values) |*value| if (value.kind == .escaped or value.is("pending")) return error.Uncacheable;
         return normalize(self.policy, self.document, item, &self.out);
@@ -101,7 +121,13 @@ pub const Calls = struct {
 };
 
 /// All calls of a body, or null if any is uncacheable.
-pub fn fromBody(policy: *const policies.Policy, scratch: *json.Scratch, body: []const u8, calls: *[max_calls]Call, buffer: []u8) ?[]Call {
+pub fn fromBody(
+    policy: *const policies.Policy,
+    scratch: *json.Scratch,
+    body: []const u8,
+    calls: *[max_calls]Call,
+    buffer: []u8,
+) ?[]Call {
     var iterator = Calls.of(policy, scratch, body, buffer) orelse return null;
     var count: usize = 0;
     while (iterator.next()) |call| : (count += 1) calls[count] = call catch return null;
@@ -111,7 +137,8 @@ pub fn fromBody(policy: *const policies.Policy, scratch: *json.Scratch, body: []
 fn normalize(policy: *const policies.Policy, document: Document, item: *const Value, out: *Writer) Uncacheable!Call {
     if (item.kind != .object) return error.Uncacheable;
     const start = out.end;
-    const name = document.field(item, if (policy.form == .command) "command" else "method") orelse return error.Uncacheable;
+    const name_field = if (policy.form == .command) "command" else "method";
+    const name = document.field(item, name_field) orelse return error.Uncacheable;
     if (name.kind != .string) return error.Uncacheable;
     const method = policy.by_name.get(name.text) orelse &policy.unlisted.?;
     try append(out, &.{ name.text, "\n" });
@@ -126,14 +153,19 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
         if (!is_standard and !policy.jsonrpc_1) return error.Uncacheable;
         const has_version = version != null or document.field(item, "version") != null;
         // An extra field could be meaningful to a node.
-        if (item.count != @as(u32, 2) + @intFromBool(has_version) + @intFromBool(params != null)) return error.Uncacheable;
-        if (std.mem.findScalar(u8, rawText(id), 0x7f) != null) return error.Uncacheable;
+        const known_fields = @as(u32, 2) + @intFromBool(has_version) + @intFromBool(params != null);
+        if (item.count != known_fields) return error.Uncacheable;
+        if (std.mem.findScalar(u8, rawText(id), delete_char) != null) return error.Uncacheable;
         // Absent, null and empty params share a key.
-        if (params) |value| if (value.kind != .null and (value.kind != .array or value.count > 0)) try compact(out, value.text);
+        if (params) |value| {
+            const is_empty = value.kind == .null or (value.kind == .array and value.count == 0);
+            if (!is_empty) try compact(out, value.text);
+        }
         // A node's envelope depends on the version of the request.
         if (!is_standard) try append(out, &.{" 1.0"});
     }
     call.key = out.buffered()[start..];
+    verify(call.key[name.text.len] == '\n'); // `Entry.method` ends there
     if (call.key.len > max_call_bytes) return error.Uncacheable;
     if (policy.form == .jsonrpc) {
         // Copy the id, because parsing the response overwrites the parsed request.
@@ -145,14 +177,21 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
 }
 
 /// The key of a REST call: method name, target, and the headers that affect the response.
-pub fn fromRest(policy: *const policies.Policy, name: []const u8, target: []const u8, headers: []const u8, buffer: []u8) ?Call {
+pub fn fromRest(
+    policy: *const policies.Policy,
+    name: []const u8,
+    target: []const u8,
+    headers: []const u8,
+    buffer: []u8,
+) ?Call {
     var out: Writer = .fixed(buffer);
     const method = policy.by_name.get(name) orelse return null;
     out.print("{s}\n{s}", .{ name, target }) catch return null;
     var lines = std.mem.tokenizeAny(u8, headers, "\r\n");
     while (lines.next()) |line| {
         // Services may put the host into links, and choose the format by Accept.
-        if (std.mem.startsWith(u8, line, "host: ") or std.mem.startsWith(u8, line, "accept: ")) out.print(" {s}", .{line}) catch return null;
+        const affects_response = std.mem.startsWith(u8, line, "host: ") or std.mem.startsWith(u8, line, "accept: ");
+        if (affects_response) out.print(" {s}", .{line}) catch return null;
     }
     return .{ .method = method, .key = out.buffered() };
 }
@@ -164,8 +203,7 @@ pub fn bypassesCache(form: policies.Form, headers: []const u8) bool {
         const line = rest[0..end];
         const bypass = switch (rest[0]) {
             'a' => std.mem.startsWith(u8, line, "authorization:"),
-            'c' => (std.mem.startsWith(u8, line, "cache-control:") and std.ascii.findIgnoreCase(line, "no-cache") != null) or
-                (form == .rest and std.mem.startsWith(u8, line, "cookie:")),
+            'c' => isNoCache(line) or (form == .rest and std.mem.startsWith(u8, line, "cookie:")),
             'r' => form == .rest and std.mem.startsWith(u8, line, "range:"),
             'i' => form == .rest and std.mem.startsWith(u8, line, "if-"),
             else => false,
@@ -173,4 +211,8 @@ pub fn bypassesCache(form: policies.Form, headers: []const u8) bool {
         if (bypass) return true;
     }
     return false;
+}
+
+fn isNoCache(line: []const u8) bool {
+    return std.mem.startsWith(u8, line, "cache-control:") and std.ascii.findIgnoreCase(line, "no-cache") != null;
 }

@@ -8,7 +8,8 @@
 //!   alone|…      forward without coalescing
 //!   own--|…      forward and do not cache, but learn a new head from the response
 //!
-//! The last four are miss lines (`miss.zig`), which HAProxy passes back to `poll`, `storeResponse` and `finish`. Times are in ms.
+//! The last four are miss lines (`miss.zig`), which HAProxy passes back to `poll`, `storeResponse` and `finish`. Times
+//! are in ms.
 
 const std = @import("std");
 const json = @import("../json.zig");
@@ -25,9 +26,12 @@ const keys = @import("keys.zig");
 const responses = @import("responses.zig");
 const storage = @import("store.zig");
 const Miss = @import("miss.zig").Miss;
+const Action = @import("miss.zig").Action;
 const Piece = @import("delivery.zig").Piece;
 const Writer = std.Io.Writer;
 const append = keys.append;
+const assert = @import("../assertions.zig").assert;
+const verify = @import("../assertions.zig").verify;
 const eql = std.mem.eql;
 
 /// The scope shared by clients that have not seen any chain state yet.
@@ -47,22 +51,37 @@ pub fn outputLimit(policy: *const policies.Policy) usize {
 }
 
 /// The client and target of a request. `last_server` is `0` if not yet known. `method` is needed for REST only.
-pub const Requester = struct { last_server: []const u8, client: []const u8, pool: []const u8, method: []const u8 = "", path: []const u8 = "/", headers: []const u8 = "" };
+pub const Requester = struct {
+    last_server: []const u8,
+    client: []const u8,
+    pool: []const u8,
+    method: []const u8 = "",
+    path: []const u8 = "/",
+    headers: []const u8 = "",
+};
 
-fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u64, action: []const u8, now: i64) Miss {
+fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u64, action: Action, now: i64) Miss {
     return .{
         .action = action,
-        .encoding = if (gzip.isAccepted(requester.headers)) "gzip" else "identity",
+        .encoding = if (gzip.isAccepted(requester.headers)) .gzip else .identity,
         .generation = generation,
         .head = pool.head,
         .fence = fenceOf(requester.pool),
         .client = if (pool.state.sticky) floors.keyOf(requester.pool, requester.client) else 0,
         .at = @bitCast(now),
-        .scope = if (!pool.state.sticky) "" else if (!eql(u8, requester.last_server, "0")) requester.last_server else if (pool.state.in_sync or allNodesHave(requester.pool, pool.head, now)) new_client_scope else requester.client,
+        .scope = scopeOf(requester, pool, now),
         .pool = requester.pool,
         .path = requester.path,
         .method = requester.method,
     };
+}
+
+/// Whose entries the client may get: everybody's, its node's, those of all new clients, or only its own.
+fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []const u8 {
+    if (!pool.state.sticky) return "";
+    if (!eql(u8, requester.last_server, "0")) return requester.last_server;
+    if (pool.state.in_sync or allNodesHave(requester.pool, pool.head, now)) return new_client_scope;
+    return requester.client;
 }
 
 fn fenceOf(pool: []const u8) u64 {
@@ -91,12 +110,15 @@ var shared: storage.Store = .{ .allocator = std.heap.c_allocator };
 threadlocal var locked = false;
 
 pub fn lock() *storage.Store {
+    verify(!locked); // the mutex is not recursive
+    verify(!node_heights.isLocked()); // that lock is always taken second
     _ = std.c.pthread_mutex_lock(&mutex);
     locked = true;
     return &shared;
 }
 
 pub fn unlock() void {
+    verify(locked);
     locked = false;
     _ = std.c.pthread_mutex_unlock(&mutex);
 }
@@ -112,12 +134,15 @@ pub fn recover() void {
 
 // ---- One request
 
+/// A batch's bracket or comma, the envelope's start, the id, the name `result`, the result, and the envelope's end.
+const pieces_per_call = 6;
+
 /// Per-thread buffers, reused for each request.
 const Buffers = struct {
     calls: [keys.max_calls]keys.Call,
     call_keys: [max_request_bytes + 1024]u8,
     key: [max_request_bytes + 1024]u8,
-    pieces: [6 * keys.max_calls + 2]Piece,
+    pieces: [pieces_per_call * keys.max_calls + 2]Piece,
     served: [keys.max_calls]*const storage.Validity,
 };
 threadlocal var buffers: Buffers = undefined;
@@ -131,6 +156,11 @@ const Request = struct {
         return true;
     }
 
+    fn namesBlock(self: *const Request) bool {
+        for (self.calls) |call| if (call.method.height != null) return true;
+        return false;
+    }
+
     /// A single call's method and length, which predict the size of its response. A REST response that takes the `fill`
     /// route gets the gateway's headers, and could not be cached.
     fn shape(self: *const Request, form: policies.Form, pool: []const u8) ?u64 {
@@ -140,8 +170,7 @@ const Request = struct {
     }
 };
 
-/// The route by which a response reached the cache. On a `lane`, only its beginning is visible if it is large.
-pub const Route = enum { lane, fill };
+pub const Route = @import("miss.zig").Route;
 
 pub const Cache = struct {
     policy: *const policies.Policy,
@@ -154,7 +183,8 @@ pub const Cache = struct {
             buffers.calls[0] = keys.fromRest(self.policy, method, path, text, &buffers.call_keys) orelse return null;
             return .{ .calls = buffers.calls[0..1], .is_batch = false };
         }
-        const found = keys.fromBody(self.policy, self.scratch, text, &buffers.calls, &buffers.call_keys) orelse return null;
+        const found = keys.fromBody(self.policy, self.scratch, text, &buffers.calls, &buffers.call_keys) orelse
+            return null;
         return .{ .calls = found, .is_batch = std.mem.trimStart(u8, text, " \t\r\n")[0] == '[' };
     }
 
@@ -166,16 +196,14 @@ pub const Cache = struct {
         const store = lock();
         defer unlock();
         const pool = store.pools.getPtr(requester.pool) orelse return;
-        var miss = missOf(&requester, pool, store.generationOf(pool), if (bypass) "own--" else "alone", self.now);
+        var miss = missOf(&requester, pool, store.generationOf(pool), if (bypass) .own else .alone, self.now);
         if (bypass) {
-            for (request.calls) |call| {
-                if (call.method.height != null) break;
-            } else return;
+            if (!request.namesBlock()) return;
         } else if (request.isFinal() or !writes.isWriter(requester.pool, requester.client, self.now)) {
-            var served = self.serve(store, &miss, request, "hit--", out);
+            var served = self.serve(store, &miss, request, .hit, out);
             if (!served and request.calls.len == 1) {
                 coalesce(store, &miss, null);
-                served = miss.is("later") and self.serve(store, &miss, request, "stale", out);
+                served = miss.action == .later and self.serve(store, &miss, request, .stale, out);
             }
             if (served) {
                 pool.stats.hits += request.calls.len;
@@ -185,15 +213,29 @@ pub const Cache = struct {
         try self.writeMiss(store, &miss, request, text, out);
     }
 
-    fn writeMiss(self: *const Cache, store: *storage.Store, miss: *Miss, request: Request, text: []const u8, out: *Writer) !void {
-        if (!miss.is("later")) {
-            if (!miss.is("own--")) store.pools.getPtr(miss.pool).?.stats.misses += request.calls.len;
-            // Until a result has shown otherwise, expect a block with whole transactions to be large.
-            const is_large = if (request.shape(self.policy.form, miss.pool)) |shape| store.large_shapes.get(shape) orelse std.mem.endsWith(u8, request.calls[0].key, ",true]") else false;
-            miss.route = if (is_large) "fill" else "";
+    fn writeMiss(
+        self: *const Cache,
+        store: *storage.Store,
+        miss: *Miss,
+        request: Request,
+        text: []const u8,
+        out: *Writer,
+    ) !void {
+        verify(miss.action != .hit and miss.action != .stale);
+        verify(out.end == 0); // `serve` leaves nothing behind when it fails
+        if (miss.action != .later) {
+            if (miss.action != .own) store.pools.getPtr(miss.pool).?.stats.misses += request.calls.len;
+            miss.route = self.routeOf(store, miss.pool, request);
             miss.started = stampOf(miss.pool, self.now);
         }
         try miss.write(out, text);
+    }
+
+    fn routeOf(self: *const Cache, store: *const storage.Store, pool: []const u8, request: Request) Route {
+        const shape = request.shape(self.policy.form, pool) orelse return .lane;
+        // Until a result has shown otherwise, expect a block with whole transactions to be large.
+        const is_large = store.large_shapes.get(shape) orelse std.mem.endsWith(u8, request.calls[0].key, ",true]");
+        return if (is_large) .fill else .lane;
     }
 
     /// Write 1 or 0 for each call of a batch: cached or not. Writes nothing if the batch should be forwarded whole,
@@ -205,16 +247,21 @@ pub const Cache = struct {
         defer unlock();
         const pool = store.pools.getPtr(requester.pool) orelse return;
         if (!pool.state.paid or writes.isWriter(requester.pool, requester.client, self.now)) return;
-        const miss = missOf(&requester, pool, store.generationOf(pool), "", self.now);
+        const miss = missOf(&requester, pool, store.generationOf(pool), .alone, self.now);
         var calls = keys.Calls.of(self.policy, self.scratch, body, &buffers.call_keys) orelse return;
         var found: usize = 0;
         while (calls.next()) |each| {
-            const entry = if (each) |*call| store.get(try keyOf(&miss, call, miss.scope), miss.generation, miss.head) else |_| null;
-            const is_cached = entry != null and entry.?.validity.fresh_until > self.now;
+            const is_cached = if (each) |*call| try self.isFresh(store, &miss, call) else |_| false;
             found += @intFromBool(is_cached);
             try out.writeAll(if (is_cached) "1" else "0");
         }
         if (found == out.end or (found == 0 and !mixed)) out.end = 0;
+    }
+
+    fn isFresh(self: *const Cache, store: *storage.Store, miss: *const Miss, call: *const keys.Call) !bool {
+        const key = try keyOf(miss, call, miss.scope);
+        const entry = store.get(key, miss.generation, miss.head) orelse return false;
+        return entry.validity.fresh_until > self.now;
     }
 
     /// Repeat the lookup for a request that waits for a leader.
@@ -225,22 +272,33 @@ pub const Cache = struct {
         defer unlock();
         const pool = store.pools.getPtr(miss.pool) orelse return;
         // Even if there is a leader: one that it replaced may have finished.
-        if (self.serve(store, &miss, request, "hit--", out)) {
+        if (self.serve(store, &miss, request, .hit, out)) {
             pool.stats.coalesced += 1;
             return;
         }
-        if (store.coalescer.pending.contains(miss.key_hash)) coalesce(store, &miss, if (leader_gone) miss.ticket else null) else miss.action = "alone";
+        if (store.coalescer.pending.contains(miss.key_hash)) {
+            coalesce(store, &miss, if (leader_gone) miss.ticket else null);
+        } else {
+            miss.action = .alone;
+        }
         try self.writeMiss(store, &miss, request, text, out);
     }
 
     fn coalesce(store: *storage.Store, miss: *Miss, leader_gone: ?u64) void {
         const found = store.coalescer.join(store.allocator, miss.key_hash, leader_gone);
-        miss.action = if (found.is_leader) "first" else "later";
+        miss.action = if (found.is_leader) .first else .later;
         miss.ticket = found.ticket;
     }
 
     /// Write the response from cached entries; false if any is missing.
-    fn serve(self: *const Cache, store: *storage.Store, miss: *Miss, request: Request, action: []const u8, out: *Writer) bool {
+    fn serve(
+        self: *const Cache,
+        store: *storage.Store,
+        miss: *Miss,
+        request: Request,
+        action: Action,
+        out: *Writer,
+    ) bool {
         self.writeResponse(store, miss, request, action, out) catch {
             out.end = 0;
             return false;
@@ -248,38 +306,65 @@ pub const Cache = struct {
         return true;
     }
 
-    fn writeResponse(self: *const Cache, store: *storage.Store, miss: *Miss, request: Request, action: []const u8, out: *Writer) !void {
+    fn writeResponse(
+        self: *const Cache,
+        store: *storage.Store,
+        miss: *Miss,
+        request: Request,
+        action: Action,
+        out: *Writer,
+    ) !void {
+        verify(locked); // the pieces point into entries
+        verify(action == .hit or action == .stale);
         var pieces: std.ArrayList(Piece) = .initBuffer(&buffers.pieces);
         for (request.calls, 0..) |*call, index| {
             const key = try keyOf(miss, call, miss.scope);
-            // Include the head, so that a request for a newer head never waits for an older one.
-            if (request.calls.len == 1) miss.key_hash = std.hash.Wyhash.hash(miss.generation +% if (call.method.final) 0 else (miss.head << 32) +% miss.fence, key);
+            if (request.calls.len == 1) miss.key_hash = coalescingHash(miss, call, key);
             const entry = store.get(key, miss.generation, miss.head) orelse return error.Missing;
-            if (!call.method.final and entry.validity.read.started < miss.fence) return error.Missing;
-            buffers.served[index] = &entry.validity;
-            if ((if (eql(u8, action, "hit--")) entry.validity.fresh_until else entry.validity.stale_until) <= self.now) return error.Missing;
+            const validity = &entry.validity;
+            if (!call.method.final and validity.read.started < miss.fence) return error.Missing;
+            buffers.served[index] = validity;
+            const valid_until = if (action == .hit) validity.fresh_until else validity.stale_until;
+            if (valid_until <= self.now) return error.Missing;
             if (self.policy.form != .jsonrpc) {
                 pieces.appendAssumeCapacity(.{ .result = entry.value });
                 break;
             }
-            const envelope = entry.validity.envelope;
             if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (index > 0) "," else "[" });
-            pieces.appendSliceAssumeCapacity(&.{ .{ .text = envelope.start() }, .{ .text = call.id }, .{ .text = ",\"result\":" }, .{ .result = entry.value }, .{ .text = envelope.end() } });
+            pieces.appendSliceAssumeCapacity(&.{
+                .{ .text = validity.envelope.start() },
+                .{ .text = call.id },
+                .{ .text = ",\"result\":" },
+                .{ .result = entry.value },
+                .{ .text = validity.envelope.end() },
+            });
         }
         if (!self.showEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
         if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
         var size: usize = 0;
         for (pieces.items) |piece| size += piece.bytes().len;
-        try append(out, &.{ action, "|" });
-        const compressed = size >= blobs.min_shared_bytes and eql(u8, miss.encoding, "gzip");
+        try append(out, &.{ action.text(), "|" });
+        const compressed = size >= blobs.min_shared_bytes and miss.encoding == .gzip;
         if (compressed or size > max_inline_bytes) {
-            return out.print("@{d}|{d}|{s}", .{ try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now), size, miss.encoding });
+            const id = try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now);
+            return out.print("@{d}|{d}|{s}", .{ id, size, miss.encoding.text() });
         }
         for (pieces.items) |piece| try append(out, &.{piece.bytes()});
     }
 
+    /// Includes the head, so that a request for a newer head never waits for an older one.
+    fn coalescingHash(miss: *const Miss, call: *const keys.Call, key: []const u8) u64 {
+        const chain_state = if (call.method.final) 0 else (miss.head << 32) +% miss.fence;
+        return std.hash.Wyhash.hash(miss.generation +% chain_state, key);
+    }
+
     /// Monotonic reads: record that the client gets these entries, unless one may be older than what it has seen.
-    fn showEntries(self: *const Cache, miss: *const Miss, request: Request, entries: []const *const storage.Validity) bool {
+    fn showEntries(
+        self: *const Cache,
+        miss: *const Miss,
+        request: Request,
+        entries: []const *const storage.Validity,
+    ) bool {
         if (miss.client == 0) return true;
         defer node_heights.unlock();
         const pool = node_heights.lock(miss.pool) orelse return false;
@@ -289,15 +374,23 @@ pub const Cache = struct {
         }
         for (request.calls, entries) |call, entry| {
             // A block that is found by its hash may be the client's first of a new branch.
-            const may_show_reorg = pool.isForked(self.now) and entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
-            const may_be_newer = if (call.method.final) may_show_reorg else !pool.identifies(headOf(entry.shown), self.now);
+            const may_show_reorg = pool.isForked(self.now) and
+                entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
+            const may_be_newer =
+                if (call.method.final) may_show_reorg else !pool.identifies(headOf(entry.shown), self.now);
             client.record(pool, entry.read, entry.shown, may_be_newer);
         }
         return true;
     }
 
     /// Record that the client gets a node's response.
-    fn showResponse(self: *const Cache, miss: *const Miss, call: *const keys.Call, response: floors.Read, shown: ?floors.Shown) void {
+    fn showResponse(
+        self: *const Cache,
+        miss: *const Miss,
+        call: *const keys.Call,
+        response: floors.Read,
+        shown: ?floors.Shown,
+    ) void {
         if (miss.client == 0) return;
         defer node_heights.unlock();
         const pool = node_heights.lock(miss.pool) orelse return;
@@ -317,13 +410,21 @@ pub const Cache = struct {
     }
 
     /// Cache the results in `node`'s response, and release the requests that wait for it.
-    pub fn storeResponse(self: *const Cache, node: storage.Node, route: Route, miss_line: []const u8, headers: []const u8, body: []const u8) void {
+    pub fn storeResponse(
+        self: *const Cache,
+        node: storage.Node,
+        route: Route,
+        miss_line: []const u8,
+        headers: []const u8,
+        body: []const u8,
+    ) void {
         const miss, const text = Miss.parse(miss_line) orelse return;
         const request = self.parse(miss.path, miss.method, text) orelse return;
         const encoding = responses.cacheableEncoding(self.policy.form, headers);
         const inflated = if (encoding == .gzip) gzip.inflate(shared.allocator, body, max_response_bytes) else null;
         defer if (inflated) |bytes| shared.allocator.free(bytes);
-        const plain = inflated orelse if (encoding == .identity and body.len <= max_response_bytes) body else "";
+        const is_plain = encoding == .identity and body.len <= max_response_bytes;
+        const plain = inflated orelse if (is_plain) body else "";
         const response: ?responses.Response = .parse(self.policy, self.scratch, plain, request.calls);
         const ended = stampOf(miss.pool, self.now);
         var has_result = false;
@@ -341,23 +442,35 @@ pub const Cache = struct {
             const is_truncated = route == .lane and response == null and body.len > room / 2;
             if (has_result or is_truncated) store.setLarge(shape, is_truncated or plain.len > room);
             // The next leader takes the `fill` route, on which all of the response is visible.
-            hand_over = is_truncated and miss.route.len == 0;
+            hand_over = is_truncated and miss.route == .lane;
         }
         store.coalescer.finish(miss.key_hash, miss.ticket, hand_over);
     }
 
-    fn storeResult(self: *const Cache, miss: *const Miss, node: storage.Node, ended: u64, response: *const responses.Response, call: *const keys.Call, item: *const json.Value, result: *const json.Value) !void {
+    fn storeResult(
+        self: *const Cache,
+        miss: *const Miss,
+        node: storage.Node,
+        ended: u64,
+        response: *const responses.Response,
+        call: *const keys.Call,
+        item: *const json.Value,
+        result: *const json.Value,
+    ) !void {
         // Copied before the lock is taken, because it may be megabytes.
-        const text = if (miss.is("own--") or call.method.cache == 0) null else responses.compacted(shared.allocator, result);
+        verify(!locked);
+        const is_cacheable = miss.action != .own and call.method.cache != 0;
+        const text = if (is_cacheable) responses.compacted(shared.allocator, result) else null;
         const value = if (text) |bytes| try blobs.Blob.create(shared.allocator, bytes) else null;
-        const at_latest = self.policy.form != .rest or eql(u8, shown_block.blockOfTarget(call.method, miss.path), "head");
-        const shown = if (call.method.height) |fields| shown_block.read(rawText(item), fields, shown_block.evidenceOf(call.method, at_latest)) else null;
+        const shown = self.shownBy(item, call, miss.path);
         const store = lock();
         defer unlock();
         defer if (value) |blob| blob.release(store.allocator);
         const pool = store.pools.getPtr(miss.pool) orelse return;
         if (!identity.matches(response.document, result, call, pool.chain)) return;
-        if (shown) |named| if (!store.learn(miss.pool, node, named, miss.started, self.now)) return;
+        if (shown) |named| {
+            if (!store.learn(miss.pool, node, named, miss.started, self.now)) return;
+        }
         const source: floors.Read = .{ .node = node.number(), .started = miss.started, .ended = ended };
         self.showResponse(miss, call, source, shown);
         const height = if (shown) |named| named.block.height else null;
@@ -365,34 +478,61 @@ pub const Cache = struct {
         if (pool.distrusted.contains(node.number())) return;
         const may_be_preconfirmed = !call.method.final and shown != null and shown.?.evidence == .claim;
         if ((call.method.state != null or may_be_preconfirmed) and !self.hadHead(pool, miss, node)) return;
-        const limits: storage.Limits = .{ .name = self.policy.name, .entries = @intCast(self.policy.answers), .bytes = @intCast(self.policy.answer_bytes) };
+        const limits: storage.Limits = .{
+            .name = self.policy.name,
+            .entries = @intCast(self.policy.answers),
+            .bytes = @intCast(self.policy.answer_bytes),
+        };
         var ttl_ms = call.method.cache * 1000;
-        var validity: storage.Validity = .{ .read = source, .shown = shown, .generation = miss.generation, .head = storage.any_head, .fresh_until = 0, .stale_until = 0, .envelope = response.envelopeOf(item).? };
+        var validity: storage.Validity = .{
+            .read = source,
+            .shown = shown,
+            .generation = miss.generation,
+            .head = storage.any_head,
+            .fresh_until = 0,
+            .stale_until = 0,
+            .envelope = response.envelopeOf(item).?,
+        };
         if (!call.method.final) {
             validity.head = miss.head;
             // Do not cache a response whose height is missing, behind the head, or perhaps preconfirmed.
             if (call.method.height != null) {
-                if ((height orelse return) < validity.head or height.? > pool.head) return;
-                validity.head = height.?;
+                const named = height orelse return;
+                if (named < miss.head or named > pool.head) return;
+                validity.head = named;
             }
             if (pool.state.block_ms > 0) ttl_ms = @min(ttl_ms, pool.state.block_ms);
         }
         validity.fresh_until = self.now + ttl_ms;
         validity.stale_until = validity.fresh_until + call.method.stale * 1000;
-        if (call.method.final or miss.scope.len == 0) return store.put(limits, try keyOf(miss, call, ""), blob, validity);
+        // An entry is never older than the head that its request had to see.
+        verify(call.method.final or validity.head >= miss.head);
+        if (call.method.final or miss.scope.len == 0) {
+            return store.put(limits, try keyOf(miss, call, ""), blob, validity);
+        }
         // Store it for the node's clients, and for the requester if it has no node yet.
         try store.put(limits, try keyOf(miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
         if (has_server) return;
-        const block = height orelse if (call.method.state != null) miss.head else 0;
+        const unnamed_block = if (call.method.state != null) miss.head else 0;
+        const block = height orelse unnamed_block;
         const on_all_nodes = block <= pool.state.height or allNodesHave(miss.pool, block, self.now);
-        if (on_all_nodes or !eql(u8, miss.scope, new_client_scope)) try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
+        if (!on_all_nodes and eql(u8, miss.scope, new_client_scope)) return;
+        try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
+    }
+
+    /// The block that the response `item` names, if its method has a height.
+    fn shownBy(self: *const Cache, item: *const json.Value, call: *const keys.Call, path: []const u8) ?floors.Shown {
+        const fields = call.method.height orelse return null;
+        const at_latest = self.policy.form != .rest or eql(u8, shown_block.blockOfTarget(call.method, path), "head");
+        return shown_block.read(rawText(item), fields, shown_block.evidenceOf(call.method, at_latest));
     }
 
     /// True if the node is known to have had the head when the request arrived. A state read does not report its block,
     /// and a lagging node's result must not be served as the head's.
     fn hadHead(self: *const Cache, pool: *const storage.Pool, miss: *const Miss, node: storage.Node) bool {
-        const known = node_heights.of(miss.pool, node.number(), self.now) orelse return pool.state.in_sync and miss.head <= pool.state.height;
+        const known = node_heights.of(miss.pool, node.number(), self.now) orelse
+            return pool.state.in_sync and miss.head <= pool.state.height;
         return known.height > miss.head or (known.height == miss.head and known.since <= @as(i64, @bitCast(miss.at)));
     }
 };
@@ -410,10 +550,15 @@ pub fn read(id: u64, out: *Writer, now: i64) !void {
     const store = lock();
     defer unlock();
     while (try store.deliveries.read(store.allocator, id, out, now)) |blob| {
+        assert(blob.readers > 0); // so the delivery keeps it alive without the lock
         unlock();
         const segment = gzip.Segment.of(shared.allocator, blob.text);
         _ = lock();
-        // Another thread may have been faster.
-        if (blob.compressed == null) blob.compressed = try segment else store.allocator.free((try segment).blocks);
+        const compressed = try segment;
+        if (blob.compressed == null) {
+            blob.compressed = compressed;
+        } else { // another thread was faster
+            store.allocator.free(compressed.blocks);
+        }
     }
 }

@@ -1,18 +1,49 @@
-//! Miss lines: the state of a request that the cache could not serve. HAProxy holds it in a variable, and passes it back
-//! with the node's response. Its rules read the first five fields (config/firewall/cache.py).
+//! Miss lines: the state of a request that the cache could not serve. HAProxy holds it in a variable, and passes it
+//! back with the node's response. Its rules read the first five fields (config/firewall/cache.py).
 
 const std = @import("std");
 const append = @import("keys.zig").append;
 const find = @import("../headers.zig").find;
+const json = @import("../json.zig");
+const Encoding = @import("responses.zig").Encoding;
+
+/// What HAProxy does with a request; `lookup.zig` describes each.
+pub const Action = enum {
+    hit,
+    stale,
+    first,
+    later,
+    alone,
+    own,
+
+    /// Always five characters.
+    pub fn text(self: Action) []const u8 {
+        return switch (self) {
+            .hit => "hit--",
+            .own => "own--",
+            inline else => |action| @tagName(action),
+        };
+    }
+};
+
+/// The route by which a response reaches the cache. On a `lane`, only its beginning is visible if it is large.
+pub const Route = enum {
+    lane,
+    fill,
+
+    pub fn text(self: Route) []const u8 {
+        return if (self == .fill) "fill" else "";
+    }
+};
 
 /// The fields of a line, in order. After a newline follows the request: its body, or for REST its headers.
 pub const Miss = struct {
-    action: []const u8,
+    action: Action,
     ticket: u64 = 0,
-    /// `gzip` or `identity`: the encoding that the client accepts and the cache can read.
-    encoding: []const u8,
-    /// `fill` if the response is expected to exceed HAProxy's buffer, else empty.
-    route: []const u8 = "",
+    /// The encoding that the client accepts and the cache can read.
+    encoding: Encoding,
+    /// `fill` if the response is expected to exceed HAProxy's buffer.
+    route: Route = .lane,
     /// When the request was forwarded: a `Stamp` of `block_history.zig`.
     started: u64 = 0,
     /// Identifies a single call for coalescing.
@@ -35,42 +66,45 @@ pub const Miss = struct {
     /// The fields and the request of a miss line.
     pub fn parse(line: []const u8) ?struct { Miss, []const u8 } {
         const end = std.mem.findScalar(u8, line, '\n') orelse return null;
-        return .{ parseFields(Miss, line[0..end]) orelse return null, line[end + 1 ..] };
+        const miss = parseFields(Miss, line[0..end]) orelse return null;
+        return .{ miss, line[end + 1 ..] };
     }
 
     pub fn write(self: *const Miss, out: *std.Io.Writer, request: []const u8) !void {
         try writeFields(out, self);
         try append(out, &.{ "\n", request });
     }
-
-    pub fn is(self: *const Miss, action: []const u8) bool {
-        return std.mem.eql(u8, self.action, action);
-    }
 };
 
-/// Write the fields of a struct, separated by `|`.
+/// Write the fields of a struct, separated by `|`. They are numbers, strings, or enums with a method `text`.
 pub fn writeFields(out: *std.Io.Writer, fields: anytype) !void {
     inline for (comptime std.meta.fieldNames(@TypeOf(fields.*)), 0..) |name, index| {
         const value = @field(fields, name);
         if (index > 0) try out.writeByte('|');
-        if (@TypeOf(value) == u64) (try out.writableArray(16)).* = formatHex(value) else try append(out, &.{value});
+        switch (@TypeOf(value)) {
+            u64 => (try out.writableArray(hex_digits)).* = formatHex(value),
+            []const u8 => try append(out, &.{value}),
+            else => try append(out, &.{value.text()}),
+        }
     }
 }
 
+const hex_digits = 16;
 const Bytes = @Vector(8, u8);
-const Digits = @Vector(16, u8);
+const Digits = @Vector(hex_digits, u8);
 
 /// Every request has a dozen numbers formatted and parsed, so all digits are converted at once.
-pub fn formatHex(number: u64) [16]u8 {
+pub fn formatHex(number: u64) [hex_digits]u8 {
     const bytes: Bytes = @bitCast(std.mem.nativeToBig(u64, number));
     const nibbles: Digits = std.simd.interlace(.{ bytes >> @splat(4), bytes & @as(Bytes, @splat(15)) });
-    return nibbles + @select(u8, nibbles < @as(Digits, @splat(10)), @as(Digits, @splat('0')), @as(Digits, @splat('a' - 10)));
+    const is_decimal = nibbles < @as(Digits, @splat(10));
+    return nibbles + @select(u8, is_decimal, @as(Digits, @splat('0')), @as(Digits, @splat('a' - 10)));
 }
 
 /// The inverse of `formatHex`; does not validate the digits.
 pub fn parseHex(text: []const u8) ?u64 {
-    if (text.len != 16) return null;
-    const digits: Digits = text[0..16].*;
+    if (text.len != hex_digits) return null;
+    const digits: Digits = text[0..hex_digits].*;
     const nibbles = (digits & @as(Digits, @splat(15))) +% (digits >> @splat(6)) *% @as(Digits, @splat(9));
     const high, const low = std.simd.deinterlace(2, nibbles);
     return std.mem.bigToNative(u64, @bitCast(high << @splat(4) | low));
@@ -82,13 +116,27 @@ pub fn parseFields(comptime T: type, text: []const u8) ?T {
     var start: usize = 0;
     var out: T = undefined;
     inline for (names, 1..) |name, count| {
-        const is_number = @TypeOf(@field(out, name)) == u64;
         if (start > text.len) return null;
-        const end = if (count == names.len) text.len else if (is_number) @min(start + 16, text.len) else find(text, start, '|') orelse return null;
-        @field(out, name) = if (is_number) parseHex(text[start..end]) orelse return null else text[start..end];
+        const Field = @FieldType(T, name);
+        const end = if (count == names.len) text.len else endOfField(Field, text, start) orelse return null;
+        @field(out, name) = parseField(Field, text[start..end]) orelse return null;
         start = end + 1;
     }
     return out;
+}
+
+inline fn endOfField(comptime Field: type, text: []const u8, start: usize) ?usize {
+    return if (Field == u64) @min(start + hex_digits, text.len) else find(text, start, '|');
+}
+
+inline fn parseField(comptime Field: type, text: []const u8) ?Field {
+    if (Field == u64) return parseHex(text);
+    if (Field == []const u8) return text;
+    inline for (comptime std.enums.values(Field)) |value| {
+        const expected = comptime value.text();
+        if (json.eql(text, expected[0..expected.len])) return value;
+    }
+    return null;
 }
 
 /// The pool in a miss line.

@@ -7,6 +7,7 @@ const keys = @import("keys.zig");
 const find = @import("../headers.zig").find;
 const rawText = @import("../compare.zig").rawText;
 const containsIgnoreCase = @import("../compare.zig").containsIgnoreCase;
+const verify = @import("../assertions.zig").verify;
 const Call = keys.Call;
 const Document = keys.Document;
 const Value = json.Value;
@@ -14,6 +15,7 @@ const eql = std.mem.eql;
 
 /// A mainnet block with its transactions has about 20,000 JSON values.
 const max_values = 100_000;
+const max_depth = 64;
 /// IRI returns an unknown transaction as a string that starts with this many nines.
 const unknown_transaction_nines = 2673;
 
@@ -46,8 +48,14 @@ pub const Response = struct {
     calls: []const Call,
 
     /// Returns null for truncated or invalid JSON, or beyond the limits on depth and number of values.
-    pub fn parse(policy: *const policies.Policy, scratch: *json.Scratch, text: []const u8, calls: []const Call) ?Response {
-        return .{ .policy = policy, .document = Document.parse(scratch, text, 64, max_values) orelse return null, .calls = calls };
+    pub fn parse(
+        policy: *const policies.Policy,
+        scratch: *json.Scratch,
+        text: []const u8,
+        calls: []const Call,
+    ) ?Response {
+        const document = Document.parse(scratch, text, max_depth, max_values) orelse return null;
+        return .{ .policy = policy, .document = document, .calls = calls };
     }
 
     /// The response item for `call`; null if it is missing or ambiguous.
@@ -70,13 +78,15 @@ pub const Response = struct {
     }
 
     fn hasIdOf(self: *const Response, item: *const Value, call: *const Call) bool {
-        const id = (if (item.kind == .object) self.document.field(item, "id") else null) orelse return false;
+        if (item.kind != .object) return false;
+        const id = self.document.field(item, "id") orelse return false;
         return eql(u8, rawText(id), call.id);
     }
 
     /// The envelope of an item that has an id and a result; null if it has an error or an unknown member.
     pub fn envelopeOf(self: *const Response, item: *const Value) ?Envelope {
         if (self.policy.form != .jsonrpc) return .standard;
+        verify(item.kind == .object); // `match` has found its id
         const version = self.document.field(item, "jsonrpc");
         if (version != null and item.count == 3) return if (version.?.is("2.0")) .standard else null;
         const failure = self.document.field(item, "error") orelse return null;
@@ -96,34 +106,54 @@ pub const Response = struct {
                 return if (self.envelopeOf(item) != null and result.kind != .null) result else null;
             },
             .command => {
-                if (item.kind != .object or document.field(item, "error") != null or document.field(item, "exception") != null) return null;
-                for (document.values) |*value| if (value.kind == .string and value.text.len >= unknown_transaction_nines) {
-                    if (std.mem.allEqual(u8, value.text[0..unknown_transaction_nines], '9')) return null;
-                };
+                if (item.kind != .object) return null;
+                if (document.field(item, "error") != null or document.field(item, "exception") != null) return null;
+                for (document.values) |*value| if (isUnknownTransaction(value)) return null;
                 return item;
             },
-            .rest => return if (item.kind == .array or (item.kind == .object and document.field(item, "error") == null)) item else null,
+            .rest => {
+                if (item.kind == .array) return item;
+                return if (item.kind == .object and document.field(item, "error") == null) item else null;
+            },
         }
     }
 };
 
-/// A copy of `result` without whitespace; null if HAProxy could not send it unchanged. The caller frees it.
-pub fn compacted(allocator: std.mem.Allocator, result: *const Value) ?[]u8 {
-    const buffer = allocator.alloc(u8, rawText(result).len) catch return null;
-    var out: std.Io.Writer = .fixed(buffer);
-    if (keys.compact(&out, rawText(result))) {
-        if (allocator.realloc(buffer, out.end)) |text| return text else |_| {}
-    } else |_| {}
-    allocator.free(buffer);
-    return null;
+fn isUnknownTransaction(value: *const Value) bool {
+    if (value.kind != .string or value.text.len < unknown_transaction_nines) return false;
+    return std.mem.allEqual(u8, value.text[0..unknown_transaction_nines], '9');
 }
 
-pub const Encoding = enum { identity, gzip };
+/// A copy of `result` without whitespace; null if HAProxy could not send it unchanged. The caller frees it.
+pub fn compacted(allocator: std.mem.Allocator, result: *const Value) ?[]u8 {
+    return compactedText(allocator, rawText(result)) catch null;
+}
+
+fn compactedText(allocator: std.mem.Allocator, text: []const u8) ![]u8 {
+    const buffer = try allocator.alloc(u8, text.len);
+    errdefer allocator.free(buffer);
+    var out: std.Io.Writer = .fixed(buffer);
+    try keys.compact(&out, text);
+    verify(out.end > 0); // no JSON value is only whitespace
+    return allocator.realloc(buffer, out.end);
+}
+
+pub const Encoding = enum {
+    identity,
+    gzip,
+
+    pub fn text(self: Encoding) []const u8 {
+        return @tagName(self);
+    }
+};
 
 /// The body's encoding, or null if the response headers rule out caching. A REST response must be JSON and have no
 /// meaningful headers, since headers are not cached.
 pub fn cacheableEncoding(form: policies.Form, headers: []const u8) ?Encoding {
-    const harmless = [_][]const u8{ "content-length", "transfer-encoding", "connection", "date", "keep-alive", "server", "access-control-allow-origin" };
+    const harmless = [_][]const u8{
+        "content-length", "transfer-encoding", "connection",                  "date",
+        "keep-alive",     "server",            "access-control-allow-origin",
+    };
     const harmless_vary = [_][]const u8{ "", "origin", "accept", "accept-encoding", "accept-encoding, origin" };
     var is_json = form != .rest;
     var encoding: Encoding = .identity;
@@ -132,7 +162,8 @@ pub fn cacheableEncoding(form: policies.Form, headers: []const u8) ?Encoding {
         const line = headers[start..end];
         if (line.len < 2) break;
         const colon = find(line, 0, ':') orelse return null;
-        const name, const value = .{ line[0..colon], std.mem.trim(u8, line[colon + 1 ..], " \t\r") };
+        const name = line[0..colon];
+        const value = std.mem.trim(u8, line[colon + 1 ..], " \t\r");
         if (json.eqlIgnoreCase(name, "content-encoding")) {
             if (encoding != .identity) return null;
             encoding = std.meta.stringToEnum(Encoding, value) orelse return null;
@@ -140,7 +171,8 @@ pub fn cacheableEncoding(form: policies.Form, headers: []const u8) ?Encoding {
         }
         if (form != .rest or containsIgnoreCase(&harmless, name)) continue;
         if (json.eqlIgnoreCase(name, "vary") and containsIgnoreCase(&harmless_vary, value)) continue;
-        if (!json.eqlIgnoreCase(name, "content-type") or !std.ascii.startsWithIgnoreCase(value, "application/json")) return null;
+        if (!json.eqlIgnoreCase(name, "content-type")) return null;
+        if (!std.ascii.startsWithIgnoreCase(value, "application/json")) return null;
         is_json = true;
     }
     return if (is_json) encoding else null;

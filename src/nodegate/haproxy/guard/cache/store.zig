@@ -10,15 +10,27 @@ const Envelope = @import("responses.zig").Envelope;
 const floors = @import("../floors.zig");
 const block_history = @import("../block_history.zig");
 const node_heights = @import("../node_heights.zig");
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
+const verify = @import("../assertions.zig").verify;
 
 const max_shapes = 10_000;
+const sweep_interval_ms = 1000;
 /// The `head` of final entries, which are valid at any head.
 pub const any_head: u64 = std.math.maxInt(u64);
 
 /// A pool as the daemon last reported it. A new `generation` invalidates all entries. `in_sync`: all nodes have reached
 /// `height`. Heads returned to clients may be up to `max_lead` blocks above it. `block_ms` is the block time, 0 if
 /// unknown. `sticky`: each client stays with one node. `paid`: calls cost money or quota.
-pub const PoolState = extern struct { generation: u64, height: u64, max_lead: u64, block_ms: i64, in_sync: bool, sticky: bool, paid: bool };
+pub const PoolState = extern struct {
+    generation: u64,
+    height: u64,
+    max_lead: u64,
+    block_ms: i64,
+    in_sync: bool,
+    sticky: bool,
+    paid: bool,
+};
 pub const Pool = struct {
     state: PoolState,
     /// The newest block reported to any client, and the server id of the node that reported it (0: the daemon).
@@ -34,6 +46,13 @@ pub const Pool = struct {
     distrusted: std.AutoHashMapUnmanaged(u64, void) = .empty,
     distrusted_hash: u64 = 0,
     stats: Stats = .{},
+
+    /// `node` has reported `height`; 0 stands for the daemon.
+    fn setHead(self: *Pool, height: u64, node: u64) void {
+        verify(height >= self.state.height); // the head is never behind the daemon's report
+        self.head = height;
+        self.head_node = node;
+    }
 };
 
 /// Calls since the process started: served from an entry, forwarded, and served after waiting for an identical call.
@@ -50,9 +69,15 @@ pub const Node = struct {
     }
 };
 
-/// A block that subscribers are about to receive from `node`. `hashes` is the hash prefixes of the block and then of its
-/// transactions. See `node_heights.announce` for the other fields.
-pub const Announcement = struct { height: u64, node: Node, hashes: []const u8 = "", is_reorg: bool = false, addresses: ?[]const u8 = null };
+/// A block that subscribers are about to receive from `node`. `hashes` is the hash prefixes of the block and then of
+/// its transactions. See `node_heights.announce` for the other fields.
+pub const Announcement = struct {
+    height: u64,
+    node: Node,
+    hashes: []const u8 = "",
+    is_reorg: bool = false,
+    addresses: ?[]const u8 = null,
+};
 
 /// The cache limits of one policy.
 pub const Limits = struct { name: []const u8, entries: usize, bytes: usize };
@@ -83,10 +108,25 @@ pub const Entry = struct {
     }
 };
 /// `read` is the request that the response came from, and `shown` the block that it names.
-pub const Validity = struct { read: floors.Read, shown: ?floors.Shown, generation: u64, head: u64, fresh_until: i64, stale_until: i64, envelope: Envelope };
+pub const Validity = struct {
+    read: floors.Read,
+    shown: ?floors.Shown,
+    generation: u64,
+    head: u64,
+    fresh_until: i64,
+    stale_until: i64,
+    envelope: Envelope,
+
+    fn isNewerThan(self: *const Validity, other: *const Validity) bool {
+        if (self.head != other.head) return self.head > other.head;
+        return self.read.started > other.read.started;
+    }
+};
 
 const Partition = struct { lru: std.DoublyLinkedList = .{}, count: usize = 0, bytes: usize = 0 };
 
+/// Each entry is in `entries` and in its partition's list, and is counted by that partition and by its pool's `stats`.
+/// Pools and partitions are never removed.
 pub const Store = struct {
     allocator: std.mem.Allocator,
     pools: std.StringHashMapUnmanaged(Pool) = .empty,
@@ -111,10 +151,12 @@ pub const Store = struct {
         const same = pool.state.generation == state.generation;
         const keep_head = same and pool.head > state.height and pool.head - state.height <= state.max_lead;
         pool.state = state;
-        if (!keep_head) pool.head, pool.head_node = .{ state.height, 0 };
+        if (!keep_head) pool.setHead(state.height, 0);
         pool.announced = if (same) @min(pool.announced, pool.head) else 0;
+        assert(pool.head >= state.height);
+        assert(pool.head - state.height <= state.max_lead);
         // The daemon reports all pools at once.
-        if (now - self.swept_at >= 1000) self.sweep(now);
+        if (now - self.swept_at >= sweep_interval_ms) self.sweep(now);
     }
 
     /// Set a pool's chain id, and the nodes whose responses must not be cached: server ids, separated by commas. Their
@@ -129,7 +171,7 @@ pub const Store = struct {
         var ids = std.mem.tokenizeScalar(u8, distrusted, ',');
         while (ids.next()) |id| try pool.distrusted.put(self.allocator, try std.fmt.parseInt(u64, id, 10), {});
         if (pool.distrusted.contains(pool.head_node)) {
-            pool.head, pool.head_node = .{ pool.state.height, 0 };
+            pool.setHead(pool.state.height, 0);
             pool.announced = @min(pool.announced, pool.head);
         }
         self.sweep(now);
@@ -142,14 +184,21 @@ pub const Store = struct {
 
     /// Record that `node` has named a block, in response to a request that `started` then. No older head is served from
     /// the cache afterwards. False if the height is implausible or the node distrusted, and so ignored.
-    pub fn learn(self: *Store, name: []const u8, node: Node, shown: floors.Shown, started: block_history.Stamp, now: i64) bool {
+    pub fn learn(
+        self: *Store,
+        name: []const u8,
+        node: Node,
+        shown: floors.Shown,
+        started: block_history.Stamp,
+        now: i64,
+    ) bool {
         if (!node_heights.report(name, node.id, node.server, shown, started, now)) return false;
         const pool = self.pools.getPtr(name) orelse return false;
         if (pool.distrusted.contains(node.number())) return false;
         const height = shown.block.height;
         if (height <= pool.head) return true;
         if (shown.evidence != .claim) {
-            pool.head, pool.head_node = .{ height, node.number() };
+            pool.setHead(height, node.number());
         } else if (height != pool.claimed) {
             // The block may be preconfirmed, so the head stays. But if it exists, the entries are outdated.
             pool.claimed = height;
@@ -166,12 +215,14 @@ pub const Store = struct {
         const block: block_history.Block = .{ .height = height, .hash = block_history.parseHash(announcement.hashes) };
         if (!node_heights.isOutdated(name, node.number(), block, announcement.is_reorg)) {
             if (announcement.is_reorg) node_heights.reportReorg(name, node.number(), block, now);
-            if (!node_heights.report(name, node.id, node.server, .{ .block = block, .evidence = .present }, null, now)) return;
+            const shown: floors.Shown = .{ .block = block, .evidence = .present };
+            if (!node_heights.report(name, node.id, node.server, shown, null, now)) return;
         }
         node_heights.announce(name, node.number(), block, announcement.is_reorg, announcement.addresses, now);
         const pool = self.pools.getPtr(name) orelse return;
         pool.announced = if (announcement.is_reorg) height else @max(pool.announced, height);
-        if (height > pool.head) pool.head, pool.head_node = .{ height, node.number() };
+        if (height > pool.head) pool.setHead(height, node.number());
+        assert(pool.announced <= pool.head); // no cached head is older than what subscribers have received
     }
 
     pub fn setLarge(self: *Store, shape: u64, is_large: bool) void {
@@ -193,17 +244,23 @@ pub const Store = struct {
         const size = key.len + value.size();
         if (size > limits.bytes or limits.entries == 0) return;
         if (self.entries.get(key)) |old| {
-            const is_newer = old.validity.head > validity.head or (old.validity.head == validity.head and old.validity.read.started > validity.read.started);
-            if (old.validity.generation == validity.generation and is_newer) return;
+            const is_same_generation = old.validity.generation == validity.generation;
+            if (is_same_generation and old.validity.isNewerThan(&validity)) return;
             self.remove(old);
         }
         const partition = try self.partitionOf(limits.name);
         while (partition.count >= limits.entries or partition.bytes + size > limits.bytes) {
+            verify(partition.count > 0); // the entry fits into an empty partition
             self.remove(@alignCast(@fieldParentPtr("link", partition.lru.first.?)));
         }
         const entry = try self.allocator.create(Entry);
         errdefer self.allocator.destroy(entry);
-        entry.* = .{ .partition = partition, .key = try self.allocator.dupe(u8, key), .value = value, .validity = validity };
+        entry.* = .{
+            .partition = partition,
+            .key = try self.allocator.dupe(u8, key),
+            .value = value,
+            .validity = validity,
+        };
         errdefer self.allocator.free(entry.key);
         try self.entries.put(self.allocator, entry.key, entry);
         _ = value.retain();
@@ -213,6 +270,8 @@ pub const Store = struct {
         const stats = &self.pools.getPtr(entry.pool()).?.stats;
         stats.entries += 1;
         stats.bytes += size;
+        verify(partition.count <= limits.entries and partition.bytes <= limits.bytes);
+        if (is_fuzzing) self.verifyAccounting();
     }
 
     fn partitionOf(self: *Store, name: []const u8) !*Partition {
@@ -227,7 +286,8 @@ pub const Store = struct {
     }
 
     fn remove(self: *Store, entry: *Entry) void {
-        _ = self.entries.remove(entry.key);
+        const was_stored = self.entries.remove(entry.key);
+        assert(was_stored);
         entry.partition.lru.remove(&entry.link);
         entry.partition.count -= 1;
         entry.partition.bytes -= entry.size();
@@ -246,12 +306,14 @@ pub const Store = struct {
         while (each.next()) |entry| {
             const pool = self.pools.getPtr(entry.pool()).?;
             const validity = entry.validity;
-            const is_outdated = validity.stale_until <= now or validity.generation != self.generationOf(pool) or validity.head < pool.head;
-            if (is_outdated or pool.distrusted.contains(validity.read.node)) self.remove(entry);
+            const is_expired = validity.stale_until <= now;
+            const is_outdated = validity.generation != self.generationOf(pool) or validity.head < pool.head;
+            if (is_expired or is_outdated or pool.distrusted.contains(validity.read.node)) self.remove(entry);
         }
         // Removals leave tombstones, which slow every lookup down.
         if (self.entries.capacity() > 0) self.entries.rehash(std.hash_map.StringContext{});
         self.deliveries.sweep(self.allocator, now);
+        if (is_fuzzing) self.verifyAccounting();
     }
 
     /// Iterate over all entries. The entry last returned may be removed.
@@ -264,14 +326,18 @@ pub const Store = struct {
         link: ?*std.DoublyLinkedList.Node = null,
 
         pub fn next(self: *Iterator) ?*Entry {
-            while (self.link == null) self.link = (self.partitions.next() orelse return null).*.lru.first;
+            while (self.link == null) {
+                const partition = self.partitions.next() orelse return null;
+                self.link = partition.*.lru.first;
+            }
             const link = self.link.?;
             self.link = link.next;
             return @alignCast(@fieldParentPtr("link", link));
         }
     };
 
-    /// Remove the entries of `method` whose call contains `text`, ignoring case; empty matches all. Returns their number.
+    /// Remove the entries of `method` whose call contains `text`, ignoring case; empty matches all. Returns their
+    /// number.
     pub fn purge(self: *Store, method: []const u8, text: []const u8) usize {
         var count: usize = 0;
         var each = self.iterator();
@@ -283,10 +349,38 @@ pub const Store = struct {
         }
         // Also invalidate responses in flight.
         if (method.len == 0 and text.len == 0) self.full_purges += 1;
+        if (is_fuzzing) self.verifyAccounting();
         return count;
     }
 
-    fn hashOf(pool: []const u8, name: []const u8) u64 {
-        return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, pool), name);
+    fn verifyAccounting(self: *Store) void {
+        var count: usize = 0;
+        var bytes: usize = 0;
+        var entries = self.iterator();
+        while (entries.next()) |entry| {
+            assert(self.entries.get(entry.key) == entry);
+            assert(entry.value.references > entry.value.readers);
+            count += 1;
+            bytes += entry.size();
+        }
+        assert(self.entries.count() == count);
+
+        var partition_bytes: usize = 0;
+        var partitions = self.partitions.valueIterator();
+        while (partitions.next()) |partition| {
+            assert(partition.*.count == partition.*.lru.len());
+            partition_bytes += partition.*.bytes;
+        }
+        assert(partition_bytes == bytes);
+
+        var total: Stats = .{};
+        var pools = self.pools.valueIterator();
+        while (pools.next()) |pool| {
+            assert(pool.announced <= pool.head);
+            total.entries += pool.stats.entries;
+            total.bytes += pool.stats.bytes;
+        }
+        assert(total.entries == count);
+        assert(total.bytes == bytes);
     }
 };
