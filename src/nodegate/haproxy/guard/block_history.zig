@@ -1,12 +1,16 @@
 //! A node's recent blocks, with the times at which it is known to have had them. Pure.
 
 const std = @import("std");
+const assert = @import("assertions.zig").assert;
+const is_fuzzing = @import("assertions.zig").is_fuzzing;
+const verify = @import("assertions.zig").verify;
 
-/// A point in time that orders events of the same millisecond: 1024 times the ms, plus a sequence number.
+/// A point in time that orders events of the same millisecond: `stamps_per_ms` times the ms, plus a sequence number.
 pub const Stamp = u64;
+const stamps_per_ms = 1024;
 
 pub fn stampAt(ms: i64) Stamp {
-    return @as(u64, @intCast(@max(0, ms))) *| 1024;
+    return @as(u64, @intCast(@max(0, ms))) *| stamps_per_ms;
 }
 
 /// `hash` is the first `hash_digits` digits of the block's hash, or 0 if that is unknown.
@@ -66,6 +70,7 @@ pub const History = struct {
 
     /// Add what a request has shown that `started` then and has `ended`. True if the node has dropped blocks.
     pub fn add(self: *History, block: Block, is_head: bool, started: Stamp, ended: Stamp) bool {
+        verify(ended >= self.reorg_at);
         if (started < self.reorg_at) return false; // it may show the old branch
         if (started > self.doubted_at) self.ceiling = if (is_head) no_ceiling else @max(self.ceiling, block.height);
         var is_reorg = false;
@@ -86,7 +91,18 @@ pub const History = struct {
         }
         self.slots[self.count] = .{ .block = block, .since = ended, .head_at = head_at };
         self.count += 1;
+        if (is_fuzzing) self.verifyOneBranch();
         return is_reorg;
+    }
+
+    /// The records describe one chain: each block is there once, and never beside a rival.
+    fn verifyOneBranch(self: *const History) void {
+        for (self.records(), 0..) |record, index| {
+            for (self.records()[0..index]) |earlier| {
+                assert(!std.meta.eql(earlier.block, record.block));
+                assert(!earlier.block.conflictsWith(record.block));
+            }
+        }
     }
 
     /// Forget the blocks from `height` on, which a reorg has replaced.
@@ -100,6 +116,7 @@ pub const History = struct {
         self.count = kept;
         self.kept_height = height;
         self.reorg_at = at;
+        if (is_fuzzing) assert(self.count == 0 or self.top().height < height);
     }
 
     /// The node may have dropped its blocks above `height`, as another one has.
@@ -112,8 +129,8 @@ pub const History = struct {
         return self.ceiling != no_ceiling;
     }
 
-    /// True if the node has had a block of this height, and dropped blocks after `at`. A node that is behind goes through
-    /// old reorgs late, which says nothing about newer blocks.
+    /// True if the node has had a block of this height, and dropped blocks after `at`. A node that is behind goes
+    /// through old reorgs late, which says nothing about newer blocks.
     pub fn hasDropped(self: *const History, height: u64, at: Stamp) bool {
         return self.reorg_at > at and self.dropped_height >= height;
     }
@@ -146,6 +163,7 @@ pub const History = struct {
             if (record.since > at or record.block.height > self.ceiling) continue;
             if (record.block.height >= found.height) found = record.block;
         }
+        verify(found.height <= self.ceiling);
         return found;
     }
 
@@ -157,7 +175,9 @@ pub const History = struct {
 
     /// The node's block at this height. Its hash is 0 if that is unknown.
     pub fn blockAt(self: *const History, height: u64) Block {
-        for (self.records()) |record| if (record.block.height == height and record.block.hash != 0) return record.block;
+        for (self.records()) |record| {
+            if (record.block.height == height and record.block.hash != 0) return record.block;
+        }
         return .{ .height = height };
     }
 };

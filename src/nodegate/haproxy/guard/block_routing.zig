@@ -18,22 +18,35 @@ const eql = std.mem.eql;
 /// Instead of a server: the request must not go to a node without its block, so `block_routing.lua` chooses.
 const undecided = "?";
 
-threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
+/// The most that `luaNodesByBlock` writes for one node.
+const max_line_bytes = 280;
+threadlocal var output: [node_heights.max_nodes * max_line_bytes]u8 = undefined;
 
 /// `newest` is as in the decision. `affinity` identifies a sticky client, which last used `last_server`.
-const Request = struct { pool: []const u8, newest: u64, client: []const u8, affinity: []const u8, last_server: u64, is_batch: bool = false };
+const Request = struct {
+    pool: []const u8,
+    newest: u64,
+    client: []const u8,
+    affinity: []const u8,
+    last_server: u64,
+    is_batch: bool = false,
+};
 
 /// The server of a node that has the needed block, or `undecided`; empty if all nodes have it or none is known to.
 fn serverWith(request: Request, at: i64) []const u8 {
     if (request.newest == blocks.pending) return "";
     const is_required = request.newest >= blocks.required;
-    const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null; // otherwise it is a random number
+    // Without stickiness, the affinity is a random number.
+    const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null;
     const is_named = request.newest != 0 and request.newest != decisions.any_block;
     var height = if (is_named) request.newest % blocks.required else seenHeight(request, is_sticky, at);
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return "";
     const has_rewound = pool.hasUnprobedRewind();
-    if (is_required) return if (pool.height != null and (height > pool.common or has_rewound)) undecided else "";
+    if (is_required) {
+        const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
+        return if (may_be_missing) undecided else "";
+    }
     // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
     if (has_rewound and !is_named) height = @min(height, pool.greatestHeight(at));
     // As in `seenHeight`, a batch's lookups may not be retried.
@@ -46,8 +59,9 @@ fn serverWith(request: Request, at: i64) []const u8 {
         if (needs_branch and !pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
         const is_own = is_sticky and node.id == own;
         const has_reported = node.recent(at) >= height;
-        // A probe alone diverts only calls that name the block: the client's own node may just not have been probed yet.
-        if (!has_reported and !(node.probedHeight() >= height and (is_own or (is_named and node.preferred)))) continue;
+        // A probe alone diverts only calls that name the block: the client's own node may just not be probed yet.
+        const trusts_probe = is_own or (is_named and node.preferred);
+        if (!has_reported and !(trusts_probe and node.probedHeight() >= height)) continue;
         if (is_own) return copy(node.name());
         found[count] = node;
         count += 1;
@@ -82,7 +96,8 @@ fn copy(text: []const u8) []const u8 {
 /// `input` is POOL|AFFINITY|DECISION.
 fn serverFor(input: []const u8, last_server: i64) []const u8 {
     var each = std.mem.splitScalar(u8, input, '|');
-    const pool, const affinity = .{ each.first(), each.next() orelse return "" };
+    const pool = each.first();
+    const affinity = each.next() orelse return "";
     const decision = each.rest();
     return serverWith(.{
         .pool = pool,
@@ -94,11 +109,14 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
     }, clock.monotonic());
 }
 
-/// Read-your-writes: true if the request must go to its client's own node however busy that is. `input` is POOL|DECISION.
+/// Read-your-writes: true if the request must go to its client's own node however busy that is. `input` is
+/// POOL|DECISION.
 fn needsOwnNode(input: []const u8) bool {
     var each = std.mem.splitScalar(u8, input, '|');
-    const pool, const decision = .{ each.first(), each.rest() };
-    const class, const newest = .{ decisions.extract(decision, .class), decisions.newestOf(decision) };
+    const pool = each.first();
+    const decision = each.rest();
+    const class = decisions.extract(decision, .class);
+    const newest = decisions.newestOf(decision);
     const is_cheap = eql(u8, class, "read");
     if (eql(u8, class, "write") or (newest == blocks.pending and is_cheap)) return true;
     if (newest != blocks.pending and !(newest == decisions.any_block and is_cheap)) return false;
@@ -160,14 +178,18 @@ fn toHeight(lua: *Lua, index: c_int) u64 {
 
 /// nodes_by_block(POOL, BLOCK): a line `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the block is plausible.
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
-    const name, const block, const at = .{ api.toString(lua, 1), toHeight(lua, 2), clock.monotonic() };
+    const name = api.toString(lua, 1);
+    const block = toHeight(lua, 2);
+    const at = clock.monotonic();
     var lines: std.Io.Writer = .fixed(&output);
     var is_plausible = false;
     if (node_heights.lock(name)) |pool| {
         is_plausible = pool.isPlausible(block, at);
         for (pool.nodes()) |*node| {
             if (pool.is_complete and !node.listed) continue;
-            lines.print("{d} {d} {d} {s}\n", .{ node.id, @intFromBool(node.preferred), @intFromBool(node.height(at) >= block), node.name() }) catch break;
+            const is_preferred = @intFromBool(node.preferred);
+            const has_block = @intFromBool(node.height(at) >= block);
+            lines.print("{d} {d} {d} {s}\n", .{ node.id, is_preferred, has_block, node.name() }) catch break;
         }
     }
     node_heights.unlock(); // before Lua allocates, which may raise an error
@@ -176,7 +198,8 @@ fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
 
 /// set_node_heights(POOL, REPORT): see `node_heights.update`; false if the report is invalid.
 fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
-    node_heights.update(api.toString(lua, 1), api.toString(lua, 2), clock.monotonic()) catch return api.pushBoolean(lua, false);
+    const report = api.toString(lua, 2);
+    node_heights.update(api.toString(lua, 1), report, clock.monotonic()) catch return api.pushBoolean(lua, false);
     return api.pushBoolean(lua, true);
 }
 
@@ -194,12 +217,27 @@ export fn routing_update(pool: guard.String, text: guard.String, at: i64) bool {
 }
 
 export fn routing_report(pool: guard.String, id: guard.String, server: guard.String, height: u64, at: i64) bool {
-    return node_heights.report(pool.slice(), id.slice(), server.slice(), .{ .block = .{ .height = height }, .evidence = .present }, null, at);
+    const shown: floors.Shown = .{ .block = .{ .height = height }, .evidence = .present };
+    return node_heights.report(pool.slice(), id.slice(), server.slice(), shown, null, at);
 }
 
 /// `out` must hold 255 bytes.
-export fn routing_server_with(pool: guard.String, newest: u64, client: guard.String, last_server: u64, at: i64, out: [*]u8) usize {
-    const found = serverWith(.{ .pool = pool.slice(), .newest = newest, .client = client.slice(), .affinity = client.slice(), .last_server = last_server }, at);
+export fn routing_server_with(
+    pool: guard.String,
+    newest: u64,
+    client: guard.String,
+    last_server: u64,
+    at: i64,
+    out: [*]u8,
+) usize {
+    const request: Request = .{
+        .pool = pool.slice(),
+        .newest = newest,
+        .client = client.slice(),
+        .affinity = client.slice(),
+        .last_server = last_server,
+    };
+    const found = serverWith(request, at);
     @memcpy(out[0..found.len], found);
     return found.len;
 }

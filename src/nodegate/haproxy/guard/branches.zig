@@ -1,11 +1,14 @@
 //! Which of a pool's competing blocks is the newer one. Pure.
 //!
-//! Only the nodes know their fork choice. So the block of a height that was seen last counts as its winner, and the others
-//! as orphans. That is a guess, since a node that lags may show an orphan late. The fork is *decided* once a node has
-//! replaced one of the blocks with the winner.
+//! Only the nodes know their fork choice. So the block of a height that was seen last counts as its winner, and the
+//! others as orphans. That is a guess, since a node that lags may show an orphan late. The fork is *decided* once a
+//! node has replaced one of the blocks with the winner.
 
 const std = @import("std");
 const Block = @import("block_history.zig").Block;
+const assert = @import("assertions.zig").assert;
+const is_fuzzing = @import("assertions.zig").is_fuzzing;
+const verify = @import("assertions.zig").verify;
 
 const max_heights = 64;
 
@@ -30,6 +33,7 @@ const Rivals = struct {
         }
         if (self.winner != 0) self.orphans = .{ self.winner, self.orphans[0], self.orphans[1] };
         self.winner = hash;
+        if (is_fuzzing) assert(!self.hasOrphan(self.winner));
     }
 };
 
@@ -57,6 +61,7 @@ pub const Branches = struct {
         if (is_node_behind) return;
         rivals.is_decided = rivals.winner == 0 or rivals.winner == previous;
         rivals.setWinner(block.hash);
+        if (is_fuzzing) assert(self.isWinner(block));
     }
 
     /// The chain has gone back to `height`. A fork up to that height remains.
@@ -70,6 +75,7 @@ pub const Branches = struct {
                 self.fork_height = @max(self.fork_height, rivals.height);
             }
         }
+        verify(self.fork_height <= height);
     }
 
     /// Its hash is 0 if no block of this height is known.
@@ -83,12 +89,14 @@ pub const Branches = struct {
     }
 
     pub fn isOrphan(self: *const Branches, block: Block) bool {
-        return (self.find(block.height) orelse return false).hasOrphan(block.hash);
+        const rivals = self.find(block.height) orelse return false;
+        return rivals.hasOrphan(block.hash);
     }
 
     /// False if it is only a guess which block of this height is the newest.
     pub fn isDecided(self: *const Branches, height: u64) bool {
-        return (self.find(height) orelse return true).is_decided;
+        const rivals = self.find(height) orelse return true;
+        return rivals.is_decided;
     }
 
     /// True if a node with the head `block` is known to be further than one with the head `other`.

@@ -1,8 +1,9 @@
 //! Monotonic reads: what each client has seen of the chain, and whose responses it may therefore get.
 //!
 //! The invariant: a client has seen nothing newer than its *floor* (a block) and its *open reads* (responses that did
-//! not name their block, each bounded by the next head that is observed at its node). A response, cached or not, reaches
-//! it only if, for each of these, its request started later at the same node, or at a node known to have that block.
+//! not name their block, each bounded by the next head that is observed at its node). A response, cached or not,
+//! reaches it only if, for each of these, its request started later at the same node, or at a node known to have that
+//! block.
 //!
 //! Everything here needs the lock of `shared.zig`. See docs/decisions/monotonic-reads.md.
 
@@ -12,6 +13,9 @@ const Pool = @import("node_heights.zig").Pool;
 const reorg_blocks = @import("node_heights.zig").reorg_blocks;
 const Block = history.Block;
 const Stamp = history.Stamp;
+const assert = @import("assertions.zig").assert;
+const is_fuzzing = @import("assertions.zig").is_fuzzing;
+const verify = @import("assertions.zig").verify;
 
 /// One request to the node with this server id.
 pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
@@ -30,15 +34,19 @@ pub const Floor = struct {
 
     /// Move to `other` if that is newer.
     pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
-        if (other.block.conflictsWith(self.block) and !pool.branches.isDecided(self.block.height)) {
-            self.* = .{ .block = .{ .height = self.block.height, .hash = either_branch }, .at = @max(self.at, other.at) };
+        const height = self.block.height;
+        if (other.block.conflictsWith(self.block) and !pool.branches.isDecided(height)) {
+            self.* = .{ .block = .{ .height = height, .hash = either_branch }, .at = @max(self.at, other.at) };
         } else if (self.isOlderThan(pool, other)) {
             self.moveTo(other);
         }
+        // Only a node's head lowers a floor: see `advanceToHead` and `Client.reopenFloor`.
+        verify(self.block.height == @max(height, other.block.height));
     }
 
     fn moveTo(self: *Floor, other: Floor) void {
-        const hash = if (other.block.hash == 0 and other.block.height == self.block.height) self.block.hash else other.block.hash;
+        const keeps_hash = other.block.hash == 0 and other.block.height == self.block.height;
+        const hash = if (keeps_hash) self.block.hash else other.block.hash;
         self.* = .{ .block = .{ .height = other.block.height, .hash = hash }, .node = other.node, .at = other.at };
     }
 
@@ -91,6 +99,7 @@ pub const Floor = struct {
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
+            verify(head.at > read.ended); // an earlier head would not bound the read
             self.advanceToHead(pool, read, head.block, head.at);
             return true;
         }
@@ -99,10 +108,13 @@ pub const Floor = struct {
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {
             const block = other.history.highest(at);
-            if (other.listed and block.height > self.block.height) self.* = .{ .block = block, .node = other.id, .at = at };
+            if (!other.listed or block.height <= self.block.height) continue;
+            self.* = .{ .block = block, .node = other.id, .at = at };
         }
         // The lost node may have been alone on a newer branch, which only the next block settles.
-        if (pool.branches.isNewRival(node.unproven)) self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
+        if (pool.branches.isNewRival(node.unproven)) {
+            self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
+        }
         return true;
     }
 
@@ -124,21 +136,25 @@ pub const Floor = struct {
         if (known.height != self.block.height) return known.height > self.block.height;
         if (self.block.hash == 0) return true;
         const rival = node.history.blockAt(self.block.height);
-        if (rival.hash != 0) return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
+        if (rival.hash != 0) {
+            return node.history.contained(rival, read.started) and pool.branches.isNewer(rival, self.block);
+        }
         // The node may have another block of that height. The floor's own node may have replaced it.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
     }
 
     /// For a floor on `either_branch`: true if the node of `read` had a higher block, or the one that has won.
     fn isSettledFor(self: Floor, pool: *Pool, read: Read) bool {
+        verify(self.block.hash == either_branch);
         const node = pool.byId(read.node) orelse return false;
         const height = self.block.height;
         if (node.history.highest(read.started).height > height) return true;
-        return pool.branches.isDecided(height) and node.history.contained(pool.branches.winnerAt(height), read.started);
+        if (!pool.branches.isDecided(height)) return false;
+        return node.history.contained(pool.branches.winnerAt(height), read.started);
     }
 
-    /// True if the client may get what `read` has found in `block`, whether or not its node has the floor. If the block is
-    /// just below the floor, and a node with the floor has not found the same, a reorg has probably replaced it.
+    /// True if the client may get what `read` has found in `block`, whether or not its node has the floor. If the block
+    /// is just below the floor, and a node with the floor has not found the same, a reorg has probably replaced it.
     pub fn allowsFound(self: Floor, pool: *Pool, read: Read, block: Block, now: i64) bool {
         if (block.height +| reorg_blocks < self.block.height) return true;
         const node = pool.byId(read.node) orelse return false;
@@ -146,8 +162,8 @@ pub const Floor = struct {
         return block.height > self.block.height;
     }
 
-    /// True if the node of `read` had left the floor behind, perhaps on another branch. Either it was on the pool's newest
-    /// branch, or it was further than the floor's own node has been since.
+    /// True if the node of `read` had left the floor behind, perhaps on another branch. Either it was on the pool's
+    /// newest branch, or it was further than the floor's own node has been since.
     pub fn isPassedBy(self: Floor, pool: *Pool, read: Read) bool {
         const node = pool.byId(read.node) orelse return false;
         const known = node.history.highest(read.started);
@@ -157,8 +173,8 @@ pub const Floor = struct {
         return known.height >= self.block.height and pool.branches.isNewer(known, head.block);
     }
 
-    /// While nodes are on different branches, a height proves nothing. But if the floor's node is gone, and its block is not
-    /// known to be the result of a reorg, no node may ever have that hash.
+    /// While nodes are on different branches, a height proves nothing. But if the floor's node is gone, and its block
+    /// is not known to be the result of a reorg, no node may ever have that hash.
     pub fn needsHash(self: Floor, pool: *Pool, now: i64) bool {
         if (self.block.hash == 0 or !pool.isForked(now)) return false;
         if (self.hasLiveSource(pool, now)) return true;
@@ -203,6 +219,14 @@ pub const Client = struct {
         for (&self.open) |*read| {
             if (read.node != 0 and self.floor.close(pool, read.*, now)) read.* = .{};
         }
+        if (is_fuzzing) self.verifyOpenReads();
+    }
+
+    fn verifyOpenReads(self: *const Client) void {
+        for (self.open, 0..) |read, index| {
+            if (read.node == 0) continue;
+            for (self.open[0..index]) |earlier| assert(earlier.node != read.node);
+        }
     }
 
     /// Some node has gone back below the floor. Whether the floor still exists is up to the next head of its own node.
@@ -216,7 +240,9 @@ pub const Client = struct {
     pub fn allows(self: *const Client, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         for (self.open) |open| {
             if (open.node == 0) continue;
-            if (open.node != read.node or (read.started < open.ended and read.started != open.started)) return false;
+            if (open.node != read.node) return false;
+            const may_be_older = read.started < open.ended and read.started != open.started;
+            if (may_be_older) return false;
         }
         return self.floor.allows(pool, read, head, now);
     }
@@ -233,11 +259,13 @@ pub const Client = struct {
         if (may_be_newer and read.node != 0) self.addOpenRead(pool, read);
     }
 
-    /// Record that the client gets a notification. Its node may be late with a reorg that the client has already seen, so only
-    /// that node's next head decides whether the floor goes down.
+    /// Record that the client gets a notification. Its node may be late with a reorg that the client has already seen,
+    /// so only that node's next head decides whether the floor goes down.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
         const is_lower = announced.block.height < self.floor.block.height;
-        if (is_reorg and is_lower and announced.node != 0) self.addOpenRead(pool, .{ .node = announced.node, .ended = announced.at });
+        if (is_reorg and is_lower and announced.node != 0) {
+            self.addOpenRead(pool, .{ .node = announced.node, .ended = announced.at });
+        }
         self.floor.advance(pool, announced);
     }
 
@@ -247,12 +275,17 @@ pub const Client = struct {
             if (open.node == read.node) {
                 // Of two overlapping reads, either may be the newer, so the client must not get either again.
                 const overlaps = open.started != read.started and open.ended > read.started;
-                open.* = .{ .node = read.node, .started = if (overlaps) 0 else read.started, .ended = @max(open.ended, read.ended) };
+                open.started = if (overlaps) 0 else read.started;
+                open.ended = @max(open.ended, read.ended);
                 return;
             }
             if (open.ended < oldest.ended) oldest = open;
         }
-        if (pool.byId(oldest.node)) |node| self.floor.advance(pool, .{ .block = node.history.highest(oldest.ended), .node = node.id, .at = oldest.ended });
+        // The slot is needed, so the floor takes over what is known about its read.
+        if (pool.byId(oldest.node)) |node| {
+            const block = node.history.highest(oldest.ended);
+            self.floor.advance(pool, .{ .block = block, .node = node.id, .at = oldest.ended });
+        }
         oldest.* = read;
     }
 };

@@ -11,6 +11,9 @@ const Block = block_history.Block;
 const Branches = @import("branches.zig").Branches;
 const Heights = @import("blocks.zig").Heights;
 const Stamp = block_history.Stamp;
+const assert = @import("assertions.zig").assert;
+const is_fuzzing = @import("assertions.zig").is_fuzzing;
+const verify = @import("assertions.zig").verify;
 
 /// Nodes tracked per pool. The daemon lists fewer, which leaves space for those known only from responses.
 pub const max_nodes = 96;
@@ -90,6 +93,13 @@ pub const Node = struct {
     pub fn isReachable(self: *const Node, now: i64) bool {
         return now >= self.unreachable_until;
     }
+
+    /// Whether to keep a node that the daemon does not list. If its list is not `complete`, the node may just be
+    /// missing from it.
+    fn outlivesListing(self: *const Node, complete: bool, now: i64) bool {
+        if (complete) return now -| self.listed_at < report_ttl_ms;
+        return self.recent(now) > 0;
+    }
 };
 
 pub const Pool = struct {
@@ -136,7 +146,8 @@ pub const Pool = struct {
 
     /// True if a response that names this head cannot reveal any more. During a fork, a number alone is ambiguous.
     pub fn identifies(self: *const Pool, head: ?Block, now: i64) bool {
-        return (head orelse return false).hash != 0 or !self.isForked(now);
+        const block = head orelse return false;
+        return block.hash != 0 or !self.isForked(now);
     }
 
     /// True if `level` and `common` may be too high, because the probes have yet to see a rewind.
@@ -176,26 +187,18 @@ pub const Pool = struct {
     /// Record what a response of `node` proves, whose request `started` then.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
-        if (shown.evidence == .claim) {
-            // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
-            const has_had_height = block.height <= node.history.highest(started).height;
-            if (has_had_height and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
-            // Nodes that have the other block of this height may be behind, too.
-            const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
-            if (claimed < node.mayHave(now) or self.branches.isOrphan(block)) return;
-            node.claimed = claimed;
-            node.claimed_at = now;
-            if (block.hash != 0) node.unproven = block;
-            return;
-        }
+        if (shown.evidence == .claim) return self.learnClaim(node, block, started, now);
         if (block.hash != 0 and block.height >= node.unproven.height) node.unproven = .{};
         if (shown.evidence == .head) node.no_head_until = 0;
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
+        verify(ended > node.history.reorg_at); // stamps increase, so `rewound_at == ended` below means this response
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
         const was_doubted = node.history.isDoubted();
-        if (started >= @max(self.rewound_at, node.history.reorg_at)) self.branches.add(block, node.history.blockAt(block.height).hash);
-        if (node.history.add(block, shown.evidence == .head, started, ended)) self.afterReorg(node, block.height, ended, now);
+        const is_after_reorgs = started >= @max(self.rewound_at, node.history.reorg_at);
+        if (is_after_reorgs) self.branches.add(block, node.history.blockAt(block.height).hash);
+        const has_dropped_blocks = node.history.add(block, shown.evidence == .head, started, ended);
+        if (has_dropped_blocks) self.afterReorg(node, block.height, ended, now);
         // If the node was doubted, it has only followed another.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
@@ -204,6 +207,18 @@ pub const Pool = struct {
         if (is_new) for (self.nodes()) |*other| {
             if (other.history.blockAt(block.height).conflictsWith(block)) self.forked_until = now +| fork_ms;
         };
+    }
+
+    fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
+        // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
+        const has_had_height = block.height <= node.history.highest(started).height;
+        if (has_had_height and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
+        // Nodes that have the other block of this height may be behind, too.
+        const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
+        if (claimed < node.mayHave(now) or self.branches.isOrphan(block)) return;
+        node.claimed = claimed;
+        node.claimed_at = now;
+        if (block.hash != 0) node.unproven = block;
     }
 
     /// `node` has replaced its blocks from the height of `block` on. Its head is unknown.
@@ -219,6 +234,8 @@ pub const Pool = struct {
 
     /// `node` has dropped the blocks above `height`, and perhaps replaced that one.
     fn afterReorg(self: *Pool, node: *Node, height: u64, at: Stamp, now: i64) void {
+        verify(at >= self.fence); // a fence that moved back would make invalid cache entries valid again
+        verify(at == node.history.reorg_at);
         self.fence = at;
         self.reorg_at = at;
         self.forked_until = now +| fork_ms;
@@ -228,6 +245,7 @@ pub const Pool = struct {
 
     /// `node` has gone back to `height`. The other nodes probably have as well.
     fn doubtOthers(self: *Pool, node: *const Node, height: u64, at: Stamp) void {
+        verify(at >= self.rewound_at);
         self.rewound_at = at;
         self.rewound_to = height;
         for (self.nodes()) |*other| {
@@ -246,7 +264,8 @@ pub const Pool = struct {
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
         for (self.nodes()) |*node| {
-            if (node.listed and (highest == null or node.history.top().height > highest.?.history.top().height)) highest = node;
+            if (!node.listed) continue;
+            if (highest == null or node.history.top().height > highest.?.history.top().height) highest = node;
         }
         return highest;
     }
@@ -264,8 +283,10 @@ pub const Pool = struct {
 
     pub fn isPlausible(self: *const Pool, height: u64, now: i64) bool {
         const elapsed: u64 = @intCast(@max(0, now -| self.height_at));
-        const due = (elapsed +| lead_grace_ms) / if (self.block_ms > 0) self.block_ms else default_block_ms;
-        return height <= (self.height orelse return true) +| min_lead_blocks +| 2 *| due;
+        const block_ms = if (self.block_ms > 0) self.block_ms else default_block_ms;
+        const due = (elapsed +| lead_grace_ms) / block_ms;
+        const quorum_height = self.height orelse return true;
+        return height <= quorum_height +| min_lead_blocks +| 2 *| due;
     }
 
     pub fn find(self: *Pool, server: []const u8) ?*Node {
@@ -280,6 +301,7 @@ pub const Pool = struct {
         self.count += 1;
         node.* = .{ .id = id, .name_length = server.len };
         @memcpy(node.name_buffer[0..server.len], server);
+        if (is_fuzzing) assert(self.find(server) == node);
         return node;
     }
 
@@ -287,7 +309,8 @@ pub const Pool = struct {
     /// node that has just left service gets no requests, but its history still bounds what its clients have seen.
     fn prune(self: *Pool, complete: bool, now: i64) void {
         var kept: usize = 0;
-        for (self.nodes()) |node| if (node.listed or (if (complete) now -| node.listed_at < report_ttl_ms else node.recent(now) > 0)) {
+        for (self.nodes()) |node| {
+            if (!node.listed and !node.outlivesListing(complete, now)) continue;
             self.slots[kept] = node;
             if (!node.listed) self.slots[kept].probed = 0;
             if (!node.listed and complete) {
@@ -296,7 +319,7 @@ pub const Pool = struct {
                 self.slots[kept].preferred = false;
             }
             kept += 1;
-        };
+        }
         self.count = kept;
     }
 };
@@ -310,9 +333,11 @@ pub fn lock(name: []const u8) ?*Pool {
 }
 
 pub const unlock = shared.unlock;
+pub const isLocked = shared.isLocked;
 
 /// What the client with this key (`floors.keyOf`) has seen of the locked `pool`. Valid until the next call.
 pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
+    verify(isLocked());
     const found = locked_state.clients.getOrAdd(key, now);
     found.update(pool, now);
     return found;
@@ -320,7 +345,14 @@ pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
 
 /// Record that a response of this server names a block. Its request `started` then, or else just now. False if the
 /// height is implausible, and so ignored.
-pub fn report(name: []const u8, id: []const u8, server: []const u8, shown: floors.Shown, started: ?Stamp, now: i64) bool {
+pub fn report(
+    name: []const u8,
+    id: []const u8,
+    server: []const u8,
+    shown: floors.Shown,
+    started: ?Stamp,
+    now: i64,
+) bool {
     defer unlock();
     const pool = lock(name) orelse return false;
     const height = shown.block.height;
@@ -328,7 +360,8 @@ pub fn report(name: []const u8, id: []const u8, server: []const u8, shown: floor
         if (pool.find(server)) |known| known.no_head_until = now +| unreachable_ms;
         return false;
     }
-    const node = pool.findOrAdd(std.fmt.parseInt(u64, id, 10) catch return true, server) orelse return true;
+    const number = std.fmt.parseInt(u64, id, 10) catch return true;
+    const node = pool.findOrAdd(number, server) orelse return true;
     const before = node.height(now);
     const request_started = started orelse pool.stamp(now);
     pool.learn(node, shown, request_started, now);
@@ -346,7 +379,10 @@ pub fn report(name: []const u8, id: []const u8, server: []const u8, shown: floor
 pub fn of(name: []const u8, id: u64, now: i64) ?struct { height: u64, since: i64 } {
     defer unlock();
     const pool = lock(name) orelse return null;
-    for (pool.nodes()) |*node| if (node.id == id and (node.listed or node.height(now) > 0)) return .{ .height = node.height(now), .since = node.changed_at };
+    for (pool.nodes()) |*node| {
+        if (node.id != id) continue;
+        if (node.listed or node.height(now) > 0) return .{ .height = node.height(now), .since = node.changed_at };
+    }
     return null;
 }
 
@@ -358,7 +394,10 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
     var header = std.mem.splitScalar(u8, records.first(), ',');
     const height, const block_ms, const level, const common, const complete = try numbers(5, &header);
     if (pool.height != height) pool.height_at = now;
-    pool.height, pool.block_ms, pool.level, pool.common = .{ height, block_ms, level, common };
+    pool.height = height;
+    pool.block_ms = block_ms;
+    pool.level = level;
+    pool.common = common;
     pool.is_complete = complete != 0;
     for (pool.nodes()) |*node| node.listed = false;
     defer pool.prune(complete != 0, now);
@@ -369,14 +408,15 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
         const before = node.height(now);
         if (probed < node.probed) node.reported = 0; // the node has gone back
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
-        node.preferred, node.listed = .{ preferred != 0, true };
+        node.preferred = preferred != 0;
+        node.listed = true;
         node.listed_at = now;
         if (node.height(now) != before) node.changed_at = now;
     }
 }
 
-/// Apply the heads that the daemon's probes have found, in the format of `nodegate.haproxy.runtime.node_heights`. Adding
-/// `offset` to a time since the epoch gives the monotonic time.
+/// Apply the heads that the daemon's probes have found, in the format of `nodegate.haproxy.runtime.node_heights`.
+/// Adding `offset` to a time since the epoch gives the monotonic time.
 pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset: i64, now: i64) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
@@ -392,7 +432,8 @@ pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset
         node.probe_stamp = block_history.stampAt(started +| offset);
         // The previous policy may have had hashes. Open reads would wait for one for ever.
         if (!with_hashes) node.has_hashes = false;
-        const block: Block = .{ .height = height, .hash = if (with_hashes) block_history.parseHash(fields.rest()) else 0 };
+        const hash = if (with_hashes) block_history.parseHash(fields.rest()) else 0;
+        const block: Block = .{ .height = height, .hash = hash };
         pool.learn(node, .{ .block = block, .evidence = .head }, node.probe_stamp, now);
     }
     if (pool.rewound_at > 0) pools.setHeights(name, pool.usableHeights(now));
@@ -410,7 +451,10 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     }
     const floor: floors.Floor = .{ .block = block, .node = id, .at = pool.stamp(now) };
     var each = std.mem.tokenizeScalar(u8, addresses orelse "", ' ');
-    while (each.next()) |address| client(pool, floors.keyOf(name, address), now).recordAnnounced(pool, floor, is_reorg);
+    while (each.next()) |address| {
+        const subscriber = client(pool, floors.keyOf(name, address), now);
+        subscriber.recordAnnounced(pool, floor, is_reorg);
+    }
     if (addresses != null) return;
     if (!is_reorg and block.height < pool.announced.block.height and now < pool.announced_until) return;
     pool.announced_until = now +| report_ttl_ms;
@@ -419,8 +463,8 @@ pub fn announce(name: []const u8, id: u64, block: Block, is_reorg: bool, address
     pool.announced = floor;
 }
 
-/// True if the server with this id may have replaced `block` since the relay got it there. The block's announcement must then
-/// not be taken for a reorg back to it.
+/// True if the server with this id may have replaced `block` since the relay got it there. The block's announcement
+/// must then not be taken for a reorg back to it.
 pub fn isOutdated(name: []const u8, id: u64, block: Block, is_reorg: bool) bool {
     defer unlock();
     const pool = lock(name) orelse return false;

@@ -11,6 +11,8 @@ const node_heights = @import("node_heights.zig");
 const writes = @import("writes.zig");
 const validation = @import("validator.zig");
 const Lua = api.Lua;
+const admission = @import("cache/admission.zig");
+const verify = @import("assertions.zig").verify;
 const Policy = @import("policy.zig").Policy;
 const allocator = std.heap.page_allocator;
 
@@ -59,6 +61,7 @@ pub fn cacheableOf(pool: []const u8) i64 {
 
 /// Needs the lock of `shared.zig`.
 pub fn setHeights(name: []const u8, heights: validation.Heights) void {
+    verify(node_heights.isLocked()); // a seqlock allows only one writer
     const pool = pools.getPtr(name) orelse return;
     _ = pool.sequence.fetchAdd(1, .acq_rel);
     @as(*volatile validation.Heights, &pool.heights).* = heights;
@@ -76,7 +79,7 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     request.pool = pool;
     request.is_new = new_hashes.contains;
     request.on_write = addWriter;
-    request.is_repeated = @import("cache/admission.zig").isRepeated;
+    request.is_repeated = admission.isRepeated;
     return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
 }
 
@@ -121,7 +124,10 @@ fn luaSetHeights(lua: *Lua) callconv(.c) c_int {
     if (!pools.contains(name)) return api.pushBoolean(lua, false);
     var numbers: [9]i64 = .{ -1, 0, 0, 0, 0, 0, 0, -1, -1 };
     var fields = std.mem.splitScalar(u8, api.toString(lua, 2), '|');
-    for (&numbers) |*each| each.* = std.fmt.parseInt(i64, fields.next() orelse break, 10) catch return api.pushBoolean(lua, false);
+    for (&numbers) |*each| {
+        const field = fields.next() orelse break;
+        each.* = std.fmt.parseInt(i64, field, 10) catch return api.pushBoolean(lua, false);
+    }
     const heights: validation.Heights = .{
         .head = numbers[0],
         .state = .{ .old = numbers[1], .first = numbers[2] },
@@ -190,7 +196,15 @@ threadlocal var heights_buffer: [9 * 21]u8 = undefined;
 pub fn formatHeights(name: []const u8) []const u8 {
     const heights: validation.Heights = if (pools.getPtr(name)) |pool| pool.readHeights() else .{};
     return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
-        heights.head, heights.state.old, heights.state.first, heights.blocks.old, heights.blocks.first, heights.receipts.old, heights.receipts.first, heights.final, heights.cacheable,
+        heights.head,
+        heights.state.old,
+        heights.state.first,
+        heights.blocks.old,
+        heights.blocks.first,
+        heights.receipts.old,
+        heights.receipts.first,
+        heights.final,
+        heights.cacheable,
     }) catch "";
 }
 
@@ -221,7 +235,12 @@ fn luaCalls(lua: *Lua) callconv(.c) c_int {
     const loaded = activePolicy(found) orelse return 0;
     const buffer = allocator.rawAlloc(max_calls_bytes, .@"1", @returnAddress()) orelse return 0;
     defer allocator.rawFree(buffer[0..max_calls_bytes], .@"1", @returnAddress());
-    const result = guard.calls(loaded, found.readHeights(), .{ .body = api.toString(lua, 2), .pool = api.toString(lua, 1), .is_new = new_hashes.contains }, buffer[0..max_calls_bytes]);
+    const request: validation.Request = .{
+        .body = api.toString(lua, 2),
+        .pool = api.toString(lua, 1),
+        .is_new = new_hashes.contains,
+    };
+    const result = guard.calls(loaded, found.readHeights(), request, buffer[0..max_calls_bytes]);
     return api.pushString(lua, result);
 }
 

@@ -1,8 +1,8 @@
 //! The state behind the consistency guarantees: what nodes have, and what clients have seen and written.
 //!
-//! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It is
-//! a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until then
-//! Linux lets further processes attach it by its id. Nothing in it may be a pointer.
+//! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It
+//! is a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until
+//! then Linux lets further processes attach it by its id. Nothing in it may be a pointer.
 
 const std = @import("std");
 const api = @import("lua.zig");
@@ -12,6 +12,7 @@ const new_hashes = @import("new_hashes.zig");
 const node_heights = @import("node_heights.zig");
 const sightings = @import("failover/sightings.zig");
 const writes = @import("writes.zig");
+const verify = @import("assertions.zig").verify;
 const Lua = api.Lua;
 const Mutex = std.c.pthread_mutex_t;
 const Table = @import("table.zig").Table;
@@ -54,15 +55,21 @@ const Segment = extern struct {
 var current: ?*Segment = null;
 threadlocal var locked = false;
 
-/// Lock the state and return it; null if out of memory. Call `unlock` in both cases. The cache's lock may be held before
-/// this one, but must not be taken after it.
+/// Lock the state and return it; null if out of memory. Call `unlock` in both cases. The cache's lock may be held
+/// before this one, but must not be taken after it.
 pub fn lock() ?*State {
+    verify(!locked); // the mutex is not recursive
     if (current == null) current = createPrivate(); // HAProxy's threads start after `luaShare`
     const segment = current orelse return null;
     // A worker that is killed may leave an update unfinished. That costs one node's or client's record at most.
     if (std.c.pthread_mutex_lock(&segment.mutex) == .OWNERDEAD) _ = pthread_mutex_consistent(&segment.mutex);
     locked = true;
     return @ptrCast(&segment.state);
+}
+
+/// True if this thread holds the lock.
+pub fn isLocked() bool {
+    return locked;
 }
 
 /// Release the lock if this thread holds it, which it may also do after a panic.
@@ -150,7 +157,9 @@ fn create() ?Handle {
 /// if the system has no shared memory, and otherwise nil. Only the first call has an effect.
 fn luaShare(lua: *Lua) callconv(.c) c_int {
     if (current != null) return 0;
-    if (Handle.parse(api.toString(lua, 1))) |previous| if (attach(previous)) return 0;
+    if (Handle.parse(api.toString(lua, 1))) |previous| {
+        if (attach(previous)) return 0;
+    }
     const handle = create() orelse {
         current = createPrivate();
         return api.pushBoolean(lua, false);

@@ -1,6 +1,10 @@
-//! A hash table of fixed size that has no pointers, so that processes can share it. Zeroed memory is an empty table. Pure.
+//! A hash table of fixed size without pointers, so that processes can share it. Zeroed memory is an empty table. Pure.
 
-/// Holds `capacity` values, in sets of four. A new value replaces the least recently used one of its set. Keys must be hashes.
+const assert = @import("assertions.zig").assert;
+const is_fuzzing = @import("assertions.zig").is_fuzzing;
+
+/// Holds `capacity` values, in sets of four. A new value replaces the least recently used one of its set. Keys must be
+/// hashes. The key 0 marks a free entry, so it is never found.
 pub fn Table(comptime Value: type, comptime capacity: usize) type {
     return struct {
         sets: [capacity / ways][ways]Entry,
@@ -8,6 +12,10 @@ pub fn Table(comptime Value: type, comptime capacity: usize) type {
         const ways = 4;
         /// `used_at` is in ms.
         const Entry = struct { key: u64, used_at: i64, value: Value };
+
+        comptime {
+            assert(capacity % ways == 0);
+        }
 
         /// The pointer is valid until the next `getOrAdd`.
         pub fn get(self: *@This(), key: u64) ?*Value {
@@ -19,6 +27,7 @@ pub fn Table(comptime Value: type, comptime capacity: usize) type {
         pub fn getOrAdd(self: *@This(), key: u64, now: i64) *Value {
             const entry = self.find(key) orelse self.replace(key);
             entry.used_at = now;
+            if (is_fuzzing) assert(key == 0 or self.find(key) == entry);
             return &entry.value;
         }
 
@@ -32,7 +41,8 @@ pub fn Table(comptime Value: type, comptime capacity: usize) type {
             const set = &self.sets[key % self.sets.len];
             var oldest = &set[0];
             for (set) |*entry| {
-                if (oldest.key != 0 and (entry.key == 0 or entry.used_at < oldest.used_at)) oldest = entry;
+                if (oldest.key == 0) continue;
+                if (entry.key == 0 or entry.used_at < oldest.used_at) oldest = entry;
             }
             oldest.key = key;
             oldest.value = .{};

@@ -1,10 +1,12 @@
-//! The failover's HAProxy binding: classifies each JSON-RPC or REST response, and counts outcomes until the daemon collects them.
+//! The failover's HAProxy binding: classifies each JSON-RPC or REST response, and counts outcomes until the daemon
+//! collects them.
 
 const std = @import("std");
 const api = @import("../lua.zig");
 const classify = @import("classify.zig");
 const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
+const error_patterns = @import("error_patterns.zig");
 const find = @import("../headers.zig").find;
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
@@ -36,13 +38,16 @@ const Response = struct {
 
     fn run(context: *anyopaque) callconv(.c) void {
         const self: *Response = @ptrCast(@alignCast(context));
-        self.reading = classify.read(if (self.policy) |policy| policy.errors else &.{}, self.status, self.body.?);
+        const table = if (self.policy) |policy| policy.errors else &.{};
+        self.reading = classify.read(table, self.status, self.body.?);
         if (self.reading.is_null and self.isNullMissing()) self.reading.outcome = .missing;
     }
 
-    /// A null receipt or transaction, like an empty list, is nearly always right; spot checks find the nodes where it is not.
+    /// A null receipt or transaction, like an empty list, is nearly always right; spot checks find the nodes where it
+    /// is not.
     fn isNullMissing(self: *const Response) bool {
-        const method = (self.policy orelse return false).by_name.get(self.method) orelse return false;
+        const policy = self.policy orelse return false;
+        const method = policy.by_name.get(self.method) orelse return false;
         return switch (method.null_is_missing orelse return false) {
             .always => true,
             .@"known-block" => !self.mayBeUnknown(),
@@ -78,13 +83,38 @@ fn methodOf(decision: []const u8, status: i64) []const u8 {
 }
 
 /// `nodegate.common.model.node_errors.Classification`. Absent numbers are -1.
-const Classification = extern struct { outcome: [*:0]const u8, class: ?[*:0]const u8, entry: i64, limit: i64, suggested_blocks: i64, is_throttling: bool };
+const Classification = extern struct {
+    outcome: [*:0]const u8,
+    class: ?[*:0]const u8,
+    entry: i64,
+    limit: i64,
+    suggested_blocks: i64,
+    is_throttling: bool,
+};
 
-/// C API: classify a JSON-RPC response. A null result is judged as for a block that exists.
-export fn guard_classify(loaded: *const guard.LoadedPolicy, method: guard.String, status: i64, body: guard.String, out: *Classification) void {
-    var response: Response = .{ .policy = &loaded.policy, .method = method.slice(), .status = status, .body = body.slice() };
+/// C API: classify a JSON-RPC response. A null result is classified as for a block that exists.
+export fn guard_classify(
+    loaded: *const guard.LoadedPolicy,
+    method: guard.String,
+    status: i64,
+    body: guard.String,
+    out: *Classification,
+) void {
+    var response: Response = .{
+        .policy = &loaded.policy,
+        .method = method.slice(),
+        .status = status,
+        .body = body.slice(),
+    };
     const reading = response.read();
-    out.* = .{ .outcome = @tagName(reading.outcome), .class = null, .entry = -1, .limit = -1, .suggested_blocks = -1, .is_throttling = reading.is_throttling };
+    out.* = .{
+        .outcome = @tagName(reading.outcome),
+        .class = null,
+        .entry = -1,
+        .limit = -1,
+        .suggested_blocks = -1,
+        .is_throttling = reading.is_throttling,
+    };
     if (reading.class) |class| out.class = @tagName(class);
     const match = reading.match orelse return;
     out.entry = match.entry.index;
@@ -104,9 +134,6 @@ const max_counters = 50_000;
 const unmatched = "unmatched";
 /// Clients can make up texts, so these get only a small part of the counters.
 const max_unmatched_texts = 500;
-const max_pattern_bytes = 160;
-const min_hash_chars = 32;
-threadlocal var text_buffer: [512]u8 = undefined;
 threadlocal var key_buffer: [1024]u8 = undefined;
 const allocator = std.heap.c_allocator;
 
@@ -136,52 +163,24 @@ fn count(parts: [4][]const u8) void {
     counters.put(allocator, owned, 1) catch allocator.free(owned);
 }
 
-/// An error as `CODE|MESSAGE|DATA` in printable ASCII. Numbers become placeholders, so that equal errors count together.
-noinline fn describe(failure: []const u8) []const u8 {
-    var fields: classify.ErrorFields = undefined;
-    fields.parse(0, failure);
-    var out: std.Io.Writer = .fixed(&text_buffer);
-    if (fields.found.code) |code| out.print("{d}", .{code}) catch {};
-    for ([_][]const u8{ fields.found.message.bytes, fields.found.data.bytes }) |text| {
-        out.writeByte('|') catch {};
-        writePattern(&out, text) catch {};
-    }
-    return out.buffered();
-}
-
-/// Write a pattern that matches `text`, as far as it has printable ASCII.
-fn writePattern(out: *std.Io.Writer, text: []const u8) !void {
-    const limit = out.end + max_pattern_bytes;
-    var at: usize = 0;
-    while (at < text.len) {
-        var end = at;
-        while (end < text.len and std.ascii.isAlphanumeric(text[end])) end += 1;
-        const word = text[at..@max(end, at + 1)];
-        const shown = patternOfWord(word);
-        if (out.end + shown.len >= limit) return out.writeByte('*');
-        try out.writeAll(shown);
-        at += word.len;
-    }
-}
-
-fn patternOfWord(word: []const u8) []const u8 {
-    if (!std.ascii.isPrint(word[0]) or word[0] == '|') return "*";
-    const is_hex = std.mem.startsWith(u8, word, "0x");
-    const non_digit = if (is_hex) std.mem.findNone(u8, word[2..], "0123456789abcdef") else std.mem.findNone(u8, word, "0123456789");
-    if (non_digit == null) return "{number}";
-    return if (word.len >= min_hash_chars) "*" else word;
-}
-
 // ---- The native converter
 
-/// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data arrives.
+/// HAProxy's SMP_F_MAY_CHANGE. A condition on a missing sample with this flag is evaluated again when more data
+/// arrives.
 pub const may_change = 1 << 1;
 /// More than this is not awaited: the buffer may be full before HAProxy says so.
 pub const enough_bytes = 12_288;
 
-var fetches: struct { body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
+var fetches: struct {
+    body: *const haproxy.Fetch,
+    backend: *const haproxy.Fetch,
+    server: *const haproxy.Fetch,
+} = undefined;
 
-const getVariable = api.symbol(*const fn ([*]const u8, usize, *Sample, ?*const haproxy.Buffer) callconv(.c) c_int, "vars_get_by_name");
+const getVariable = api.symbol(
+    *const fn ([*]const u8, usize, *Sample, ?*const haproxy.Buffer) callconv(.c) c_int,
+    "vars_get_by_name",
+);
 
 /// The value of a string variable of the request that `sample` belongs to. It replaces the sample.
 pub fn variable(sample: *Sample, name: []const u8) ?[]const u8 {
@@ -211,34 +210,60 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     const server = sample.bytes();
     const is_rpc = decisions.hasCallId(decision);
     if (is_rpc and !fetches.body.of(sample)) return 0;
-    var response: Response = .{ .policy = policyOf(poolOf(backend)), .decision = decision, .backend = backend, .method = method, .status = status, .body = if (is_rpc) sample.bytes() else null };
+    var response: Response = .{
+        .policy = policyOf(poolOf(backend)),
+        .decision = decision,
+        .backend = backend,
+        .method = method,
+        .status = status,
+        .body = if (is_rpc) sample.bytes() else null,
+    };
     const reading = response.read();
     if (reading.needs_more and sample.flags & may_change != 0 and response.body.?.len < enough_bytes) return 0;
     count(.{ backend, server, @tagName(reading.outcome), method });
-    if (reading.unmatched) |failure| count(.{ backend, server, unmatched, describe(failure) });
+    if (reading.unmatched) |failure| count(.{ backend, server, unmatched, error_patterns.describe(failure) });
     haproxy.setString(sample, @tagName(reading.outcome));
     return @intFromBool(!reading.outcome.isFault());
 }
 
 // ---- Lua
 
-/// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, whether the body was too short, and
-/// the description of an unmatched error.
+/// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, whether the body was too short,
+/// and the description of an unmatched error.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
-    const decision, const status = .{ toString(lua, 1), api.toInteger(lua, 3) };
+    const decision = toString(lua, 1);
     const backend = toString(lua, 2);
-    if (methodOf(decision, status).len == 0) return 0;
-    var response: Response = .{ .policy = policyOf(poolOf(backend)), .decision = decision, .backend = backend, .method = methodOf(decision, status), .status = status, .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null };
+    const status = api.toInteger(lua, 3);
+    const method = methodOf(decision, status);
+    if (method.len == 0) return 0;
+    var response: Response = .{
+        .policy = policyOf(poolOf(backend)),
+        .decision = decision,
+        .backend = backend,
+        .method = method,
+        .status = status,
+        .body = if (decisions.hasCallId(decision)) toString(lua, 4) else null,
+    };
     const reading = response.read();
-    const pushed = api.pushString(lua, @tagName(reading.outcome)) + api.pushString(lua, response.method) + api.pushBoolean(lua, reading.needs_more);
-    return pushed + api.pushString(lua, describe(reading.unmatched orelse return pushed));
+    var pushed = api.pushString(lua, @tagName(reading.outcome));
+    pushed += api.pushString(lua, method);
+    pushed += api.pushBoolean(lua, reading.needs_more);
+    if (reading.unmatched) |failure| pushed += api.pushString(lua, error_patterns.describe(failure));
+    return pushed;
 }
 
-/// error_class(POOL, STATUS, BODY): the class of a response's error, empty if it has none; and whether it is throttling.
+/// error_class(POOL, STATUS, BODY): the class of a response's error, empty if it has none; and whether it is
+/// throttling.
 fn luaErrorClass(lua: *Lua) callconv(.c) c_int {
-    var response: Response = .{ .policy = policyOf(toString(lua, 1)), .method = "", .status = api.toInteger(lua, 2), .body = toString(lua, 3) };
+    var response: Response = .{
+        .policy = policyOf(toString(lua, 1)),
+        .method = "",
+        .status = api.toInteger(lua, 2),
+        .body = toString(lua, 3),
+    };
     const reading = response.read();
-    return api.pushString(lua, if (reading.class) |class| @tagName(class) else "") + api.pushBoolean(lua, reading.is_throttling);
+    const class = if (reading.class) |known| @tagName(known) else "";
+    return api.pushString(lua, class) + api.pushBoolean(lua, reading.is_throttling);
 }
 
 /// count(BACKEND, SERVER, OUTCOME, SUBJECT)
@@ -264,4 +289,9 @@ fn luaTakeCounts(lua: *Lua) callconv(.c) c_int {
     return api.pushString(lua, lines.written());
 }
 
-pub const functions = .{ .{ "classify", luaClassify }, .{ "error_class", luaErrorClass }, .{ "count", luaCount }, .{ "take_counts", luaTakeCounts } } ++ transactions.functions;
+pub const functions = .{
+    .{ "classify", luaClassify },
+    .{ "error_class", luaErrorClass },
+    .{ "count", luaCount },
+    .{ "take_counts", luaTakeCounts },
+} ++ transactions.functions;

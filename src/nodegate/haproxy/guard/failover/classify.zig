@@ -4,6 +4,8 @@
 const std = @import("std");
 const error_table = @import("error_table.zig");
 const find = @import("../headers.zig").find;
+const assert = @import("../assertions.zig").assert;
+const verify = @import("../assertions.zig").verify;
 const Class = error_table.Class;
 const Table = error_table.Table;
 const eql = std.mem.eql;
@@ -34,7 +36,8 @@ pub const Reading = struct {
     /// The class of its error. That of a batch is the one that makes it a fault.
     class: ?Class = null,
     match: ?error_table.Match = null,
-    /// From a provider, it means that all clients' calls are refused for now. No text that a client can choose sets this.
+    /// From a provider, it means that all clients' calls are refused for now. No text that a client can choose sets
+    /// this.
     is_throttling: bool = false,
     /// The JSON text from an error on that the table has no specific entry for.
     unmatched: ?[]const u8 = null,
@@ -47,27 +50,46 @@ const max_single_bytes = 2048;
 const max_batch_bytes = 16_384;
 threadlocal var inflated: [max_batch_bytes]u8 = undefined;
 
+const ok_status = 200;
+const first_client_error = 400;
+const unauthorized = 401;
+const forbidden = 403;
 const too_many_requests = 429;
+const first_server_error = 500;
+const not_implemented = 501;
+const gateway_timeout = 504;
 
+const gzip_magic = "\x1f\x8b";
+const zlib_magic = "\x78";
+
+/// Classify the response to a JSON-RPC call or batch. `raw` may be compressed.
 pub fn read(table: Table, status: i64, raw: []const u8) Reading {
     const body = decompressed(raw, .start);
     const found = if (startsWith(u8, body, "[")) readBatch(table, status, body) else readCall(table, status, body);
-    if (found.outcome != .ok or status == 200) return found;
-    // Not a JSON-RPC error. A timeout (504) is never retried.
+    verify(found.outcome == .ok or !found.is_null);
+    verify(found.class != null or !found.outcome.isFault());
+    if (found.outcome != .ok or status == ok_status) return found;
+    // Not a JSON-RPC error, so the status decides.
     if (isRefusal(status)) return .{ .outcome = .refused };
-    if (status == too_many_requests) return .{ .outcome = .client, .class = .@"rate-limit", .is_throttling = true, .needs_more = found.needs_more };
-    return .{ .outcome = if (status >= 500 and status != 504) .internal else if (status >= 400) .client else .ok, .needs_more = found.needs_more };
+    var reading: Reading = .{ .outcome = ofStatus(status), .needs_more = found.needs_more };
+    // Only in REST does 501 mean that the node lacks the method.
+    if (status == not_implemented) reading.outcome = .internal;
+    if (status == too_many_requests) {
+        reading.class = .@"rate-limit";
+        reading.is_throttling = true;
+    }
+    return reading;
 }
 
 fn isRefusal(status: i64) bool {
-    return status >= 401 and status <= 403;
+    return status >= unauthorized and status <= forbidden;
 }
 
 /// The outcome of a REST response. Credentials are the client's here, and a timeout (504) is never retried.
 pub fn ofStatus(status: i64) Outcome {
-    if (status < 400) return .ok;
-    if (status < 500 or status == 504) return .client;
-    return if (status == 501) .unsupported else .internal;
+    if (status < first_client_error) return .ok;
+    if (status < first_server_error or status == gateway_timeout) return .client;
+    return if (status == not_implemented) .unsupported else .internal;
 }
 
 /// How much of a single call's response is needed: enough to tell a result from an error, or as much as of a batch.
@@ -80,8 +102,8 @@ pub fn decompressed(raw: []const u8, extent: Extent) []const u8 {
 
 /// The beginning of a gzip or zlib body, or else `raw` itself. No JSON text starts like either.
 noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
-    const is_gzip = startsWith(u8, raw, "\x1f\x8b");
-    if (!is_gzip and !startsWith(u8, raw, "\x78")) return raw;
+    const is_gzip = startsWith(u8, raw, gzip_magic);
+    if (!is_gzip and !startsWith(u8, raw, zlib_magic)) return raw;
     var input: std.Io.Reader = .fixed(raw);
     var stream: std.compress.flate.Decompress = .init(&input, if (is_gzip) .gzip else .zlib, &.{});
     var out: std.Io.Writer = .fixed(&inflated);
@@ -103,7 +125,8 @@ pub fn readSingle(body: []const u8) Envelope {
     var at: usize = if (startsWith(u8, body, usual)) usual.len else 0;
     while (find(body, at, '"')) |start| {
         at = endOfString(body, start) orelse break;
-        const name, const value = .{ body[start..at], valueAt(body, at) orelse continue };
+        const name = body[start..at];
+        const value = valueAt(body, at) orelse continue;
         if (value.len < "null".len) break;
         if (eql(u8, name, "\"error\"") and !startsWith(u8, value, "null")) return .{ .failure = value };
         if (!eql(u8, name, "\"result\"")) continue;
@@ -121,14 +144,17 @@ pub fn readCall(table: Table, status: i64, body: []const u8) Reading {
     return .{ .outcome = .ok, .is_null = envelope.is_null, .needs_more = envelope.needs_more };
 }
 
-/// Only the calls' own errors count: a trace or a simulation has errors within its result, and the client chooses those.
+/// Only the calls' own errors count: a trace or a simulation has errors within its result, and the client chooses
+/// those.
 fn readBatch(table: Table, status: i64, body: []const u8) Reading {
+    verify(body[0] == '[');
     var batch: Reading = .{ .outcome = .ok, .needs_more = true };
     if (nextError(body) == null) return batch;
     var has_results = false;
     var at: usize = 0;
     while (find(body, at, '{')) |start| {
         at = start + (endOfObject(body[start..]) orelse body.len - start);
+        verify(at > start);
         var call = readCall(table, status, body[start..at]);
         if (call.needs_more) break;
         has_results = has_results or call.outcome == .ok;
@@ -145,10 +171,12 @@ fn readBatch(table: Table, status: i64, body: []const u8) Reading {
 
 /// The text from the next error object on. Quotes within strings are escaped, so these cannot imitate the field.
 fn nextError(text: []const u8) ?[]const u8 {
-    var at: usize = 2;
-    while (find(text, @min(at, text.len), 'r')) |letter| : (at = letter + 1) { // hexadecimal data has no r
-        if (!startsWith(u8, text[letter - 2 ..], "\"error\"")) continue;
-        const value = valueAt(text, letter + 5) orelse continue;
+    // Searches for the field's first r, since hexadecimal data has none.
+    const before_letter = "\"e".len;
+    var at: usize = before_letter;
+    while (find(text, @min(at, text.len), 'r')) |letter| : (at = letter + 1) {
+        if (!startsWith(u8, text[letter - before_letter ..], "\"error\"")) continue;
+        const value = valueAt(text, letter + "rror\"".len) orelse continue;
         if (startsWith(u8, value, "{")) return value;
     }
     return null;
@@ -156,8 +184,12 @@ fn nextError(text: []const u8) ?[]const u8 {
 
 /// The index after the string that starts at `start`.
 pub fn endOfString(text: []const u8, start: usize) ?usize {
+    verify(text[start] == '"');
     var at = start + 1;
-    while (at < text.len) : (at += if (text[at] == '\\') 2 else 1) if (text[at] == '"') return at + 1;
+    while (at < text.len) {
+        if (text[at] == '"') return at + 1;
+        at += if (text[at] == '\\') 2 else 1;
+    }
     return null;
 }
 
@@ -182,12 +214,15 @@ noinline fn readError(table: Table, status: i64, failure: []const u8) Reading {
     if (!is_specific and status == too_many_requests) class = .@"rate-limit";
     const is_account_limit = class == .@"rate-limit" or class == .plan;
     const is_about_call = is_specific and (class == .client or class == .@"range-limit" or class == .@"result-limit");
+    const is_unforgeable = status == too_many_requests or (is_specific and match.?.entry.hasCodeOrStatus());
+    // An error is never a success, or the failover would pass a node's fault on as a result.
+    assert(outcomeOf(class) != .ok);
     return .{
         .outcome = if (isRefusal(status) and !is_about_call) .refused else outcomeOf(class),
         .needs_more = fields.needs_more,
         .class = class,
         .match = match,
-        .is_throttling = is_account_limit and (status == too_many_requests or (is_specific and match.?.entry.hasCodeOrStatus())),
+        .is_throttling = is_account_limit and is_unforgeable,
         .unmatched = if (is_specific) null else failure,
     };
 }
@@ -200,7 +235,8 @@ fn outcomeOf(class: Class) Outcome {
         .unsupported => .unsupported,
         .internal => .internal,
         .plan => .refused,
-        .client, .timeout, .@"not-found", .@"range-limit", .@"result-limit", .@"rate-limit", .known, .@"maybe-known" => .client,
+        .client, .timeout, .@"not-found", .known, .@"maybe-known" => .client,
+        .@"range-limit", .@"result-limit", .@"rate-limit" => .client,
     };
 }
 
@@ -227,9 +263,14 @@ pub const ErrorFields = struct {
             rest = valueAt(rest, start + name.len) orelse return;
             const length = endOfValue(rest);
             const value = rest[0 .. length orelse rest.len];
-            if (eql(u8, name, "\"code\"") and length != null) self.found.code = std.fmt.parseInt(i64, std.mem.trim(u8, value, "\""), 10) catch null;
-            if (eql(u8, name, "\"message\"")) self.found.message = textOf(value, length != null, &self.message_buffer);
-            if (eql(u8, name, "\"data\"") and !eql(u8, value, "null")) self.found.data = textOf(value, length != null, &self.data_buffer);
+            const is_whole = length != null;
+            if (eql(u8, name, "\"code\"") and is_whole) {
+                self.found.code = std.fmt.parseInt(i64, std.mem.trim(u8, value, "\""), 10) catch null;
+            } else if (eql(u8, name, "\"message\"")) {
+                self.found.message = textOf(value, is_whole, &self.message_buffer);
+            } else if (eql(u8, name, "\"data\"") and !eql(u8, value, "null")) {
+                self.found.data = textOf(value, is_whole, &self.data_buffer);
+            }
             rest = rest[value.len..];
         }
     }
@@ -237,6 +278,7 @@ pub const ErrorFields = struct {
 
 /// The content of a JSON string, or the text of another value, in lower case. Control characters become spaces.
 fn textOf(value: []const u8, is_whole: bool, buffer: *[max_error_bytes]u8) error_table.Text {
+    verify(value.len <= buffer.len);
     if (!startsWith(u8, value, "\"")) return .{ .bytes = std.ascii.lowerString(buffer, value), .is_whole = is_whole };
     const content = value[1 .. value.len - @intFromBool(is_whole)];
     var used: usize = 0;
@@ -251,6 +293,7 @@ fn textOf(value: []const u8, is_whole: bool, buffer: *[max_error_bytes]u8) error
         const escape = escapeAt(content[at..]) orelse break;
         used += std.unicode.wtf8Encode(escape.char, buffer[used..]) catch 0;
         at += escape.length;
+        verify(used <= at); // no escape is shorter than its character, so the text fits
     }
     for (buffer[0..used]) |*char| char.* = @max(' ', std.ascii.toLower(char.*));
     return .{ .bytes = std.mem.trim(u8, buffer[0..used], " "), .is_whole = is_whole };
@@ -273,6 +316,7 @@ fn endOfValue(text: []const u8) ?usize {
 
 /// The length of the object or list with which `text` starts.
 pub fn endOfObject(text: []const u8) ?usize {
+    verify(text[0] == '{' or text[0] == '[');
     var depth: usize = 0;
     var at: usize = 0;
     while (at < text.len) {
@@ -287,6 +331,8 @@ pub fn endOfObject(text: []const u8) ?usize {
 
 pub fn contains(text: []const u8, phrase: []const u8) bool {
     var at: usize = 0;
-    while (find(text, at, phrase[0])) |start| : (at = start + 1) if (startsWith(u8, text[start..], phrase)) return true;
+    while (find(text, at, phrase[0])) |start| : (at = start + 1) {
+        if (startsWith(u8, text[start..], phrase)) return true;
+    }
     return false;
 }

@@ -2,6 +2,7 @@
 
 const std = @import("std");
 const find = @import("../headers.zig").find;
+const verify = @import("../assertions.zig").verify;
 
 /// `nodegate.common.model.node_errors.ErrorClass`.
 pub const Class = enum {
@@ -53,7 +54,11 @@ pub const Numbers = struct {
 
     /// The length of the range that the error suggests.
     pub fn suggestedBlocks(self: Numbers) ?i64 {
-        return self.blocks orelse (self.last orelse return null) - (self.first orelse return null) +| 1;
+        if (self.blocks) |blocks| return blocks;
+        const first = self.first orelse return null;
+        const last = self.last orelse return null;
+        verify(first >= 0 and last >= 0); // `numberAt` reads no sign, so the difference cannot overflow
+        return last - first +| 1;
     }
 };
 
@@ -99,6 +104,7 @@ fn findPart(part: []const u8, text: []const u8, from: usize, at_end: bool, numbe
     while (start < text.len) : (start += 1) {
         if (part[0] != '{') start = find(text, start, part[0]) orelse return null;
         const end = matchPart(part, text, start, numbers) orelse continue;
+        verify(end > start); // a part that is not empty matches at least one byte
         if (!at_end or end == text.len) return end;
     }
     return null;
@@ -106,6 +112,7 @@ fn findPart(part: []const u8, text: []const u8, from: usize, at_end: bool, numbe
 
 /// The end of `part`, if the text has it at `start`.
 fn matchPart(part: []const u8, text: []const u8, start: usize, numbers: *Numbers) ?usize {
+    verify(start <= text.len);
     var rest = part;
     var at = start;
     while (rest.len > 0) {
@@ -152,6 +159,8 @@ fn numberAt(text: []const u8, start: usize) ?Number {
         const digit = std.fmt.charToDigit(text[at], base) catch break;
         value = value *| base +| digit;
     }
+    verify(value >= 0);
+    verify(at > start);
     if (!is_hex and at < text.len and text[at] == 'k') return .{ .value = value *| 1000, .end = at + 1 };
     return .{ .value = value, .end = at };
 }

@@ -31,12 +31,14 @@ const Reader = struct {
 
     fn run(context: *anyopaque) callconv(.c) void {
         const self: *Reader = @ptrCast(@alignCast(context));
-        const document = Document.parse(guard.threadScratch(), self.body, self.policy.depth, self.policy.values) orelse return;
+        const scratch = guard.threadScratch();
+        const document = Document.parse(scratch, self.body, self.policy.depth, self.policy.values) orelse return;
         if (document.values[0].kind != .object) return;
         const params = document.field(&document.values[0], "params") orelse return;
         if (params.kind != .array or params.count == 0) return;
         const first = &document.values[document.firstChild(params)];
-        if (first.kind == .string and std.mem.startsWith(u8, first.text, "0x")) self.hash = ethereumHash(first.text[2..]);
+        if (first.kind != .string or !std.mem.startsWith(u8, first.text, "0x")) return;
+        self.hash = ethereumHash(first.text["0x".len..]);
     }
 };
 
@@ -81,7 +83,10 @@ fn listAt(hex: []const u8) ?List {
     var list: List = .{ .header_bytes = 1, .content_bytes = first - short_list };
     if (first >= long_list) {
         list = .{ .header_bytes = @as(usize, first - long_list) + 2, .content_bytes = 0 };
-        for (1..list.header_bytes) |index| list.content_bytes = list.content_bytes *| 256 +| (byteAt(hex, index) orelse return null);
+        for (1..list.header_bytes) |index| {
+            const byte = byteAt(hex, index) orelse return null;
+            list.content_bytes = list.content_bytes *| 256 +| byte;
+        }
     }
     return if (list.header_bytes +| list.content_bytes <= hex.len / 2) list else null;
 }
@@ -94,8 +99,14 @@ fn byteAt(hex: []const u8, index: usize) ?u8 {
 }
 
 /// C API: write what `Reader.read` returns to `out`, which must hold 66 bytes, and return its length; 0 for null.
-export fn guard_transaction(loaded: *const guard.LoadedPolicy, method: guard.String, body: guard.String, out: [*]u8) usize {
-    var reader: Reader = .{ .policy = &loaded.policy, .method = loaded.policy.by_name.get(method.slice()) orelse return 0, .body = body.slice() };
+export fn guard_transaction(
+    loaded: *const guard.LoadedPolicy,
+    method: guard.String,
+    body: guard.String,
+    out: [*]u8,
+) usize {
+    const known = loaded.policy.by_name.get(method.slice()) orelse return 0;
+    var reader: Reader = .{ .policy = &loaded.policy, .method = known, .body = body.slice() };
     const hash = reader.read() orelse return 0;
     @memcpy(out[0..hash.len], hash);
     return hash.len;

@@ -38,16 +38,19 @@ const Request = struct {
 
     fn parse(input: []const u8) ?Request {
         var fields = std.mem.splitScalar(u8, input, '|');
-        const node, const pool = .{ fields.first(), fields.next() orelse return null };
+        const node = fields.first();
+        const pool = fields.next() orelse return null;
         const arrival = std.fmt.parseInt(i64, fields.next() orelse return null, 10) catch return null;
         const decision = fields.rest();
-        const calls = std.math.cast(u16, decisions.numberPart(decision, .batch_size) orelse return null) orelse return null;
+        const batch_size = decisions.numberPart(decision, .batch_size) orelse return null;
+        const calls = std.math.cast(u16, batch_size) orelse return null;
         const kind: Kind = .{ .pool = pool, .method = decisions.extract(decision, .method), .calls = calls };
         return .{ .node = node, .kind = kind, .elapsed = clock.sinceEpoch() -| arrival, .decision = decision };
     }
 
     fn record(self: Request) !bool {
-        return tracker.record(self.kind, self.node, decisions.extract(self.decision, .client), self.elapsed, clock.monotonic());
+        const client = decisions.extract(self.decision, .client);
+        return tracker.record(self.kind, self.node, client, self.elapsed, clock.monotonic());
     }
 
     /// Only its own node is sure to know a client's recent transaction.
@@ -59,7 +62,8 @@ const Request = struct {
     fn showsHead(self: Request) bool {
         if (self.kind.calls > 1 or decisions.newestOf(self.decision) > 0) return true;
         const loaded = pools.policyOf(self.kind.pool) orelse return true;
-        return (loaded.policy.by_name.get(self.kind.method) orelse return true).height != null;
+        const method = loaded.policy.by_name.get(self.kind.method) orelse return true;
+        return method.height != null;
     }
 };
 
@@ -118,7 +122,8 @@ fn locked(comptime operation: Operation) Function {
 
 /// Whether to time this response. Threads may race, which costs a sample more.
 fn isSampled(_: []const u8) []const u8 {
-    const now, const next = .{ clock.monotonic(), next_sample_at.load(.monotonic) };
+    const now = clock.monotonic();
+    const next = next_sample_at.load(.monotonic);
     if (now < next) return "";
     next_sample_at.store(@max(next, now - sample_burst_ms) + sample_interval_ms, .monotonic);
     return "1";
@@ -138,7 +143,8 @@ fn recordWrite(input: []const u8) []const u8 {
 
 /// From `CLIENT|POOL` to the id of the server that has just taken its transaction.
 fn lastWrite(input: []const u8) []const u8 {
-    return std.fmt.bufPrint(&digits, "{d}", .{writes.serverOf(input, clock.monotonic()) orelse return ""}) catch "";
+    const server = writes.serverOf(input, clock.monotonic()) orelse return "";
+    return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }
 
 const converters = .{

@@ -22,9 +22,10 @@ const client_ttl_ms = 30_000;
 /// Limit on each table. A full table starts again.
 const max_entries = 10_000;
 
-/// The budget in hundredths of a call: each call earns `hedge_percent`, each hedged call costs 100.
+/// The budget in hundredths of a call: each call earns `hedge_percent`, each hedged call costs `hedge_cost`.
 const hedge_percent = 8;
-const max_budget = 10 * 100;
+const hedge_cost = 100;
+const max_budget = 10 * hedge_cost;
 
 /// The upper bounds of the buckets: 1 ms to 50 s, each a quarter more than the last.
 const bounds = bounds: {
@@ -119,8 +120,8 @@ pub const Tracker = struct {
     /// Pay for hedging a request; false if the budget is spent. A batch may leave a debt.
     pub fn spend(self: *Tracker, kind: Kind) !bool {
         const budget = try self.budgetOf(kind.pool);
-        if (budget.* < 100) return false;
-        budget.* -= 100 * @as(i64, kind.calls);
+        if (budget.* < hedge_cost) return false;
+        budget.* -= hedge_cost * @as(i64, kind.calls);
         return true;
     }
 
@@ -139,7 +140,9 @@ pub const Tracker = struct {
     }
 
     fn budgetOf(self: *Tracker, pool: []const u8) !*i64 {
-        return (try self.budgets.getOrPutValue(self.allocator, std.hash.Wyhash.hash(0, pool), max_budget)).value_ptr;
+        const key = std.hash.Wyhash.hash(0, pool);
+        const entry = try self.budgets.getOrPutValue(self.allocator, key, max_budget);
+        return entry.value_ptr;
     }
 
     fn votesOf(self: *Tracker, node: []const u8) !*Votes {

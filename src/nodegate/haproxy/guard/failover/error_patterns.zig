@@ -1,0 +1,49 @@
+//! Describes a node's error that the error table has no entry for, as a pattern that an operator can add to it. Pure.
+
+const std = @import("std");
+const classify = @import("classify.zig");
+const verify = @import("../assertions.zig").verify;
+
+const max_pattern_bytes = 160;
+const min_hash_chars = 32;
+threadlocal var text_buffer: [512]u8 = undefined;
+
+/// An error as `CODE|MESSAGE|DATA` in printable ASCII. Numbers become placeholders, so that equal errors count
+/// together.
+/// Valid until this thread's next call.
+pub noinline fn describe(failure: []const u8) []const u8 {
+    var fields: classify.ErrorFields = undefined;
+    fields.parse(0, failure);
+    var out: std.Io.Writer = .fixed(&text_buffer);
+    if (fields.found.code) |code| out.print("{d}", .{code}) catch {};
+    for ([_][]const u8{ fields.found.message.bytes, fields.found.data.bytes }) |text| {
+        out.writeByte('|') catch {};
+        writePattern(&out, text) catch {};
+    }
+    verify(out.end < text_buffer.len); // nothing was cut off
+    return out.buffered();
+}
+
+/// Write a pattern that matches `text`, as far as it has printable ASCII.
+fn writePattern(out: *std.Io.Writer, text: []const u8) !void {
+    const limit = out.end + max_pattern_bytes;
+    var at: usize = 0;
+    while (at < text.len) {
+        var end = at;
+        while (end < text.len and std.ascii.isAlphanumeric(text[end])) end += 1;
+        const word = text[at..@max(end, at + 1)];
+        const shown = patternOfWord(word);
+        if (out.end + shown.len >= limit) return out.writeByte('*');
+        try out.writeAll(shown);
+        at += word.len;
+    }
+}
+
+fn patternOfWord(word: []const u8) []const u8 {
+    if (!std.ascii.isPrint(word[0]) or word[0] == '|') return "*";
+    const is_hex = std.mem.startsWith(u8, word, "0x");
+    const digits = if (is_hex) word["0x".len..] else word;
+    const alphabet = if (is_hex) "0123456789abcdef" else "0123456789";
+    if (std.mem.findNone(u8, digits, alphabet) == null) return "{number}";
+    return if (word.len >= min_hash_chars) "*" else word;
+}
