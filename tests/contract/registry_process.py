@@ -54,7 +54,7 @@ async def attempt(registry: SqliteRegistry) -> None:
     os.setgroups([])
     os.setegid(65534)
     os.seteuid(65534)
-    for call in (registry.read(), registry.put(node("stranger"))):
+    for call in (registry.read(), registry.put(node("external"))):
         try:
             say(f"done: {await call}")
         except NodegateError as error:

@@ -67,7 +67,7 @@ def shared(client: ConsulClient, me: str, *kinds: str) -> tuple[SharedPolicies, 
 
 
 def held(local: MemoryPolicies) -> Document:
-    """The document of the operator that is in force."""
+    """The operator's active document."""
     own = local.documents["iri"]
     assert own is not None
     return own
@@ -78,7 +78,7 @@ async def until_has(local: MemoryPolicies, text: str | None) -> None:
         own = local.documents["iri"]
         return (own.text if own is not None else None) == text
 
-    await until(holds, what="the document is in force")
+    await until(holds, what="the document is active")
 
 
 async def test_a_document_applied_on_one_gateway_reaches_the_others(client: ConsulClient) -> None:
@@ -92,7 +92,7 @@ async def test_a_document_applied_on_one_gateway_reaches_the_others(client: Cons
         await until_has(first, None)
 
 
-async def test_a_gateway_that_starts_later_takes_over_what_is_in_force(client: ConsulClient) -> None:
+async def test_a_gateway_that_starts_later_adopts_the_active_policy(client: ConsulClient) -> None:
     one, _ = shared(client, "a")
     async with running(one.follow):
         await one.put("iri", document())

@@ -168,7 +168,7 @@ async def test_deletions_are_forgotten_one_day_and_do_not_come_back(tmp_path: Pa
         await two.close()
 
 
-async def test_a_gateway_with_another_secret_is_not_believed_and_one_that_dies_is_noticed(
+async def test_a_gateway_with_another_secret_is_rejected_and_a_dead_one_is_detected(
     copies: list[Copy], caplog: pytest.LogCaptureFixture
 ) -> None:
     one, two, three = copies

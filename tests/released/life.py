@@ -145,7 +145,7 @@ async def _send(browser: aiohttp.ClientSession, page: str, path: str, **fields: 
 
 
 async def remembered(gateway: Gateway) -> dict[str, Any]:
-    """All that a gateway of `alone` knew when it was started, as its API tells it."""
+    """All that a gateway of `alone` knew when it was started, as its API returns it."""
     registrations = await gateway.api("GET", "/api/v1/registrations")
     bans = await gateway.api("GET", "/api/v1/registrations/bans")
     alerts = await gateway.api("GET", "/api/v1/alerts")

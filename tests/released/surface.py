@@ -1,6 +1,6 @@
 """What nodegate promises to whoever uses it, one line for each promise: see `test_released.py`.
 
-A line either offers something ("setting probe interval"), and must stay for ever, or tells what is asked for ("command
+A line either offers something ("setting probe interval"), and must stay for ever, or states a requirement ("command
 nodegate why asks for argument 1"), and then what was there before may not ask for more: who gave enough yesterday gives
 enough today.
 """
@@ -51,7 +51,7 @@ PYTHON = (
     "nodegate.lab.load:LoadOptions",
     "nodegate.lab.process:LabProcess",
 )
-"""Names that the documentation tells programs to import."""
+"""Names that the documentation offers for import."""
 
 
 def surface() -> list[str]:

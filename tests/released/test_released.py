@@ -5,7 +5,7 @@ commands and their options, exit codes, settings, policy keys, routes and fields
 fields, chart values, Python names. A line may be added at any time and may never go. Whoever renames something keeps the old
 name working beside the new one (an option's second name, a setting's `AliasChoices`, a route that is `deprecated`, a metric
 that is written twice), and the line stays true. A default may change when the old one was wrong; that is for the reviewer
-to judge, not for this test.
+to decide, not for this test.
 
 `alone.tar.xz` and `consul.tar.xz` are state directories that the release wrote, with a registry of its own and on Consul;
 the `.json` files beside them say what it knew when it was started again on them, and `keys.json` what lay in Consul. A

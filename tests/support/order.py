@@ -33,18 +33,18 @@ def long_first(items: Sequence[pytest.Item], workers: int) -> list[pytest.Item]:
     for item in items:
         if SHARED in getattr(item, "fixturenames", ()):
             lanes[0].append(item)
-        elif _patience(item) >= LONG:
+        elif _timeout_of(item) >= LONG:
             modules[item.nodeid.partition("::")[0]].append(item)
         else:
             rest.append(item)
     others = lanes[1:] or lanes
-    by_length = sorted(modules, key=lambda name: (-max(map(_patience, modules[name])), name))
+    by_length = sorted(modules, key=lambda name: (-max(map(_timeout_of, modules[name])), name))
     for place, name in enumerate(by_length):
         others[place % len(others)].extend(modules[name])
     return _laid_out(lanes, rest, pieces(len(items), workers))
 
 
-def _patience(item: pytest.Item) -> float:
+def _timeout_of(item: pytest.Item) -> float:
     """The time-out that the test asks for, 0 for the usual one."""
     marker = item.get_closest_marker("timeout")
     return float(marker.args[0]) if marker is not None and marker.args else 0.0

@@ -1,4 +1,4 @@
-"""Facts of real Debian hosts, with what a test changes of them, and how the audit judges them."""
+"""Facts recorded on real Debian hosts, a test's changes to them, and the audit's results."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ def recorded(name: str, **changes: Any) -> dict[str, Any]:
     return {**values, **{key: {"value": value} for key, value in changes.items()}}
 
 
-def judged(values: dict[str, Any], expect: Expect | None = None) -> dict[str, tuple[State, str]]:
+def audited(values: dict[str, Any], expect: Expect | None = None) -> dict[str, tuple[State, str]]:
     results = evaluate_facts(HostFacts(values=values, now=NOW), expect or Expect())
     return {result.rule.id: (result.state, result.text) for result in results}
 
 
 def states(values: dict[str, Any], state: State, expect: Expect | None = None) -> set[str]:
-    return {name for name, (found, _) in judged(values, expect).items() if found is state}
+    return {name for name, (found, _) in audited(values, expect).items() if found is state}

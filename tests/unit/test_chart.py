@@ -80,7 +80,7 @@ def test_the_chart_is_of_this_version_and_has_its_dashboards() -> None:
 
 @needs_helm
 @pytest.mark.parametrize("values", [NODES, ALL], ids=["two values", "all values"])
-def test_the_gateways_understand_what_the_chart_tells_them(values: tuple[str, ...], tmp_path: Path) -> None:
+def test_the_charts_rendered_settings_are_valid(values: tuple[str, ...], tmp_path: Path) -> None:
     assert "0 chart(s) failed" in helm("lint", "--strict", str(CHART), *values).stdout
     settings = settings_of(rendered(*values), tmp_path)
     assert settings.registry.kubernetes == ("default", "gw-nodegate")
@@ -98,7 +98,7 @@ def test_a_value_that_the_chart_does_not_know_is_refused() -> None:
 
 
 @needs_helm
-def test_a_service_for_the_outside_preserves_client_addresses_unless_told_otherwise() -> None:
+def test_an_external_service_preserves_client_addresses_by_default() -> None:
     def policy(*values: str) -> object:
         options = set_values(*(f"service.{value}" for value in values))
         return rendered(*NODES, *options)["Service", "gw-nodegate"]["spec"].get("externalTrafficPolicy")

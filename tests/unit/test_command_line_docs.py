@@ -23,9 +23,9 @@ def with_json(command: Any, path: str) -> Iterator[str]:
 
 def test_every_exit_code_is_in_the_table() -> None:
     table = PAGE.partition("## Exit codes")[2].partition("###")[0]
-    told = {int(code) for code in re.findall(r"^\| ([0-9]+) \|", table, re.MULTILINE)}
+    documented = {int(code) for code in re.findall(r"^\| ([0-9]+) \|", table, re.MULTILINE)}
     known = {error.exit_code for error in vars(errors).values() if hasattr(error, "exit_code")}
-    assert told == known | {0, 2, 130}
+    assert documented == known | {0, 2, 130}
 
 
 def test_every_command_that_prints_json_is_documented() -> None:

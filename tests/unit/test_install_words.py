@@ -1,4 +1,4 @@
-"""What nodegate tells people to install can be had, and is what its extras ask for."""
+"""The install commands in messages and docs name available packages, which match nodegate's extras."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PLACES = [*(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html"), *(ROOT
 
 
 def commands() -> dict[str, str]:
-    """Everything that somebody is told to type, and where."""
+    """Every install command that users are given, with its location."""
     found = {}
     for path in (*PLACES, ROOT / "README.md"):
         text = unescape(path.read_text("utf-8"))
@@ -22,7 +22,7 @@ def commands() -> dict[str, str]:
     return found
 
 
-def test_nobody_is_told_to_take_nodegate_from_an_index() -> None:
+def test_no_install_command_takes_nodegate_from_a_package_index() -> None:
     """No index has it: whoever publishes something under the name would be installed."""
     bare = re.compile(r"(?<![\w./-])nodegate(?:\[[^\]]*\])?(?![\w\[-]| *@)")
     assert {words: place for words, place in commands().items() if bare.search(words)} == {}

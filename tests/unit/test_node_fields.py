@@ -77,7 +77,7 @@ def row(node: Node) -> Node:
     return record_of(NodeRow(**node_rows(daemon.snapshot)[0]))
 
 
-def declared_anew(node: Node) -> Node:
+def redeclared(node: Node) -> Node:
     """As the dashboard does to take a removal back."""
     return new_node(document_of(node))
 
@@ -103,7 +103,7 @@ def consul(node: Node) -> Node:
 
 CARRIERS: dict[str, Callable[[Node], Node]] = {
     "record": record, "JSON list": listed("json"), "TOML list": listed("toml"), "row": row,
-    "declared anew": declared_anew, "Consul": consul,
+    "redeclared": redeclared, "Consul": consul,
 }  # fmt: skip
 
 

@@ -19,11 +19,11 @@ class Test:
     __test__ = False
 
     nodeid: str
-    patience: float = 0.0
+    timeout: float = 0.0
     fixturenames: tuple[str, ...] = ()
 
     def get_closest_marker(self, name: str) -> pytest.Mark | None:
-        return pytest.Mark(name, (self.patience,), {}, _ispytest=True) if self.patience else None
+        return pytest.Mark(name, (self.timeout,), {}, _ispytest=True) if self.timeout else None
 
 
 def in_order(tests: list[Test], workers: int) -> list[Test]:
@@ -34,7 +34,7 @@ SOME = st.lists(
     st.builds(
         Test,
         nodeid=st.sampled_from(["a::x", "b::x", "b::y", "c::x"]),
-        patience=st.sampled_from([0.0, LONG - 1, LONG, 2 * LONG]),
+        timeout=st.sampled_from([0.0, LONG - 1, LONG, 2 * LONG]),
         fixturenames=st.sampled_from([(), ("cloud",)]),
     ),
     max_size=30,
@@ -46,7 +46,7 @@ SOME = st.lists(
 def test_every_test_is_there_once_and_short_ones_keep_their_order(tests: list[Test], workers: int) -> None:
     ordered = in_order(tests, workers)
     assert sorted(map(id, ordered)) == sorted(map(id, tests))
-    short = [test for test in tests if test.patience < LONG and not test.fixturenames]
+    short = [test for test in tests if test.timeout < LONG and not test.fixturenames]
     assert [test for test in ordered if test in short] == short
 
 

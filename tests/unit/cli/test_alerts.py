@@ -117,7 +117,7 @@ def test_alerts_silences_and_channels_are_tables(command: Command) -> None:
 
 
 @pytest.mark.usefixtures("state")
-def test_the_rules_in_force_are_listed_with_their_conditions(command: Command) -> None:
+def test_the_active_rules_are_listed_with_their_conditions(command: Command) -> None:
     lines = words(command("alerts", "list", "--rules").out)
     assert "half-out critical pool-out > 0.49 30 600 - all" in [line.replace(" - ", " - ") for line in lines]
     assert "odd warning node-lag > 1 and < 9 0 86400 iri good" in lines

@@ -24,11 +24,11 @@ def file(tmp_path: Path) -> Path:
 
 def test_people_get_tables_and_the_likely_cause(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["capture", str(file), "--after", "0"]) == 1
-    told = capsys.readouterr().out
-    assert "124 requests" in told
-    assert "4 unanswered" in told
-    assert "the old-reference stall" in told
-    assert "Oldest unanswered" in told
+    output = capsys.readouterr().out
+    assert "124 requests" in output
+    assert "4 unanswered" in output
+    assert "the old-reference stall" in output
+    assert "Oldest unanswered" in output
 
 
 def test_programs_get_one_document(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -53,7 +53,7 @@ def test_all_answered_is_exit_code_0(tmp_path: Path) -> None:
         (pcap([Packet(1.0, bytes(60))], link=147), 8, "link type 147"),
     ],
 )
-def test_bad_files_are_told(
+def test_an_unreadable_capture_file_is_an_error(
     content: bytes | None, code: int, words: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     place = tmp_path / "bad.pcap"
@@ -77,16 +77,16 @@ def test_a_truncated_capture_is_read_to_its_end(file: Path, capsys: pytest.Captu
         (["x.pcap", "--port", "0"], "--port"),
     ],
 )
-def test_a_wrong_command_line_is_told(
+def test_an_invalid_command_line_is_an_error(
     arguments: list[str], words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["capture", *arguments]) == 3
     assert words in capsys.readouterr().err
 
 
-def test_an_interface_that_is_not_there_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_missing_interface_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["capture", "-i", "nosuch0", "--for", "0.1"]) in {5, 6}
-    assert "CAP_NET_RAW" in (told := capsys.readouterr().err) or "there is no interface nosuch0" in told
+    assert "CAP_NET_RAW" in (output := capsys.readouterr().err) or "there is no interface nosuch0" in output
 
 
 def test_a_capture_may_come_from_standard_input() -> None:

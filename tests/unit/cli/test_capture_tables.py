@@ -66,7 +66,7 @@ def test_the_least_important_go_first() -> None:
         ({"unpaired": 3}, "10 requests in 0.0 s: 8 answered, 0 unanswered; 3 responses inferred from ACKs"),
     ],
 )  # fmt: skip
-def test_the_first_line_tells_what_became_of_the_requests(known: dict[str, Any], text: str) -> None:
+def test_the_first_line_summarises_the_outcomes_of_the_requests(known: dict[str, Any], text: str) -> None:
     counts = {"requests": 10, "answered": 8, "seconds": 0.0}
     nothing = dict.fromkeys((field.name for field in fields(Report)), 0) | counts | known
     assert _summary(Report(**nothing)).plain == text

@@ -64,7 +64,7 @@ def test_a_monitoring_system_learns_of_a_dead_gateway_and_of_faults(
     assert (done.code, words in done.out) == (2, True)
 
 
-def test_nodes_that_others_judge_otherwise_are_named_and_are_no_fault(
+def test_disagreements_about_a_nodes_health_are_listed_and_are_not_a_fault(
     daemon: DaemonDouble, command: Command
 ) -> None:
     other = row("gw2", disagrees={"n1": "up here, down there"})

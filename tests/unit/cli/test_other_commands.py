@@ -22,7 +22,9 @@ from support import TEST_TIMEOUT, free_port, until_sync
 from support.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
 
 
-def test_the_plan_is_told_in_words(daemon: DaemonDouble, state: Path, command: Command):
+def test_plan_prints_pending_withheld_and_refused_changes(
+    daemon: DaemonDouble, state: Path, command: Command
+):
     assert "nothing to change" in command("plan").err
     change = Change(kind=ChangeKind.SET_WEIGHT, why="a is degraded", server=a_server("a", weight=10))
     daemon.plan = Plan(changes=(change,), withheld=(Withheld(change=change, rule="panic", why="3 of 5"),))
@@ -36,7 +38,7 @@ def test_the_plan_is_told_in_words(daemon: DaemonDouble, state: Path, command: C
     assert json.loads(command("plan", "--json").out)["changes"][0]["node"] == "a"
 
 
-def test_the_status_is_told_in_words(daemon: DaemonDouble, state: Path, command: Command):
+def test_status_prints_the_state_and_its_faults(daemon: DaemonDouble, state: Path, command: Command):
     daemon.add(an_iri("a"), a_verdict("a", Status.DEGRADED, reasons=("x",)), a_server("a"))
     assert command("status").code == 0
     daemon.facts = {"haproxy_error": "no answer"}

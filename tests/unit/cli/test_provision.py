@@ -49,7 +49,7 @@ def test_an_unreachable_host_ends_with_its_own_exit_code(
     assert "SSH does not respond" in output
 
 
-def test_a_port_where_something_else_answers_is_told(
+def test_a_port_with_a_service_other_than_ssh_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -95,22 +95,24 @@ def test_questions_are_asked_until_the_answer_fits_and_nothing_is_overwritten(
     assert (tmp_path / "fleet.toml").read_text() == text
 
 
-def test_the_way_in_from_now_on_is_told_of_hosts_that_have_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_summary_shows_the_new_login_command_of_hosts_that_have_one(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     new = HostReport(
         "new", outcome=HostOutcome.CHANGED, changes=["a user"], diffs=["+line"], login="ssh -p 22022 new"
     )
     lost = HostReport("lost", outcome=HostOutcome.UNREACHABLE, message="no way there", login="ssh lost")
     _summary([new, lost], check=False, diff=False)
-    told = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
-    assert told == [
+    lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+    assert lines == [
         "HOST OUTCOME CHANGED",
         "new changed 1",
         "lost unreachable 0 no way there",
         "new: log in with: ssh -p 22022 new",
     ]
     _summary([new], check=True, diff=True)
-    told = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
-    assert told == [
+    lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+    assert lines == [
         "new: a user",
         "+line",
         "HOST OUTCOME WOULD CHANGE",
@@ -130,7 +132,7 @@ def test_a_refused_host_gets_no_new_login(capsys: pytest.CaptureFixture[str]) ->
     assert "22022" not in "".join(capsys.readouterr())
 
 
-def test_each_change_and_a_move_of_ssh_are_told_once_while_hosts_are_set_up(
+def test_each_change_and_an_ssh_port_move_are_printed_once_during_provisioning(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     report = HostReport("a", login="ssh -p 22022 a", moving=True)

@@ -49,7 +49,7 @@ def test_all_hosts_of_a_cluster_can_have_the_first_ones_key(command: Command, tm
     assert command(*CONSUL, "--gossip-key-file", str(tmp_path / "none")).code == 3
 
 
-def test_keepalived_asks_where_the_gateway_tells_its_health(command: Command, tmp_path: Path):
+def test_keepalived_checks_the_gateways_health_address(command: Command, tmp_path: Path):
     nowhere = command(*KEEPALIVED)
     assert (nowhere.code, "set gateway.health" in nowhere.err) == (3, True)
     assert command(*KEEPALIVED, "--health", "nonsense").code == 3

@@ -72,7 +72,7 @@ def pools(monkeypatch: pytest.MonkeyPatch) -> list[ScalingRow]:
     return rows
 
 
-def test_sizes_and_the_next_step_are_told(pools: list[ScalingRow], command: Command):
+def test_status_shows_pool_sizes_and_the_next_step(pools: list[ScalingRow], command: Command):
     assert "no pool is scaled" in command("scale", "status").err
     pools.append(IDLE)
     idle = command("scale", "status")

@@ -26,16 +26,16 @@ def port() -> Iterator[int]:
 
 def test_a_quiet_node_is_fine(port: int, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["sockets", "--port", str(port)]) == 0
-    told = capsys.readouterr().out
-    assert "CLOSE_WAIT" in told
-    assert " ok" in told
+    output = capsys.readouterr().out
+    assert "CLOSE_WAIT" in output
+    assert " ok" in output
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    row = told.splitlines()[1].split()
+    row = output.splitlines()[1].split()
     assert (row[0], row[1], row[6].partition("/")[2]) == (str(port), "0", str(limit))
     assert f"({os.getpid()})" in row
 
 
-def test_of_a_node_that_is_not_there_no_process_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_process_is_shown_for_a_node_that_is_not_running(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["sockets", "--port", str(free_port())]) == 2
     assert capsys.readouterr().out.splitlines()[1].split()[6:8] == ["-", "-"]
 
@@ -49,7 +49,7 @@ def test_the_exit_code_is_that_of_the_worst(port: int, capsys: pytest.CaptureFix
 
 
 @pytest.mark.parametrize("bounds", ["many", "5", "9,1", "-1,2"])
-def test_wrong_bounds_are_told(bounds: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_bounds_are_an_error(bounds: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["sockets", f"--owed={bounds}"]) == 3
     assert "two numbers" in capsys.readouterr().err
 

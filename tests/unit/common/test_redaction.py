@@ -178,7 +178,7 @@ def test_what_settings_call_secret_is_known_however_deep_it_lies() -> None:
     assert found == ("value-1", "value-2", "value-3")
 
 
-def test_of_a_secret_address_the_telling_part_is_known_too() -> None:
+def test_the_path_of_a_secret_url_is_a_secret_too() -> None:
     assert with_url_parts(("https://own.example/in/abcdefghijkl", "short")) == (
         "https://own.example/in/abcdefghijkl",
         "in/abcdefghijkl",

@@ -24,7 +24,7 @@ def test_the_name_that_is_spelt_most_alike_is_offered_in_whatever_case(typed: st
     assert did_you_mean(typed, ["node-1", "Spare"]) == answer
 
 
-def test_names_that_differ_in_case_alone_are_told_apart() -> None:
+def test_suggestions_distinguish_names_that_differ_only_in_case() -> None:
     assert did_you_mean("eu-10", ["eu-1", "EU-1"]) == "; did you mean 'eu-1'?"
 
 

@@ -131,8 +131,10 @@ async def test_a_range_that_nodes_refuse_is_asked_for_in_parts_and_put_together(
     async with service(respond) as ask:
         for _ in range(2):
             assert await ask(logs(0)) == {"jsonrpc": "2.0", "id": "mine", "result": list(range(HEAD + 1))}
-    told = "1000" in words
-    assert sum(each > 1000 for each in asked) == (1 if told else 30), "what a node has told is remembered"
+    names_limit = "1000" in words
+    assert sum(each > 1000 for each in asked) == (1 if names_limit else 30), (
+        "a limit that a node has named is remembered"
+    )
 
 
 @pytest.mark.parametrize(
@@ -206,7 +208,7 @@ async def test_a_part_is_asked_for_again_when_its_node_dies() -> None:
     assert died
 
 
-async def test_whoever_asks_for_far_more_than_nodes_take_is_told_what_that_is() -> None:
+async def test_a_range_far_beyond_the_nodes_limit_gets_the_nodes_error() -> None:
     def respond(call: dict[str, Any]) -> list[int]:
         if len(blocks(call)) > 10:
             raise ValueError("up to a 10 block range")
@@ -312,14 +314,14 @@ async def test_calls_of_a_batch_that_go_alone_are_answered_in_their_place() -> N
 
 
 async def test_reads_of_a_batch_are_asked_for_together_and_writes_wait_for_all_before_them() -> None:
-    under_way: list[str] = []
+    in_flight: list[str] = []
     together: list[tuple[str, ...]] = []
 
     async def respond(call: dict[str, Any]) -> str:
-        under_way.append(call["method"])
+        in_flight.append(call["method"])
         await asyncio.sleep(0.05)
-        together.append(tuple(under_way))
-        under_way.remove(call["method"])
+        together.append(tuple(in_flight))
+        in_flight.remove(call["method"])
         return "0x"
 
     reads = ["eth_gasPrice"] * 5

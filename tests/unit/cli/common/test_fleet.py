@@ -1,4 +1,4 @@
-"""What is told of a node, in a list and alone."""
+"""How a node is displayed, in a list and in detail."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_tiers_quotas_and_costs_have_columns_where_some_node_has_them() -> None:
     assert "7%" in [cell.strip() for cell in columns(node(usage=PAID))[1]]
 
 
-def test_an_intent_is_told_beside_the_status_unless_it_is_to_serve() -> None:
+def test_an_intent_other_than_serve_is_shown_beside_the_status() -> None:
     assert str(status_text(node())) == "up"
     assert str(status_text(node(intent=Intent.DRAIN))) == "up (drain)"
 
@@ -74,12 +74,12 @@ def test_an_intent_is_told_beside_the_status_unless_it_is_to_serve() -> None:
         ({"observed": PROBE}, "pruned up to", None),
     ],
 )  # fmt: skip
-def test_one_node_is_told_in_words(known: dict[str, Any], name: str, text: str | None) -> None:
+def test_a_nodes_details_are_formatted_as_text(known: dict[str, Any], name: str, text: str | None) -> None:
     value = node_facts(node(**known))[name]
     assert (str(value).partition(" ago, ")[2] if name == "last probe" else value) == text
 
 
-def test_its_servers_are_told_with_what_keeps_requests_from_them() -> None:
+def test_a_nodes_servers_are_shown_with_the_reason_why_they_get_no_requests() -> None:
     server = ServerRow(
         backend="main",
         address="192.0.2.1",

@@ -9,7 +9,7 @@ from support.daemon_double import DaemonDouble, a_verdict, an_iri
 
 
 @pytest.mark.parametrize(("every", "lines"), [(60.0, [0, 3]), (0.0, [0, 1, 2, 3])])
-def test_where_nothing_moves_on_the_screen_a_new_number_alone_is_told_only_now_and_then(
+def test_without_a_terminal_progress_that_differs_only_in_a_number_is_printed_at_intervals(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, every: float, lines: list[int]
 ) -> None:
     monkeypatch.setattr(waiting, "POLL_INTERVAL", 0.0)

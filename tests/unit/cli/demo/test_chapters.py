@@ -1,4 +1,4 @@
-"""The demo's stories, told of nodes that do at once what is wanted; test_demo.py of the scenarios has real ones."""
+"""The demo's chapters, run against fake nodes that react at once; the scenario test_demo.py uses real ones."""
 
 from __future__ import annotations
 
@@ -93,7 +93,9 @@ class World:
         return self.calls
 
 
-async def tell(world: Any, chapters: Any, *, heard: Mapping[str, list[int]] | None = None) -> dict[str, str]:
+async def run_chapters(
+    world: Any, chapters: Any, *, heard: Mapping[str, list[int]] | None = None
+) -> dict[str, str]:
     """The story: its chapters with what was seen."""
     events: list[DemoEvent] = []
 
@@ -139,18 +141,18 @@ async def _now(rows: dict[str, Any]) -> dict[str, Any]:
 HEARD = {"sent": [3, 3], "received": [3, 3], "twice": [0, 0]}
 
 
-async def test_the_story_about_nodes_tells_what_the_gateway_did() -> None:
-    told = await tell(World("a", "b", "c", "d", "e"), CHAPTERS, heard=HEARD)
-    assert told["a node crashes"] == "b is out: broken"
-    assert told["nodegate is back"].endswith("a is still drained")
-    assert told["a node is lost"].startswith("auto was started to replace e")
-    assert told["subscribers received every block"] == "3 of 3, 3 of 3, none twice"
+async def test_the_chapters_about_nodes_report_what_the_gateway_did() -> None:
+    outcomes = await run_chapters(World("a", "b", "c", "d", "e"), CHAPTERS, heard=HEARD)
+    assert outcomes["a node crashes"] == "b is out: broken"
+    assert outcomes["nodegate is back"].endswith("a is still drained")
+    assert outcomes["a node is lost"].startswith("auto was started to replace e")
+    assert outcomes["subscribers received every block"] == "3 of 3, 3 of 3, none twice"
 
 
 async def test_the_story_about_a_provider_ends_with_its_quota() -> None:
-    told = await tell(World("a", "b", "c", PROVIDER), WITH_PROVIDER)
-    assert told["the last node crashes"] == "traffic fails over to the provider"
-    assert told["a quota of 500 calls runs out"].startswith("the provider got 500 calls")
+    outcomes = await run_chapters(World("a", "b", "c", PROVIDER), WITH_PROVIDER)
+    assert outcomes["the last node crashes"] == "traffic fails over to the provider"
+    assert outcomes["a quota of 500 calls runs out"].startswith("the provider got 500 calls")
 
 
 @pytest.mark.parametrize(
@@ -168,11 +170,11 @@ async def test_a_promise_that_is_not_kept_ends_the_story(
     world = World("a", "b", "c", "d", "e")
     vars(world).update(fault)
     with pytest.raises(Unavailable, match=words):
-        await tell(world, CHAPTERS, heard=heard)
+        await run_chapters(world, CHAPTERS, heard=heard)
 
 
 async def test_a_provider_that_is_asked_beyond_its_quota_ends_the_story() -> None:
     world = World("a", "b", "c", PROVIDER)
     world.over = 1
     with pytest.raises(Unavailable, match="with a quota of 500"):
-        await tell(world, WITH_PROVIDER)
+        await run_chapters(world, WITH_PROVIDER)

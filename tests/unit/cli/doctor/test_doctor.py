@@ -63,12 +63,12 @@ def test_hints_are_given_for_what_is_broken(asked: list[Any], command: Command):
 def test_each_host_is_audited_once_and_options_of_ssh_reach_it(asked: list[Any], command: Command):
     command("doctor", "a", "b", "a", "-p", "2222", "-o", "User=x", "--from", "c", "--unit", "iri.service")
     command("doctor")
-    [(hosts, expect, stranger), (local, usual, nobody)] = asked
+    [(hosts, expect, outsider), (local, usual, nobody)] = asked
     assert [(host.name, host.port, host.options) for host in hosts] == [
         ("a", 2222, ("-o", "User=x")),
         ("b", 2222, ("-o", "User=x")),
     ]
-    assert (expect.unit, stranger.name, stranger.port) == ("iri.service", "c", None)
+    assert (expect.unit, outsider.name, outsider.port) == ("iri.service", "c", None)
     assert (len(local), usual.unit, nobody) == (1, None, None)
 
 

@@ -47,7 +47,7 @@ def test_a_refusal_without_a_rule_is_one_too() -> None:
     assert text_of(AttackCounters(sent=3, cut=3)) == "refused"
 
 
-def test_what_got_through_and_who_was_harmed_is_told_together() -> None:
+def test_forbidden_requests_and_harm_to_clients_are_reported_together() -> None:
     text = text_of(AttackCounters(sent=1, by_status={200: 1}), during=HARMED)
     assert text == "a forbidden request reached a node; honest clients were harmed (reads)"
 
@@ -81,10 +81,10 @@ def test_harm_makes_the_exit_code_1(
 
     monkeypatch.setattr(import_module("nodegate.cli.lab.attack"), "run", run)
     done = command("lab", "attack", "http://node")
-    told = [" ".join(line.split()) for line in done.out.splitlines()]
-    assert (done.code, told[-1]) == (code, f"http://node: {summary}")
-    assert f"{ATTACKS[0].name} 3 3 0 0 4.0 ms" in told
-    assert (f"{ATTACKS[0].name} 3 0 0 1 none, 9 lost" in told) == (code == 1)
+    lines = [" ".join(line.split()) for line in done.out.splitlines()]
+    assert (done.code, lines[-1]) == (code, f"http://node: {summary}")
+    assert f"{ATTACKS[0].name} 3 3 0 0 4.0 ms" in lines
+    assert (f"{ATTACKS[0].name} 3 0 0 1 none, 9 lost" in lines) == (code == 1)
     assert command("lab", "attack", "http://node", "--json").code == code
 
 

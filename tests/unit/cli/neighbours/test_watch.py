@@ -1,4 +1,4 @@
-"""What a watch shows, and what it tells the gateway."""
+"""What `neighbours watch` prints, and what it reports to the gateway."""
 
 from __future__ import annotations
 

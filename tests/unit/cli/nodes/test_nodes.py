@@ -77,7 +77,7 @@ def test_the_list_shows_each_node_with_its_status_and_the_reasons(daemon: Daemon
     assert "3 of 3 failures: refused" in second
 
 
-def test_nodes_behind_providers_tell_calls_quotas_and_costs(daemon: DaemonDouble, command: Command):
+def test_provider_nodes_show_their_calls_quotas_and_costs(daemon: DaemonDouble, command: Command):
     daemon.add(an_iri("own"), a_verdict("own"))
     assert "COST" not in command("nodes", "list").out
     assert "no node has a provider" in command("nodes", "costs").err
@@ -214,24 +214,24 @@ def test_a_taken_id_exits_as_conflict(daemon: DaemonDouble, command: Command):
     assert command("nodes", "add", "http://192.0.2.9", "--kind", "iri", "--id", "n1").code == 7
 
 
-def test_whoever_gives_an_address_a_second_name_in_its_pool_is_told(
+def test_a_second_node_with_the_same_address_in_a_pool_prints_a_warning(
     daemon: DaemonDouble, command: Command, tmp_path: Path
 ):
     daemon.add(an_iri("a", url="http://192.0.2.9:80"))
-    told = "a and b have the same address in pool main: it gets the requests of 2 nodes\n"
+    warning = "a and b have the same address in pool main: it gets the requests of 2 nodes\n"
     done = command("nodes", "add", "http://192.0.2.9/", "--kind", "iri", "--id", "b")
-    assert (done.code, done.out, done.err) == (0, "", told + "b is added\n")
+    assert (done.code, done.out, done.err) == (0, "", warning + "b is added\n")
     done = command("nodes", "add", "http://192.0.2.9", "--kind", "iri", "--id", "c", "--pool", "old")
     assert (done.code, done.err) == (0, "c is added\n")
     command("nodes", "remove", "b", "--now")
-    assert command("nodes", "set", "c", "--pool", "main").err.startswith(told.replace("b", "c", 1))
+    assert command("nodes", "set", "c", "--pool", "main").err.startswith(warning.replace("b", "c", 1))
     command("nodes", "remove", "c", "--now")
     file = tmp_path / "nodes.csv"
     file.write_text("id,url,kind\na,http://192.0.2.9:80,iri\nb,http://192.0.2.9:80,iri\n")
     for options, outcome in (["--dry-run"], 0), ([], 0), ([], 1):
         done = command("nodes", "import", str(file), *options)
         assert done.code == 0
-        assert done.err == ("2 unchanged\n" if outcome else told + "1 added, 1 unchanged\n")
+        assert done.err == ("2 unchanged\n" if outcome else warning + "1 added, 1 unchanged\n")
 
 
 def test_add_can_wait_until_the_node_serves(daemon: DaemonDouble, command: Command):
@@ -490,7 +490,7 @@ def test_services_for_consul_leave_out_what_leaves_and_say_so(daemon: DaemonDoub
     assert "'json' is not consul-json" in command("nodes", "export", "--to", "json").err
 
 
-def test_import_leaves_known_nodes_alone_unless_told_to_update(
+def test_import_changes_existing_nodes_only_with_the_update_option(
     daemon: DaemonDouble, command: Command, tmp_path: Path
 ):
     daemon.add(an_iri("192.0.2.1-14265", weight=3))

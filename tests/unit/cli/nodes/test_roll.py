@@ -20,7 +20,7 @@ from support.daemon_double import Command, DaemonDouble, a_server, a_verdict, an
 
 @pytest.fixture(autouse=True)
 def _fleet(daemon: DaemonDouble, state: Path) -> Iterator[None]:
-    """Nodes a, b and c, which are probed all the time and do as they are told."""
+    """Nodes a, b and c, which are probed continuously and follow their intents."""
     for node_id in "abc":
         daemon.add(an_iri(node_id), a_verdict(node_id), a_server(node_id))
     ended = threading.Event()
@@ -81,11 +81,11 @@ def test_ctrl_c_during_the_command_leaves_a_state_that_is_said(
     waited_for = tmp_path / "waited-for"
     wait = subprocess.Popen.wait
 
-    def tell_and_wait(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
+    def signal_and_wait(process: subprocess.Popen[bytes], timeout: float | None = None) -> int:
         waited_for.touch()
         return wait(process, timeout)
 
-    monkeypatch.setattr(subprocess.Popen, "wait", tell_and_wait)
+    monkeypatch.setattr(subprocess.Popen, "wait", signal_and_wait)
     run = f"until test -e {waited_for}; do sleep 0.02; done; kill -INT $PPID"
     done = command("nodes", "roll", "a", "b", "--run", run, "--json")
     assert (done.code, drained(daemon)) == (130, ["a"])

@@ -62,11 +62,11 @@ def test_the_block_alone_is_printed_with_the_name_that_it_has(servers: list[Clou
     assert blocks == ["undercloud", "lab", "mine"]
 
 
-def test_a_watch_tells_changes_and_each_trouble_once(
+def test_watch_prints_changes_and_each_error_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ):
     module = import_module("nodegate.cli.openstack.hosts")
-    news = iter(
+    updates = iter(
         [
             module.Update(summary="written", changed=True),
             module.Update(summary="up to date"),
@@ -78,7 +78,7 @@ def test_a_watch_tells_changes_and_each_trouble_once(
     )
 
     def update() -> object:
-        if isinstance(found := next(news), BaseException):
+        if isinstance(found := next(updates), BaseException):
             raise found
         return found
 

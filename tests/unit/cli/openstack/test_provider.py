@@ -31,7 +31,7 @@ def test_an_archive_arrives_as_it_is(tmp_path: Path) -> None:
     assert b64decode(_encode_user_data(tmp_path / "user-data") or "") == packed
 
 
-def test_a_started_server_is_told_as_a_node(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_started_server_is_printed_as_a_node(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[Any] = []
 
     def start(connection: object, node: str, template: Template, *, timeout: float) -> str:

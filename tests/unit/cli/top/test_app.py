@@ -243,7 +243,7 @@ async def test_news_are_shown_with_the_cursor_on_its_node_and_a_lost_connection_
         await until(lambda: "aaa" in column(app, "nodes"), what="the node appears")
         assert chosen(app) == "iri-1"
         client.cut = True
-        await until(lambda: "connection lost" in text_of(app, "head"), what="the loss is told")
+        await until(lambda: "connection lost" in text_of(app, "head"), what="the lost connection is shown")
         assert "cannot connect to nodegate" in text_of(app, "head")
         assert len(column(app, "nodes")) == 4
         client.cut = False

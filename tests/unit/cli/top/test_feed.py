@@ -63,7 +63,7 @@ def test_looks_have_rates_from_the_second_on_and_say_what_is_missing() -> None:
     assert (second.methods, "methods" in second.errors) == ((), False)
 
 
-def test_what_haproxy_does_not_tell_is_a_trouble_and_not_an_end() -> None:
+def test_an_unresponsive_haproxy_is_recorded_as_an_error_and_does_not_end_the_feed() -> None:
     daemon = DaemonDouble()
     daemon.firewall.lost = "HAProxy does not answer"
     with served(daemon) as url, AdminClient(Target(url=url, token=TOKEN)) as client:

@@ -247,7 +247,7 @@ def test_any_text_is_a_document_or_a_bad_one(text: str) -> None:
     ("text", "line"),
     [("a = ", 1), ("a = 1\nb = [", 2), ("a = 1\nb = [\n\n", 2), ("\n\na = 1\na = 2\n", 4), ("[a]\n[a]\n", 2), ('a = "x\n', 1)],
 )  # fmt: skip
-def test_what_is_not_toml_is_told_with_the_line(text: str, line: int) -> None:
+def test_a_toml_syntax_error_names_its_line(text: str, line: int) -> None:
     with pytest.raises(BadDocument) as raised:
         parse(text, file="f")
     assert [fault.line for fault in raised.value.faults] == [line]
@@ -296,7 +296,9 @@ def test_a_file_is_loaded_under_its_name(tmp_path: Path) -> None:
         (b"a = 1\n\nb = '\xff'\n", ":3: not UTF-8; save the file as UTF-8"),
     ],
 )
-def test_a_file_that_cannot_be_read_is_told(tmp_path: Path, content: bytes | None, text: str) -> None:
+def test_an_unreadable_file_is_reported_with_its_path(
+    tmp_path: Path, content: bytes | None, text: str
+) -> None:
     path = tmp_path / "x.toml"
     if content is not None:
         path.write_bytes(content)
@@ -393,7 +395,7 @@ def test_a_fault_has_file_line_key_and_words(text: str, expected: str) -> None:
     assert str(raised.value) == expected
 
 
-def test_all_faults_are_told_at_once() -> None:
+def test_all_errors_are_reported_at_once() -> None:
     with pytest.raises(BadDocument) as raised:
         validate(Outer, parse("extra = 1\n[inner]\nweight = -1\nother = 1\n", file="f"))
     assert [(fault.line, fault.key) for fault in raised.value.faults] == [
@@ -420,7 +422,7 @@ def test_a_document_without_a_fault_is_the_model() -> None:
         ("[1 2]", "Expecting ',' delimiter"),
     ],
 )
-def test_what_is_no_json_is_told_as_people_write_it(text: str, words: str) -> None:
+def test_a_json_syntax_error_is_explained_in_plain_words(text: str, words: str) -> None:
     with pytest.raises(json.JSONDecodeError) as raised:
         json.loads(text)
     assert words in explain_json_error(raised.value)

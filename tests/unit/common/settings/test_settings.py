@@ -128,7 +128,7 @@ def test_what_is_no_plain_url_of_a_node_is_refused_in_words(text: str) -> None:
         checked_url(text)
 
 
-def test_a_url_without_its_scheme_is_told_with_it() -> None:
+def test_the_error_for_a_url_without_a_scheme_suggests_one() -> None:
     with pytest.raises(ValueError, match=r"did you mean 'http://node\.example:14265/api'"):
         checked_url("node.example:14265/api")
     with pytest.raises(ValueError, match="is not a URL such as") as caught:
@@ -533,7 +533,7 @@ def test_a_fault_of_a_variable_names_the_variable(write: Write, name: str, value
     assert found.startswith(f"{name}: {fault}")
 
 
-def test_faults_of_file_and_variables_are_told_together(write: Write) -> None:
+def test_errors_in_the_file_and_in_variables_are_reported_together(write: Write) -> None:
     found = faults_in(
         write("[probe]\ntimeout = 0\n"), {"NODEGATE_PROBE__INTERVAL": "0", "NODEGATE_HEALTH__FALL": "x"}
     )
@@ -716,7 +716,7 @@ def test_an_haproxy_must_be_a_program(tmp_path: Path, write: Write) -> None:
     assert load_settings(path, {}).gateway.haproxy == binary
 
 
-def test_a_portal_needs_a_url_a_mail_server_and_pools_whose_kind_strangers_do_not_choose(
+def test_a_portal_needs_a_url_a_mail_server_and_pools_with_a_configured_kind(
     tmp_path: Path,
 ) -> None:
     path = tmp_path / "n.toml"

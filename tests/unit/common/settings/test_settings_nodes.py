@@ -1,4 +1,4 @@
-"""A key is taken out of what people type, and no message tells it."""
+"""A provider's key is extracted from user input, and no message reveals it."""
 
 from __future__ import annotations
 

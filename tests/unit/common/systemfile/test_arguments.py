@@ -23,7 +23,7 @@ def test_others_see_the_new_arguments_in_the_place_of_the_old_ones() -> None:
     assert [word.decode().rstrip() for word in line.split(b"\0")[3:]] == ["up", "https://h/…", "far t", ""]
 
 
-def test_where_the_system_does_not_tell_nothing_is_changed(tmp_path: Path) -> None:
+def test_replacing_arguments_tolerates_missing_or_incomplete_proc_files(tmp_path: Path) -> None:
     replace_arguments(["up"], ["xx"], proc=tmp_path)
     (tmp_path / "cmdline").write_bytes(b"python\0up\0")
     (tmp_path / "stat").write_text("1 (python) S 0")

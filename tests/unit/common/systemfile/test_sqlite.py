@@ -60,7 +60,7 @@ def test_what_fails_in_the_middle_leaves_nothing_and_goes_on_as_it_was(file: Sql
     assert notes(file) == []
 
 
-def test_another_program_that_holds_the_file_is_waited_for_and_then_told(
+def test_a_write_to_a_file_locked_by_another_program_waits_and_then_fails(
     file: SqliteFile, tmp_path: Path
 ) -> None:
     note(file, "a")
@@ -105,7 +105,7 @@ def test_an_empty_file_is_filled_only_where_that_is_asked_for(tmp_path: Path) ->
     open_database(str(tmp_path / "empty.db"), FORM, make=False).close()
 
 
-def test_a_newer_file_is_told_apart_from_a_damaged_one(tmp_path: Path) -> None:
+def test_a_newer_schema_raises_its_own_error(tmp_path: Path) -> None:
     open_database(
         str(tmp_path / "new.db"),
         DatabaseSpec(name="n", application=1, schema=9, tables="CREATE TABLE t (x);"),
@@ -117,7 +117,7 @@ def test_a_newer_file_is_told_apart_from_a_damaged_one(tmp_path: Path) -> None:
         )
 
 
-def test_a_damaged_file_is_told_and_works_again_once_it_is_whole(file: SqliteFile, tmp_path: Path) -> None:
+def test_a_damaged_file_is_an_error_and_works_again_once_restored(file: SqliteFile, tmp_path: Path) -> None:
     note(file, "a")
     file.close()
     whole = (tmp_path / "notes.db").read_bytes()
@@ -128,7 +128,7 @@ def test_a_damaged_file_is_told_and_works_again_once_it_is_whole(file: SqliteFil
     assert notes(file) == ["a"]
 
 
-def test_a_directory_that_is_not_there_is_told(tmp_path: Path) -> None:
+def test_a_missing_directory_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="No such file or directory; check its directory"):
         notes(SqliteFile(tmp_path / "nowhere" / "notes.db", FORM))
 

@@ -55,7 +55,7 @@ def test_a_text_is_the_same_however_it_was_saved(tmp_path: Path, raw: bytes) -> 
     ],
     ids=["Latin-1", "its last line", "cut off", "UTF-16 without mark", "a program"],
 )
-def test_what_a_file_does_not_tell_is_not_guessed(
+def test_an_ambiguous_encoding_is_an_error_and_is_not_guessed(
     tmp_path: Path, raw: bytes, line: int | None, words: str
 ) -> None:
     path = tmp_path / "x"
@@ -92,7 +92,9 @@ def test_names_are_those_of_a_command_line(tmp_path: Path, monkeypatch: pytest.M
         systemfile.read(Path("-"))
 
 
-def test_what_is_no_file_of_text_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_directory_a_missing_file_and_an_oversized_file_are_errors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(UnusableFile, match="cannot be read: Is a directory"):
         read_text(tmp_path)
     with pytest.raises(UnusableFile, match="cannot be read: No such file or directory"):

@@ -1,4 +1,4 @@
-"""A fleet under judgement: say what each probe saw, ask for the verdicts."""
+"""A fleet for health tests: record what each probe saw, then read the nodes' health."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Fleet:
             address=f"192.0.2.{ord(name) - 96}",
         )
 
-    def judge(self, now: float) -> FleetHealth:
+    def evaluate(self, now: float) -> FleetHealth:
         """One pass, without the rules that need memory (`test_memory`)."""
         facts = facts_of(
             self.nodes.values(),
@@ -76,7 +76,7 @@ class Fleet:
     def see(self, at: float, **outcomes: Reading | Failure | int) -> FleetHealth:
         for name, outcome in outcomes.items():
             self.observe(name, at, outcome)
-        return self.judge(at)
+        return self.evaluate(at)
 
     def intend(self, name: str, intent: Intent) -> None:
         self.nodes[name] = replace(self.nodes[name], intent=intent)

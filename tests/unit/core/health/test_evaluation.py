@@ -16,14 +16,14 @@ Build = Callable[..., Any]
 
 def test_a_node_is_unknown_until_its_first_probe_ends(fleet: Build) -> None:
     pool = fleet(1)
-    pool.judge(5.0)
+    pool.evaluate(5.0)
     first = pool["a"]
     assert (first.status, first.reasons, first.observed_at) == (
         Status.UNKNOWN,
         ("not probed yet",),
         None,
     )
-    pool.judge(6.0)
+    pool.evaluate(6.0)
     assert pool["a"] is first
 
 
@@ -37,11 +37,11 @@ def test_the_first_observation_counts_at_once(fleet: Build, refused: Failure) ->
     assert pool["b"].rules == ("refused",)
 
 
-def test_a_node_judged_before_its_first_probe_is_down_on_its_first_failure(
+def test_a_node_evaluated_before_its_first_probe_is_down_on_its_first_failure(
     fleet: Build, refused: Failure
 ) -> None:
     pool = fleet(1, fall=3)
-    pool.judge(1.0)
+    pool.evaluate(1.0)
     pool.see(2.0, a=refused)
     assert (pool["a"].status, pool["a"].failures) == (Status.DOWN, 1)
 
@@ -83,7 +83,7 @@ def test_a_node_that_hangs_is_down_at_once_and_comes_back_as_any_other(
     pool.see(1.0, a=100, b=100)
     pool.observe("a", 2.0, refused)
     pool.observations["a"] = replace(pool.observations["a"], hangs=True)
-    pool.judge(2.0)
+    pool.evaluate(2.0)
     assert (pool.statuses(), pool["a"].failures) == ("down up", 3)
     pool.see(3.0, a=100)
     assert pool["a"].status is Status.DOWN
@@ -116,12 +116,12 @@ def test_it_takes_rise_passes_to_come_back_and_a_relapse_starts_again(fleet: Bui
     assert (pool["a"].status, pool["a"].since, pool["a"].reasons) == (Status.UP, 5.0, ())
 
 
-def test_an_observation_counts_once_however_often_it_is_judged(fleet: Build, refused: Failure) -> None:
+def test_an_observation_counts_once_however_often_it_is_evaluated(fleet: Build, refused: Failure) -> None:
     pool = fleet(1, fall=3)
     pool.see(1.0, a=100)
     pool.see(2.0, a=refused)
     for now in range(3, 20):
-        pool.judge(float(now))
+        pool.evaluate(float(now))
     assert (pool["a"].status, pool["a"].failures) == (Status.UP, 1)
 
 
@@ -130,7 +130,7 @@ def test_slowness_degrades_after_fall_and_heals_after_rise(fleet: Build) -> None
     pool.see(0.0, a=100)
     for probe in (1, 2, 3):
         pool.observe("a", probe, 100, latency=2.0)
-        pool.judge(probe)
+        pool.evaluate(probe)
         expected = Status.UP if probe < 3 else Status.DEGRADED
         assert pool["a"].status is expected
     assert pool["a"].reasons == ("latency 2 s (limit 1 s)",)
@@ -145,13 +145,13 @@ def test_hard_failures_count_while_degraded_and_are_not_mixed_up_with_soft_ones(
 ) -> None:
     pool = fleet(1, fall=3, max_latency=1.0)
     pool.observe("a", 0.0, 100, latency=2.0)
-    pool.judge(0.0)
+    pool.evaluate(0.0)
     assert pool["a"].status is Status.DEGRADED
     pool.see(1.0, a=refused)
     pool.see(2.0, a=refused)
     assert pool["a"].status is Status.DEGRADED
     pool.observe("a", 3.0, 100, latency=2.0)
-    pool.judge(3.0)
+    pool.evaluate(3.0)
     pool.see(4.0, a=refused)
     pool.see(5.0, a=refused)
     assert (pool["a"].status, pool["a"].reasons) == (
@@ -167,7 +167,7 @@ def test_two_slow_answers_and_one_lost_packet_do_not_take_a_node_out(fleet: Buil
     pool.see(0.0, a=100)
     for probe in (1, 2):
         pool.observe("a", probe, 100, latency=2.0)
-        pool.judge(probe)
+        pool.evaluate(probe)
     pool.see(3.0, a=refused)
     assert pool["a"].status is Status.DEGRADED
 
@@ -189,9 +189,9 @@ def test_the_wrong_chain_is_down_at_once_and_needs_rise_to_come_back(fleet: Buil
 def test_an_old_observation_makes_unknown_and_keeps_what_was_known(fleet: Build) -> None:
     pool = fleet(1, max_age=60.0)
     pool.see(1.0, a=100)
-    pool.judge(61.0)
+    pool.evaluate(61.0)
     assert pool["a"].status is Status.UP
-    pool.judge(61.5)
+    pool.evaluate(61.5)
     verdict = pool["a"]
     assert (verdict.status, verdict.since, verdict.address, verdict.height) == (
         Status.UNKNOWN,
@@ -200,14 +200,14 @@ def test_an_old_observation_makes_unknown_and_keeps_what_was_known(fleet: Build)
         100,
     )
     assert verdict.reasons == ("not probed for over 60 s",)
-    pool.judge(99.0)
+    pool.evaluate(99.0)
     assert pool["a"] == verdict
 
 
 def test_after_silence_one_pass_is_enough_but_one_failure_is_not(fleet: Build, refused: Failure) -> None:
     pool = fleet(2, fall=3, max_age=60.0)
     pool.see(1.0, a=100, b=100)
-    pool.judge(100.0)
+    pool.evaluate(100.0)
     assert pool.statuses() == "unknown unknown"
     pool.see(101.0, a=100, b=refused)
     assert pool.statuses() == "up unknown"
@@ -219,14 +219,14 @@ def test_after_silence_one_pass_is_enough_but_one_failure_is_not(fleet: Build, r
 def test_the_long_dead_stay_down_though_they_are_asked_less_often(fleet: Build, refused: Failure) -> None:
     pool = fleet(1, max_age=60.0)
     pool.see(1.0, a=refused)
-    pool.judge(68.0)
+    pool.evaluate(68.0)
     assert pool["a"].status is Status.DOWN
     pool.see(90.0, a=refused)
     pool.see(91.0, a=refused)
-    pool.judge(300.0)
+    pool.evaluate(300.0)
     assert pool["a"].status is Status.UNKNOWN
     since = pool["a"].since
-    pool.judge(500.0)
+    pool.evaluate(500.0)
     assert pool["a"].since == since
     pool.see(301.0, a=refused)
     assert pool["a"].status is Status.DOWN, "its failures are counted on from before"
@@ -236,7 +236,7 @@ def test_an_observation_that_was_dropped_makes_a_node_new_again(fleet: Build) ->
     pool = fleet(1)
     pool.see(1.0, a=100)
     del pool.observations["a"]
-    pool.judge(2.0)
+    pool.evaluate(2.0)
     assert (pool["a"].status, pool["a"].address) == (Status.UNKNOWN, None)
 
 
@@ -245,11 +245,11 @@ def test_the_proven_address_is_the_last_one_that_answered_well(fleet: Build, ref
     pool.see(1.0, a=100)
     pool.observe("a", 2.0, refused)
     pool.observations["a"] = replace(pool.observations["a"], address="198.51.100.9")
-    pool.judge(2.0)
+    pool.evaluate(2.0)
     assert (pool["a"].status, pool["a"].address) == (Status.DOWN, "192.0.2.1")
     pool.observe("a", 3.0, Reading(height=100, syncing=True))
     pool.observations["a"] = replace(pool.observations["a"], address="198.51.100.9")
-    pool.judge(3.0)
+    pool.evaluate(3.0)
     assert pool["a"].address == "192.0.2.1"
 
 
@@ -368,7 +368,7 @@ def test_the_state_machine_is_what_its_table_says(
             "a", float(at), refused if outcome == "down" else 100, latency=2.0 if outcome == "slow" else 0.1
         )
         for repeat in range(passes):
-            pool.judge(at + repeat / 10)
+            pool.evaluate(at + repeat / 10)
     assert pool["a"].status is model_status(outcomes, rise, fall)
     assert (pool["a"].reasons == ()) <= (pool["a"].status is Status.UP)
 
@@ -382,7 +382,7 @@ def test_the_state_machine_is_what_its_table_says(
     later=st.floats(0, 30),
 )
 @settings(max_examples=100)
-def test_judging_again_changes_nothing(
+def test_evaluation_is_idempotent(
     fleet: Build, refused: Failure, heights: list[list[int | None]], later: float
 ) -> None:
     pool = fleet(4, max_lag=1)
@@ -391,8 +391,8 @@ def test_judging_again_changes_nothing(
         at += 2.0
         pool.see(at, **{name: refused if h is None else h for name, h in zip("abcd", row, strict=True)})
     before: FleetHealth = pool.health
-    assert pool.judge(at) == before
-    assert pool.judge(at + later) == before
+    assert pool.evaluate(at) == before
+    assert pool.evaluate(at + later) == before
 
 
 @pytest.mark.parametrize("size", [1, 5])
@@ -400,7 +400,7 @@ def test_verdicts_are_on_the_nodes_of_the_inventory_and_no_others(fleet: Build, 
     pool = fleet(size)
     pool.see(1.0, **dict.fromkeys(pool.nodes, 7))
     gone, _ = pool.nodes.popitem()
-    pool.judge(2.0)
+    pool.evaluate(2.0)
     assert gone not in pool.health.nodes
     assert set(pool.health.nodes) == set(pool.nodes)
 
@@ -409,6 +409,6 @@ def test_verdicts_are_on_the_nodes_of_the_inventory_and_no_others(fleet: Build, 
     ("status", "then", "since"), [(Status.UP, 3.0, 3.0), (Status.DOWN, 3.0, 5.0), (Status.UP, 9.0, 5.0)]
 )
 def test_a_node_that_is_as_in_an_earlier_run_has_been_so_since(status: Status, then: float, since: float):
-    judged = FleetHealth(nodes={"a": NodeHealth(node_id="a", status=Status.UP, since=Instant(5.0))})
+    evaluated = FleetHealth(nodes={"a": NodeHealth(node_id="a", status=Status.UP, since=Instant(5.0))})
     standing = {"a": (status, Instant(then)), "gone": (status, Instant(then))}
-    assert restore_since(judged, standing).nodes["a"].since == since
+    assert restore_since(evaluated, standing).nodes["a"].since == since

@@ -22,18 +22,18 @@ def verdict(status: Status, failures: int = 0) -> NodeHealth:
 
 
 def passed(
-    judged: FleetHealth, nodes: Sequence[Node], now: float, before: Mapping[str, NodeHealth] | None = None
+    health: FleetHealth, nodes: Sequence[Node], now: float, before: Mapping[str, NodeHealth] | None = None
 ) -> FleetHealth:
     """What is thought of the nodes after a pass; `before` is that of the last one."""
-    return with_memory_rules(facts_of(nodes, health=judged, now=Instant(now)), before or {}).health
+    return with_memory_rules(facts_of(nodes, health=health, now=Instant(now)), before or {}).health
 
 
 @pytest.mark.parametrize("status", list(Status))
 def test_a_failing_check_of_consul_takes_a_node_down_whatever_the_probe_says(status: Status) -> None:
     checks = (Check(id="own", name="own", status="critical", service_id="web-1"),)
     nodes = convert_instances([instance("web", "urlprefix-/", checks=checks)], FabioSettings()).nodes
-    judged = FleetHealth(nodes={"web-1": verdict(status, failures=1)})
-    joined = passed(judged, nodes, 9.0).nodes["web-1"]
+    health = FleetHealth(nodes={"web-1": verdict(status, failures=1)})
+    joined = passed(health, nodes, 9.0).nodes["web-1"]
     assert (joined.status, joined.rules[0], joined.reasons[0]) == (
         Status.DOWN,
         "registry check",
@@ -41,15 +41,15 @@ def test_a_failing_check_of_consul_takes_a_node_down_whatever_the_probe_says(sta
     )
     assert joined.since == (5.0 if status is Status.DOWN else 9.0)
     assert joined.failures == 0
-    later = passed(judged, nodes, 20.0, {"web-1": joined}).nodes["web-1"]
+    later = passed(health, nodes, 20.0, {"web-1": joined}).nodes["web-1"]
     assert later.since == joined.since
     assert passed(FleetHealth(), nodes, 1.0).nodes["web-1"].status is Status.DOWN
 
 
-def test_a_passing_check_leaves_the_judgement_as_it_is() -> None:
+def test_a_passing_check_leaves_the_health_unchanged() -> None:
     nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
-    judged = FleetHealth(nodes={"web-1": verdict(Status.UP)})
-    assert passed(judged, nodes, 9.0) is judged
+    health = FleetHealth(nodes={"web-1": verdict(Status.UP)})
+    assert passed(health, nodes, 9.0) is health
 
 
 def flapping(seen: Seen, falls: Memory) -> tuple[Finding | None, Memory]:
@@ -67,8 +67,8 @@ def test_a_rule_gets_back_what_it_returned_in_the_last_pass(monkeypatch: pytest.
     degraded_at = []
     for at in range(0, 900, 50):
         status = Status.DOWN if at in {100, 200, 300} else Status.UP
-        judged = NodeHealth(node_id="web-1", status=status, since=Instant(at), observed_at=Instant(at))
-        shown = dict(passed(FleetHealth(nodes={"web-1": judged}), nodes, at, shown).nodes)
+        health = NodeHealth(node_id="web-1", status=status, since=Instant(at), observed_at=Instant(at))
+        shown = dict(passed(FleetHealth(nodes={"web-1": health}), nodes, at, shown).nodes)
         if shown["web-1"].status is Status.DEGRADED:
             degraded_at.append(at)
     assert degraded_at == list(range(350, 701, 50))

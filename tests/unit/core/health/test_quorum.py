@@ -304,7 +304,7 @@ def test_honest_nodes_that_are_probed_at_different_times_never_lag(
             if due[name] <= now:
                 pool.observe(name, due[name], 10_000 + int(due[name] / step))
                 due[name] += interval
-        pool.judge(now + 0.3 * interval % 1.0)
+        pool.evaluate(now + 0.3 * interval % 1.0)
         assert {verdict.reasons for verdict in pool.health.nodes.values()} <= {
             (),
             ("not probed yet",),
@@ -319,7 +319,7 @@ def test_on_a_fast_chain_a_node_that_is_really_behind_is_found(fleet: Build) -> 
             when = at + 0.6 * share
             true = 10_000 + int(when / 0.2)
             pool.observe(name, when, true - (200 if name == "b" and tick > 20 else 0))
-            pool.judge(when)
+            pool.evaluate(when)
     assert pool.statuses() == "up down up"
 
 
@@ -328,11 +328,11 @@ def test_a_node_that_was_asked_before_the_others_moved_on_does_not_lag(fleet: Bu
     pool.observe("a", 0.0, 10_000)
     for name in "bcde":
         pool.observe(name, 0.9, 10_004)
-    pool.judge(1.0)
+    pool.evaluate(1.0)
     assert pool.statuses() == "up up up up up"
     pool.observe("a", 0.0, 9_000)
     pool.health = type(pool.health)()
-    pool.judge(1.0)
+    pool.evaluate(1.0)
     assert pool.statuses() == "down up up up up"
 
 
@@ -426,7 +426,7 @@ def test_slow_probes_of_a_moving_pool_are_no_halt(fleet: Build) -> None:
         for share, name in enumerate(pool.nodes):
             at = 300.0 * round_ + 100.0 * share
             pool.observe(name, at, 1000 + int(at // 12))
-            pool.judge(at)
+            pool.evaluate(at)
     assert pool.statuses() == "up up up"
 
 
@@ -459,7 +459,7 @@ def test_two_on_different_chains_are_both_down_until_an_operator_decides(
     assert pool.statuses() == "down down"
     pool.observe("a", 4.0, reading("x"))
     pool.intend("b", Intent.REMOVE)
-    pool.judge(4.0)
+    pool.evaluate(4.0)
     assert pool.statuses() == "up down"
 
 
@@ -482,7 +482,7 @@ def test_the_heights_of_a_former_chain_are_forgotten(fleet: Build) -> None:
     pool = fleet(3, max_lag=1)
     pool.see(0.0, a=reading("x"), b=reading("x"), c=Reading(height=5, chain="y"))
     pool.criteria = replace(pool.criteria, chain="y")
-    pool.judge(1.0)
+    pool.evaluate(1.0)
     assert (pool.statuses(), pool.height) == ("down down up", 5)
 
 
@@ -529,7 +529,7 @@ def test_the_chain_stays_known_when_most_nodes_die(fleet: Build, refused: Failur
     assert pool["a"].status is Status.DOWN
 
 
-def test_nodes_that_do_not_tell_their_chain_still_vote_on_height(fleet: Build) -> None:
+def test_nodes_that_do_not_report_their_chain_still_vote_on_height(fleet: Build) -> None:
     pool = fleet(4)
     pool.see(0.0, a=reading("x"), b=reading("x"), c=reading("x"), d=reading(None))
     assert pool.health.pools["main"].voters == 4
@@ -573,7 +573,7 @@ def test_a_pool_that_nobody_asks_is_not_seen_to_stand_still(fleet: Build) -> Non
     pool = fleet(2)
     now = walked(pool)
     pool.resting = {"a", "b"}
-    pool.judge(now + 3000)
+    pool.evaluate(now + 3000)
     assert stood(pool) <= 10
 
 

@@ -90,7 +90,7 @@ def test_each_rule_says_what_is_wrong_in_words(
 
 
 @pytest.mark.parametrize("field", ["height", "peers", "version", "app", "chain", "head_time", "features"])
-def test_what_a_rule_needs_and_the_node_does_not_tell_is_a_finding(field: str) -> None:
+def test_a_field_that_a_rule_needs_and_the_node_does_not_report_marks_it_down(field: str) -> None:
     findings = found(changed(**{field: None}))
     assert [status for _, status, _ in findings] == [Status.DOWN]
     assert "does not report" in findings[0][2]
@@ -134,7 +134,7 @@ def test_a_tip_that_the_kind_cannot_know_is_left_to_the_pool() -> None:
 
 
 @pytest.mark.parametrize(
-    ("height", "tip", "age", "believed"),
+    ("height", "tip", "age", "counts_as_syncing"),
     [
         (1204, 1204, 5.0, False),  # its newest block is the network's
         (1204, 1204, 7200.0, True),
@@ -147,16 +147,16 @@ def test_a_tip_that_the_kind_cannot_know_is_left_to_the_pool() -> None:
         (0, 0, 1e9, True),  # a node that has yet to fetch everything
     ],
 )
-def test_a_node_that_calls_itself_syncing_is_believed_unless_its_own_numbers_prove_it_wrong(
-    height: int, tip: int | None, age: float | None, believed: bool
+def test_a_node_that_reports_syncing_counts_as_syncing_unless_its_own_numbers_disprove_it(
+    height: int, tip: int | None, age: float | None, counts_as_syncing: bool
 ) -> None:
     head = None if age is None else Instant(1000.0 - age)
     reading = Reading(height=height, claimed_tip=tip, syncing=True, head_time=head)
     findings = found(reading, Criteria(max_lag=8))
-    assert ("syncing" in [rule for rule, _, _ in findings]) is believed
+    assert ("syncing" in [rule for rule, _, _ in findings]) is counts_as_syncing
 
 
-def test_a_node_that_tells_nothing_better_is_the_second_choice_when_its_newest_block_is_old() -> None:
+def test_a_node_that_reports_only_an_old_head_is_degraded() -> None:
     rested = Reading(height=7, head_time=Instant(600.0), rested=Seconds(300.0))
     assert [(rule, status) for rule, status, _ in found(rested, Criteria())] == [
         ("head age", Status.DEGRADED)

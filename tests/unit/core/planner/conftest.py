@@ -51,13 +51,13 @@ class Gateway:
         self.refusing: frozenset[str] = frozenset()
 
     def node(self, name: str, status: Status | None = Status.UP, **fields: Any) -> None:
-        """Declare a node and, unless `status` is None, judge it."""
+        """Declare a node and, unless `status` is None, set its health."""
         fields.setdefault("url", f"http://192.0.2.{len(self.nodes) + 1}:14265")
         self.nodes[name] = Node(id=name, kind="iri", **fields)
         if status is not None:
-            self.judged(name, status)
+            self.set_health(name, status)
 
-    def judged(self, name: str, status: Status, *reasons: str, **fields: Any) -> None:
+    def set_health(self, name: str, status: Status, *reasons: str, **fields: Any) -> None:
         host = self.nodes[name].url.rpartition("/")[2].rpartition(":")[0]
         fields.setdefault("address", host)
         if status is Status.DOWN:

@@ -122,7 +122,7 @@ def test_another_form_of_requests_says_why(server: Build, fields: dict[str, Any]
     assert diff(routing(server(marked_down=True)), routing(server(**fields)))[0].why == why
 
 
-def test_requests_as_clients_send_them_are_told_too(server: Build) -> None:
+def test_ending_a_host_override_or_request_rewriting_is_explained_in_the_change(server: Build) -> None:
     assert diff(routing(server(host="h")), routing(server()))[0].why == "Host header is now passed through"
     back = diff(routing(server(rewritten=True, marked_down=True)), routing(server()))
     assert "request rewriting disabled" in back[0].why

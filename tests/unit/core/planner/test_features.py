@@ -32,9 +32,9 @@ def seen(**features: tuple[str, ...] | Failure | None) -> dict[str, Observation]
             node_id=name,
             at=Instant(0.0),
             duration=Seconds(0.0),
-            outcome=told if isinstance(told, Failure) else Reading(features=told),
+            outcome=reported if isinstance(reported, Failure) else Reading(features=reported),
         )
-        for name, told in features.items()
+        for name, reported in features.items()
     }
 
 
@@ -48,7 +48,7 @@ def able(running: Routing | None = None, **features: tuple[str, ...] | Failure |
 LOST = Failure(kind=FailureKind.TIMEOUT, text="no answer")
 
 
-def test_nodes_that_have_it_or_do_not_tell_get_the_requests() -> None:
+def test_nodes_that_have_a_feature_or_report_no_features_get_its_requests() -> None:
     assert able(a=("core/v2", "indexer/v1"), b=("core/v2",), c=None) == {"a", "c"}
 
 

@@ -118,7 +118,7 @@ def test_a_name_is_free_when_the_last_server_that_has_it_is_gone_from_all_lanes(
 def test_a_pool_that_begins_to_name_its_nodes_names_all_whatever_is_known_of_them(gateway: Build) -> None:
     gate = gateway(3)
     gate.verdicts.pop("n2")
-    gate.judged("n3", Status.DOWN, failures=1)
+    gate.set_health("n3", Status.DOWN, failures=1)
     gate.named = frozenset({"main"})
     plan = gate.step()
     assert sorted(f"{change.kind} {change.server.name} {change.server.host}" for change in plan.changes) == [
@@ -132,7 +132,9 @@ def test_a_pool_that_begins_to_name_its_nodes_names_all_whatever_is_known_of_the
     assert {server.host for server in gate.running.servers.values()} == {None}
 
 
-def test_a_node_that_is_called_anew_while_it_is_taken_out_leaves_that_to_safety(gateway: Build) -> None:
+def test_changing_the_host_of_a_node_in_maintenance_leaves_its_state_to_a_separate_change(
+    gateway: Build,
+) -> None:
     gate = gateway(1)
     gate.named = frozenset({"main"})
     gate.settle()

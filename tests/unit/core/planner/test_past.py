@@ -36,13 +36,13 @@ HEAD = 10_000
 LOST = Failure(kind=FailureKind.TIMEOUT, text="no answer")
 
 
-def told_of(
+def guard_heights(
     nodes: Iterable[Node],
     seen: Mapping[str, Observation],
     outcome: Routing,
     block_time: Seconds | None = None,
 ) -> Mapping[str, Heights]:
-    """What the guard is told of the pools."""
+    """The pools' heights as they are sent to the guard."""
     fleet_health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, step=block_time)})
     lanes = {"main": {"archive": LaneConfig(concurrency=None, queue_timeout=None, feature=OLD_STATE)}}
     return heights_of_pools(facts_of(nodes, health=fleet_health, observations=seen), lanes, outcome)
@@ -55,7 +55,7 @@ def with_past(
 
 
 class Pool:
-    """Nodes by name with the height up to which they have pruned; None does not tell, "lost" does not answer."""
+    """Nodes by name with the height up to which they have pruned; None does not report it, "lost" does not respond."""
 
     def __init__(self, **pruned: int | str | None) -> None:
         self.nodes = {name: Node(id=name, url="http://192.0.2.1", kind="evm") for name in pruned}
@@ -75,15 +75,15 @@ class Pool:
         }
 
     def passed(self) -> tuple[set[str], Heights]:
-        """Who is in the lane after a pass, and what the guard is told."""
+        """The nodes in the lane after a reconciliation, and the heights for the guard."""
         nodes = self.nodes.values()
         able = with_past(OLD_STATE, nodes, self.observations, LANE, self.running)
         server = Server(backend=LANE, name="", address="", port=1, weight=1, state=ServerState.READY)
         self.running = Routing(
             config_hash="s", servers={(LANE, name): replace(server, name=name) for name in able}
         )
-        told = told_of(nodes, self.observations, self.running)
-        return set(able), told["main"]
+        by_pool = guard_heights(nodes, self.observations, self.running)
+        return set(able), by_pool["main"]
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_only_where_nodes_differ_some_get_the_calls(
 def test_on_a_fast_chain_archive_nodes_take_over_earlier(block_time: float, old: int) -> None:
     pool = Pool(a=0, b=9800)
     pool.passed()
-    heights = told_of(pool.nodes.values(), pool.observations, pool.running, Seconds(block_time))
+    heights = guard_heights(pool.nodes.values(), pool.observations, pool.running, Seconds(block_time))
     assert heights["main"].state == Retention(old)
 
 
@@ -146,10 +146,10 @@ def test_old_blocks_come_from_nodes_that_have_them() -> None:
     assert with_past(OLD_BLOCKS, nodes, seen, lane, Routing(config_hash="s")) == {"a"}
     server = Server(backend=lane, name="a", address="", port=1, weight=1, state=ServerState.READY)
     running = Routing(config_hash="s", servers={(lane, "a"): server})
-    told = told_of(nodes, seen, running)["main"]
-    assert told == Heights(head=HEAD, blocks=Retention(old=5000))
-    told = told_of(nodes[1:], seen, running)["main"]
-    assert told == Heights(head=HEAD, blocks=Retention(5000, 5000), receipts=Retention(5000, 5000))
+    heights = guard_heights(nodes, seen, running)["main"]
+    assert heights == Heights(head=HEAD, blocks=Retention(old=5000))
+    heights = guard_heights(nodes[1:], seen, running)["main"]
+    assert heights == Heights(head=HEAD, blocks=Retention(5000, 5000), receipts=Retention(5000, 5000))
 
 
 def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
@@ -162,8 +162,8 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
     running = Routing(config_hash="s")
     assert with_past(OLD_BLOCKS, nodes, seen, "pool_main:blocks", running) == set()
     assert with_past(OLD_RECEIPTS, nodes, seen, "pool_main:receipts", running) == {"b"}
-    told = told_of(nodes[:1], seen, running)["main"]
-    assert told == Heights(head=HEAD, receipts=Retention(5000, 5000), final=HEAD - 60)
+    heights = guard_heights(nodes[:1], seen, running)["main"]
+    assert heights == Heights(head=HEAD, receipts=Retention(5000, 5000), final=HEAD - 60)
 
 
 def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:

@@ -22,7 +22,7 @@ def only(gate: Any) -> Any:
 def test_a_healthy_node_becomes_a_ready_server_at_its_proven_address(gateway: Build) -> None:
     gate = gateway()
     gate.node("n1", url="http://node.example:14265", weight=40, maxconn=7)
-    gate.judged("n1", Status.UP, address="198.51.100.4")
+    gate.set_health("n1", Status.UP, address="198.51.100.4")
     server = only(gate)
     assert (server.backend, server.name, server.address, server.port) == (
         "pool_main",
@@ -42,11 +42,11 @@ def test_a_healthy_node_becomes_a_ready_server_at_its_proven_address(gateway: Bu
 def test_tls_comes_from_the_url_and_names_only_are_sent_as_sni(gateway: Build) -> None:
     gate = gateway()
     gate.node("n1", url="https://node.example/api", tls_verify=False)
-    gate.judged("n1", Status.UP, address="198.51.100.4")
+    gate.set_health("n1", Status.UP, address="198.51.100.4")
     server = only(gate)
     assert (server.tls, server.verify, server.sni, server.port) == (True, False, "node.example", 443)
     gate.node("n1", url="https://[2001:db8::1]:8443")
-    gate.judged("n1", Status.UP, address="2001:db8::1")
+    gate.set_health("n1", Status.UP, address="2001:db8::1")
     server = only(gate)
     assert (server.tls, server.verify, server.sni, server.address, server.port) == (
         True,
@@ -104,7 +104,7 @@ def test_a_node_joins_only_when_proven_healthy(gateway: Build, status: Status | 
 def test_a_healthy_node_with_no_known_address_waits_for_one(gateway: Build) -> None:
     gate = gateway()
     gate.node("n1", url="http://node.example:1")
-    gate.judged("n1", Status.UP, address=None)
+    gate.set_health("n1", Status.UP, address=None)
     assert gate.wanted().servers == {}
 
 
@@ -112,7 +112,7 @@ def test_a_down_node_goes_to_maint_and_nothing_else_of_it_changes(gateway: Build
     gate = gateway(2)
     before = gate.running.servers["pool_main", "n1"]
     gate.node("n1", url="http://198.51.100.9:9", weight=7)
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     after = gate.wanted().servers["pool_main", "n1"]
     assert (after.state, after.address, after.port, after.weight) == (
         ServerState.MAINT,
@@ -129,15 +129,15 @@ def test_an_unknown_node_stays_as_it_runs(gateway: Build, status: Status | None,
     gate.set_running("n1", state=state)
     del gate.verdicts["n1"]
     if status is not None:
-        gate.judged("n1", status)
+        gate.set_health("n1", status)
     assert gate.wanted().servers["pool_main", "n1"] is gate.running.servers["pool_main", "n1"]
 
 
 def test_an_adopted_server_is_not_taken_out_by_one_lost_packet(gateway: Build) -> None:
     gate = gateway(2, health={"fall": 3})
-    gate.judged("n1", Status.DOWN, failures=1)
+    gate.set_health("n1", Status.DOWN, failures=1)
     assert gate.wanted().servers["pool_main", "n1"].state is ServerState.READY
-    gate.judged("n1", Status.DOWN, failures=3)
+    gate.set_health("n1", Status.DOWN, failures=3)
     assert gate.wanted().servers["pool_main", "n1"].state is ServerState.MAINT
 
 
@@ -145,7 +145,7 @@ def test_a_drained_node_drains_whatever_its_verdict(gateway: Build) -> None:
     for status in Status:
         gate = gateway(2)
         gate.intend("n1", Intent.DRAIN)
-        gate.judged("n1", status)
+        gate.set_health("n1", status)
         assert gate.wanted().servers["pool_main", "n1"].state is ServerState.DRAIN
 
 

@@ -89,9 +89,9 @@ def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
     assert found.limits == {"paid": 400}
     verdict = NodeHealth(node_id="paid", status=Status.UP, since=NOON)
     facts = facts_of([node], health=FleetHealth(nodes={"paid": verdict}), granted=found)
-    judged = with_cooldowns(facts).health.nodes["paid"]
-    assert (judged.status, judged.rests_until) == (Status.UP, at("2027-01-01T00:00"))
-    assert judged.reasons == ("paused until 00:00 UTC: quota of 1,000 calls per day exhausted",)
+    health = with_cooldowns(facts).health.nodes["paid"]
+    assert (health.status, health.rests_until) == (Status.UP, at("2027-01-01T00:00"))
+    assert health.reasons == ("paused until 00:00 UTC: quota of 1,000 calls per day exhausted",)
 
 
 def test_a_provider_that_wants_to_be_left_alone_for_a_moment_is_left_to_haproxy() -> None:
@@ -140,18 +140,20 @@ def test_gateways_share_the_calls_of_a_second(rate: int, gateways: int) -> None:
 def test_gateways_together_never_take_more_than_the_quota(
     quota: int, demand: list[tuple[int, int, bool]]
 ) -> None:
-    """Each takes as many calls as it is asked for and may; now and then all tell each other what they have taken."""
+    """Each gateway admits calls up to its allowance; from time to time all publish their usage."""
     node = paid(requests_per_day=quota)
     own = [{"paid": Usage().at(NOON)} for _ in range(3)]
-    told = list(own)
+    published = list(own)
     for gateway, calls, exchange in demand:
         shared = SharedUsage(
-            others=tuple(told[other] for other in range(3) if other != gateway), own=told[gateway], gateways=3
+            others=tuple(published[other] for other in range(3) if other != gateway),
+            own=published[gateway],
+            gateways=3,
         )
         most = granted([node], own[gateway], shared, {}, {}, NOON).limits["paid"]
         own[gateway] = {"paid": own[gateway]["paid"].plus(min(calls, most), NOON)}
         if exchange:
-            told = list(own)
+            published = list(own)
     assert total_usage((each["paid"] for each in own), NOON).today <= quota
 
 

@@ -29,7 +29,7 @@ Build = Callable[..., Any]
 
 
 class Pool:
-    """A pool with affinity at height 100 since `NOW`, a block every 2 s; all nodes are level unless told otherwise."""
+    """A pool with affinity at height 100 since `NOW`, a block every 2 s; by default all nodes are at the head."""
 
     def __init__(self, server: Build, names: Sequence[str] = "abc", view: PoolView = VIEW) -> None:
         nodes = tuple(
@@ -45,7 +45,7 @@ class Pool:
         }
         self.view = view
 
-    def judged(self, name: str, **fields: Any) -> None:
+    def set_health(self, name: str, **fields: Any) -> None:
         self.verdicts[name] = replace(self.verdicts[name], **fields)
 
     def runs(self, name: str, **fields: Any) -> None:
@@ -95,15 +95,15 @@ def pool(server: Build) -> Pool:
 def test_a_node_is_held_back_when_it_knows_a_block_clearly_later(
     pool: Pool, height: int, asked: float, held: bool
 ) -> None:
-    pool.judged("b", height=height, observed_at=Instant(NOW + asked))
+    pool.set_health("b", height=height, observed_at=Instant(NOW + asked))
     assert pool.reserve == ({"b"} if held else set())
 
 
 def test_where_blocks_are_rare_a_node_may_take_one_block_s_time(server: Build) -> None:
     pool = Pool(server, view=replace(VIEW, step=Seconds(60.0)))
-    pool.judged("b", height=99, observed_at=Instant(NOW + 50))
+    pool.set_health("b", height=99, observed_at=Instant(NOW + 50))
     assert pool.reserve == set()
-    pool.judged("b", observed_at=Instant(NOW + 61))
+    pool.set_health("b", observed_at=Instant(NOW + 61))
     assert pool.reserve == {"b"}
 
 
@@ -114,16 +114,16 @@ def test_where_blocks_are_rare_a_node_may_take_one_block_s_time(server: Build) -
 )
 def test_who_has_no_weight_gets_it_only_when_it_has_caught_up(pool: Pool, fields: dict[str, Any]) -> None:
     pool.runs("b", **fields)
-    pool.judged("b", height=99, observed_at=Instant(NOW + 0.1))
+    pool.set_health("b", height=99, observed_at=Instant(NOW + 0.1))
     assert pool.reserve == {"b"}
     assert pool.weights() == {"a": 100, "b": 1, "c": 100}
-    pool.judged("b", height=100)
+    pool.set_health("b", height=100)
     assert pool.reserve == set()
     assert pool.weights()["b"] == 100
 
 
 def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
-    pool.judged("b", height=99, observed_at=Instant(NOW + 4), reasons=("slow",))
+    pool.set_health("b", height=99, observed_at=Instant(NOW + 4), reasons=("slow",))
     assert pool.health.nodes["b"].reasons == (
         "slow",
         "deprioritised: 4 s behind the pool, which is at 100",
@@ -131,25 +131,25 @@ def test_the_reason_stands_behind_those_that_there_are(pool: Pool) -> None:
 
 
 def test_a_node_is_doubted_after_one_failed_probe_but_not_most_of_the_pool(pool: Pool) -> None:
-    pool.judged("a", failures=1)
+    pool.set_health("a", failures=1)
     assert pool.reserve == {"a"}
-    pool.judged("b", failures=1)
+    pool.set_health("b", failures=1)
     assert pool.reserve == set()
 
 
 def test_nobody_is_held_back_while_no_better_node_answers(pool: Pool) -> None:
-    pool.judged("b", height=90)
-    pool.judged("c", height=90)
-    pool.judged("a", status=Status.DOWN)
+    pool.set_health("b", height=90)
+    pool.set_health("c", height=90)
+    pool.set_health("a", status=Status.DOWN)
     assert pool.reserve == set()
-    pool.judged("a", status=Status.UP)
+    pool.set_health("a", status=Status.UP)
     assert pool.reserve == {"b", "c"}
     pool.runs("a", marked_down=True)
     assert pool.reserve == set()
 
 
 def test_pools_without_affinity_hold_nobody_back(pool: Pool) -> None:
-    pool.judged("b", height=90)
+    pool.set_health("b", height=90)
     facts = replace(pool.facts, affine=frozenset())
     assert with_reserve(facts) is facts
 
@@ -162,7 +162,7 @@ def test_nodes_of_large_pools_have_fewer_places_on_the_ring(server: Build, size:
 
 def test_only_nodes_that_serve_in_a_pool_with_affinity_are_compared(server: Build) -> None:
     pool = Pool(server, "ab")
-    pool.judged("b", height=10)
+    pool.set_health("b", height=10)
     assert pool.health.nodes["b"].reserve
     other = replace(pool.facts, affine={"other"})
     assert with_reserve(other) is other

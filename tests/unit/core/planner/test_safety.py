@@ -26,12 +26,12 @@ Build = Callable[..., Any]
 
 
 def lagging(gate: Any, name: str, lag: int) -> None:
-    gate.judged(name, Status.DOWN, f"{lag} behind", lag=lag, rules=("lag",))
+    gate.set_health(name, Status.DOWN, f"{lag} behind", lag=lag, rules=("lag",))
 
 
 def test_a_minority_that_is_down_goes_and_the_why_says_the_cause(gateway: Build, words: Build) -> None:
     gate = gateway(5)
-    gate.judged("n2", Status.DOWN)
+    gate.set_health("n2", Status.DOWN)
     plan = gate.step()
     assert words(plan) == ["set state n2 maint"]
     assert plan.changes[0].why == "down: connection refused (ready → maint)"
@@ -40,9 +40,9 @@ def test_a_minority_that_is_down_goes_and_the_why_says_the_cause(gateway: Build,
 
 def test_beyond_the_threshold_the_least_bad_keep_serving_and_the_numbers_are_said(gateway: Build) -> None:
     gate = gateway(5)
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     lagging(gate, "n2", 3)
-    gate.judged("n3", Status.DOWN)
+    gate.set_health("n3", Status.DOWN)
     plan = gate.step()
     assert gate.states() == {"n1": "maint", "n2": "ready", "n3": "maint", "n4": "ready", "n5": "ready"}
     (held,) = plan.withheld
@@ -68,7 +68,7 @@ def test_the_choice_is_stable_from_pass_to_pass(gateway: Build) -> None:
 def test_the_withheld_come_back_every_pass_and_nothing_else_does(gateway: Build) -> None:
     gate = gateway(4)
     for name in gate.nodes:
-        gate.judged(name, Status.DOWN)
+        gate.set_health(name, Status.DOWN)
     gate.settle()
     plan = gate.plan()
     assert plan.changes == ()
@@ -78,9 +78,9 @@ def test_the_withheld_come_back_every_pass_and_nothing_else_does(gateway: Build)
 
 def test_the_last_ready_server_stays_when_the_threshold_would_let_it_go(gateway: Build) -> None:
     gate = gateway(2, safety={"panic_threshold": 1.0})
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     gate.settle()
-    gate.judged("n2", Status.DOWN)
+    gate.set_health("n2", Status.DOWN)
     plan = gate.step()
     assert gate.states() == {"n1": "maint", "n2": "ready"}
     assert [(held.rule, held.why) for held in plan.withheld] == [
@@ -100,7 +100,7 @@ def test_even_a_last_server_that_refuses_stays_so_that_haproxy_can_bring_it_back
     gate = gateway(2, safety={"panic_threshold": 1.0})
     for name in gate.nodes:
         gate.set_running(name, marked_down=True)
-        gate.judged(name, Status.DOWN)
+        gate.set_health(name, Status.DOWN)
     gate.settle()
     assert len(gate.ready) == 1
 
@@ -108,7 +108,7 @@ def test_even_a_last_server_that_refuses_stays_so_that_haproxy_can_bring_it_back
 def test_the_last_one_waits_until_its_replacement_has_really_joined(gateway: Build, words: Build) -> None:
     gate = gateway(1)
     gate.node("n2")
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     plan = gate.plan()
     assert words(plan) == ["add n2"]
     gate.step()
@@ -123,8 +123,8 @@ def test_in_panic_a_clearly_better_node_is_brought_back_and_only_then_the_worse_
     lagging(gate, "n2", 2)
     gate.settle()
     assert gate.ready == {"n3", "n4"}
-    gate.judged("n3", Status.DOWN)
-    gate.judged("n4", Status.DOWN)
+    gate.set_health("n3", Status.DOWN)
+    gate.set_health("n4", Status.DOWN)
     plan = gate.step()
     assert words(plan) == ["set state n1 ready", "set state n2 ready"]
     assert "4 of 4 nodes (100%) would be out" in plan.changes[0].why
@@ -135,12 +135,12 @@ def test_in_panic_a_clearly_better_node_is_brought_back_and_only_then_the_worse_
 
 def test_a_liar_is_kept_rather_than_a_silent_node_but_a_laggard_rather_than_a_liar(gateway: Build) -> None:
     gate = gateway(3, safety={"panic_threshold": 0.67})
-    gate.judged("n1", Status.DOWN)
-    gate.judged("n2", Status.DOWN, "ahead", lag=0, rules=("ahead",))
-    gate.judged("n3", Status.DOWN, "lag", lag=40, rules=("lag",))
+    gate.set_health("n1", Status.DOWN)
+    gate.set_health("n2", Status.DOWN, "ahead", lag=0, rules=("ahead",))
+    gate.set_health("n3", Status.DOWN, "lag", lag=40, rules=("lag",))
     gate.settle()
     assert gate.ready == {"n3"}
-    gate.judged("n3", Status.DOWN, "timeout", rules=(str(FailureKind.TIMEOUT),))
+    gate.set_health("n3", Status.DOWN, "timeout", rules=(str(FailureKind.TIMEOUT),))
     gate.settle()
     assert gate.ready == {"n2"}
 
@@ -148,7 +148,7 @@ def test_a_liar_is_kept_rather_than_a_silent_node_but_a_laggard_rather_than_a_li
 def test_a_wrong_chain_is_never_kept_not_even_as_the_last(gateway: Build) -> None:
     gate = gateway(2)
     for name in gate.nodes:
-        gate.judged(name, Status.DOWN, "on the wrong chain", rules=("chain", "lag"))
+        gate.set_health(name, Status.DOWN, "on the wrong chain", rules=("chain", "lag"))
     plan = gate.step()
     assert gate.ready == set()
     assert plan.withheld == ()
@@ -160,7 +160,7 @@ def test_a_silent_node_comes_back_in_panic_only_if_it_was_seen_on_the_pools_chai
 ) -> None:
     gate = gateway(1)
     gate.set_running("n1", state=ServerState.MAINT)
-    gate.judged("n1", Status.DOWN, chain=chain)
+    gate.set_health("n1", Status.DOWN, chain=chain)
     fleet_health = replace(gate.health, pools={"main": PoolView(pool="main", chain="x")})
     plan = withhold_unsafe((), replace(gate.facts, health=fleet_health))
     assert {change.server.name for change in plan.changes if change.server} == back
@@ -170,7 +170,7 @@ def test_nodes_that_never_joined_do_not_count(gateway: Build) -> None:
     gate = gateway(4)
     for name in ("m1", "m2", "m3", "m4", "m5", "m6"):
         gate.node(name, Status.DOWN)
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     gate.settle()
     assert gate.state("n1") == "maint"
 
@@ -180,15 +180,15 @@ def test_pools_are_counted_apart(gateway: Build) -> None:
     for name in ("e1", "e2"):
         gate.node(name, pool="evm")
     gate.settle()
-    gate.judged("e1", Status.DOWN)
-    gate.judged("e2", Status.DOWN)
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("e1", Status.DOWN)
+    gate.set_health("e2", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     gate.settle()
     assert gate.state("n1") == "maint"
     assert sorted([gate.state("e1", "evm"), gate.state("e2", "evm")]) == ["maint", "ready"]
 
 
-def test_an_operator_is_obeyed_and_told_what_is_left(gateway: Build, words: Build) -> None:
+def test_an_operators_drain_is_applied_and_warns_that_no_server_is_left(gateway: Build, words: Build) -> None:
     gate = gateway(2)
     for name in gate.nodes:
         gate.intend(name, Intent.DRAIN)
@@ -201,7 +201,7 @@ def test_an_operator_who_drains_all_but_one_makes_that_one_the_last(gateway: Bui
     gate = gateway(3, safety={"panic_threshold": 1.0})
     gate.intend("n1", Intent.DRAIN)
     gate.intend("n2", Intent.REMOVE)
-    gate.judged("n3", Status.DOWN)
+    gate.set_health("n3", Status.DOWN)
     gate.settle()
     assert gate.ready == {"n3"}
 
@@ -211,7 +211,7 @@ def test_a_weight_of_zero_does_not_count_as_serving(gateway: Build) -> None:
     gate.node("n1")
     gate.node("n2", weight=0)
     gate.settle()
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     gate.settle()
     assert gate.state("n1") == "ready"
 
@@ -219,7 +219,7 @@ def test_a_weight_of_zero_does_not_count_as_serving(gateway: Build) -> None:
 def test_a_node_that_loses_its_weight_in_the_same_pass_is_no_replacement(gateway: Build) -> None:
     gate = gateway(2, safety={"panic_threshold": 1.0})
     gate.nodes["n2"] = replace(gate.nodes["n2"], weight=0)
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     gate.step()
     assert gate.state("n1") == "ready"
 
@@ -228,7 +228,7 @@ def test_a_node_that_loses_its_weight_in_the_same_pass_is_no_replacement(gateway
 def test_the_threshold_is_a_share_of_what_has_joined(gateway: Build, threshold: float, out: int) -> None:
     gate = gateway(5, safety={"panic_threshold": threshold})
     for name in gate.nodes:
-        gate.judged(name, Status.DOWN)
+        gate.set_health(name, Status.DOWN)
     gate.settle()
     assert len(gate.ready) == 5 - out
 
@@ -268,14 +268,14 @@ def test_joining_and_healing_say_the_verdict(gateway: Build) -> None:
     gate = gateway()
     gate.node("n1")
     assert gate.step().changes[0].why == "up (new server)"
-    gate.judged("n1", Status.DEGRADED, "latency 2 s (limit 1 s)")
+    gate.set_health("n1", Status.DEGRADED, "latency 2 s (limit 1 s)")
     assert gate.step().changes[0].why == "degraded: latency 2 s (limit 1 s) (weight 100 → 10)"
 
 
 def test_a_reload_is_planned_together_with_what_safety_leaves(gateway: Build, words: Build) -> None:
     gate = gateway(1)
     gate.config_hash = "s2"
-    gate.judged("n1", Status.DOWN)
+    gate.set_health("n1", Status.DOWN)
     gate.node("e1", pool="evm")
     plan = gate.step()
     assert words(plan) == ["reload", "add e1"]
@@ -292,7 +292,7 @@ RULES = st.sampled_from([("refused",), ("lag",), ("ahead",), ("chain",), ("timeo
 
 @st.composite
 def situations(draw: st.DrawFn) -> dict[str, Any]:
-    """Nodes as they run, as they are judged and as they are meant, in one or two pools."""
+    """Nodes with a running state, a health and an intent, in one or two pools."""
     names = [f"n{number}" for number in range(draw(st.integers(1, 8)))]
     return {
         "threshold": draw(st.sampled_from([0.0, 0.3, 0.5, 0.75, 1.0])),
@@ -323,7 +323,7 @@ def built(gateway: Build, server: Build, situation: dict[str, Any]) -> Any:
     for name, facts in situation["nodes"].items():
         gate.node(name, None, intent=facts["intent"], pool=facts["pool"], weight=facts["weight"])
         down = {"rules": facts["rules"], "lag": facts["lag"]} if facts["status"] is Status.DOWN else {}
-        gate.judged(name, facts["status"], **down)
+        gate.set_health(name, facts["status"], **down)
         if facts["runs"] is not None:
             servers[f"pool_{facts['pool']}", name] = server(
                 name,

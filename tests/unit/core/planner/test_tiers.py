@@ -65,13 +65,13 @@ def test_another_tier_serves_when_no_better_node_is_left_and_hands_back_when_one
         made.set_running(name, marked_down=True)
     assert gets_requests(made) == {"t2"}, "HAProxy does not wait for nodegate"
     for name in ("n1", "n2"):
-        made.judged(name, Status.DOWN)
+        made.set_health(name, Status.DOWN)
     made.settle()
     assert (made.state("n1"), made.state("n2"), gets_requests(made)) == ("maint", "maint", {"t2"})
     assert reasons(made, "t2") == ("serving until preferred tiers have enough healthy nodes",)
     for name in ("n1", "n2"):
         made.set_running(name, marked_down=False)
-    made.judged("n1", Status.UP)
+    made.set_health("n1", Status.UP)
     assert not made.plan().changes
     assert reasons(made, "n1") == ("serves again when it has been healthy for 30 s",)
     later(made, RECOVERY)
@@ -83,10 +83,10 @@ def test_a_tier_joins_better_nodes_that_are_too_few_without_a_reload_and_leaves_
     gateway: Build,
 ) -> None:
     made = pool(gateway, needed=2)
-    made.judged("n1", Status.DOWN)
+    made.set_health("n1", Status.DOWN)
     made.settle()
     assert gets_requests(made) == {"n2", "t2"}
-    made.judged("n1", Status.UP)
+    made.set_health("n1", Status.UP)
     made.settle()
     assert gets_requests(made) == {"n1", "n2", "t2"}
     later(made, RECOVERY)
@@ -101,7 +101,7 @@ def test_a_tier_joins_better_nodes_that_are_too_few_without_a_reload_and_leaves_
 def test_a_node_on_standby_that_fails_and_returns_gets_no_request(gateway: Build) -> None:
     made = pool(gateway)
     for status in (Status.DOWN, Status.UP):
-        made.judged("t2", status)
+        made.set_health("t2", status)
         while made.step().changes:
             assert "t2" not in gets_requests(made)
     assert made.state("t2") == "ready"
@@ -111,8 +111,8 @@ def test_of_several_tiers_on_standby_the_best_one_is_next(gateway: Build) -> Non
     made = pool(gateway, 1, tiers=(2, 3))
     made.set_running("n1", marked_down=True)
     assert gets_requests(made) == {"t2"}
-    made.judged("n1", Status.DOWN)
-    made.judged("t2", Status.DOWN)
+    made.set_health("n1", Status.DOWN)
+    made.set_health("t2", Status.DOWN)
     made.settle()
     assert gets_requests(made) == {"t3"}
 
@@ -120,10 +120,10 @@ def test_of_several_tiers_on_standby_the_best_one_is_next(gateway: Build) -> Non
 def test_nodes_that_hang_are_kept_only_where_no_other_tier_can_serve(gateway: Build) -> None:
     made = pool(gateway)
     for name in ("n1", "n2"):
-        made.judged(name, Status.DOWN, rules=(str(FailureKind.TIMEOUT),))
+        made.set_health(name, Status.DOWN, rules=(str(FailureKind.TIMEOUT),))
     made.settle()
     assert gets_requests(made) == {"t2"}
-    made.judged("t2", Status.DOWN)
+    made.set_health("t2", Status.DOWN)
     made.settle()
     assert gets_requests(made) & {"n1", "n2"}
 
@@ -153,14 +153,14 @@ def test_a_node_on_standby_serves_from_the_first_pass_on_when_an_operator_takes_
     gateway: Build, how: str, status: Status
 ) -> None:
     made = pool(gateway, 1, tiers=(2, 3))
-    made.judged("n1", status)
+    made.set_health("n1", status)
     made.settle()
     retired(made, "n1", how)
     for _ in range(5):
         made.step()
         made.set_running("t2", sessions=1)
         assert gets_requests(made) == {"t2"}
-    made.judged("t2", Status.DOWN)
+    made.set_health("t2", Status.DOWN)
     made.settle()
     assert gets_requests(made) == {"t3"}
 
@@ -169,14 +169,14 @@ def test_a_node_that_serves_for_better_ones_may_join_their_tier_and_hands_over_w
     gateway: Build,
 ) -> None:
     made = pool(gateway, 1)
-    made.judged("n1", Status.DOWN)
+    made.set_health("n1", Status.DOWN)
     made.settle()
     made.nodes["t2"] = replace(made.nodes["t2"], tier=1)
     made.set_running("t2", sessions=1)
     for _ in range(3):
         made.step()
         assert gets_requests(made) == {"t2"}
-    made.judged("n1", Status.UP)
+    made.set_health("n1", Status.UP)
     made.step()
     made.set_running("t2", sessions=0)
     made.settle()
@@ -196,16 +196,16 @@ def test_the_last_node_is_kept_also_where_it_was_on_standby(gateway: Build) -> N
     made = pool(gateway, 1)
     made.intend("n1", Intent.REMOVE)
     made.settle()
-    made.judged("t2", Status.DOWN)
+    made.set_health("t2", Status.DOWN)
     made.settle()
     assert gets_requests(made) == {"t2"}
 
 
 def test_a_late_node_on_standby_serves_on_rather_than_one_that_does_not_answer(gateway: Build) -> None:
     made = pool(gateway, 1)
-    made.judged("n1", Status.DOWN)
+    made.set_health("n1", Status.DOWN)
     made.settle()
-    made.judged("t2", Status.DOWN, "5 behind", lag=5, rules=("lag",))
+    made.set_health("t2", Status.DOWN, "5 behind", lag=5, rules=("lag",))
     made.settle()
     assert gets_requests(made) == {"t2"}
 
@@ -213,16 +213,16 @@ def test_a_late_node_on_standby_serves_on_rather_than_one_that_does_not_answer(g
 def test_a_node_that_hangs_does_not_come_back_before_a_healthy_one_on_standby(gateway: Build) -> None:
     made = pool(gateway, needed=2)
     made.node("bad", tier=2)
-    made.judged("n1", Status.DOWN)
+    made.set_health("n1", Status.DOWN)
     made.settle()
-    made.judged("bad", Status.DOWN, rules=(str(FailureKind.TIMEOUT),))
+    made.set_health("bad", Status.DOWN, rules=(str(FailureKind.TIMEOUT),))
     made.settle()
-    made.judged("n1", Status.UP)
+    made.set_health("n1", Status.UP)
     later(made, RECOVERY)
     made.settle()
     assert gets_requests(made) == {"n1", "n2"}
     for name in ("n1", "n2"):
-        made.judged(name, Status.DOWN)
+        made.set_health(name, Status.DOWN)
     made.settle()
     assert gets_requests(made) == {"t2"}
 
@@ -241,7 +241,7 @@ def test_whoever_fails_and_returns_the_pool_serves_and_hands_back_only_to_proven
         for place, name in enumerate(made.nodes):
             status = Status.UP if healthy >> place & 1 else Status.DOWN
             if made.verdicts[name].status is not status:
-                made.judged(name, status)
+                made.set_health(name, status)
                 well_since[name] = made.now
         made.settle()
         before = served
@@ -292,7 +292,7 @@ def test_whatever_fails_and_operators_do_someone_healthy_serves_after_each_pass_
         for place, name in enumerate(made.nodes):
             status = Status.UP if healthy >> place & 1 else Status.DOWN
             if made.verdicts[name].status is not status:
-                made.judged(name, status)
+                made.set_health(name, status)
         name = sorted(made.nodes)[chosen]
         made.nodes[name] = replace(made.nodes[name], **COMMANDS[command])
         able = {
@@ -312,7 +312,7 @@ def test_whatever_fails_and_operators_do_someone_healthy_serves_after_each_pass_
         assert gets_requests(made) & able or not able
 
 
-def test_haproxy_is_told_which_pools_have_backups_until_the_last_one_is_gone() -> None:
+def test_the_standby_map_lists_a_pool_until_its_last_backup_is_gone() -> None:
     own = Server(
         backend="pool_a", name="own", address="192.0.2.1", port=1, weight=100, state=ServerState.READY
     )

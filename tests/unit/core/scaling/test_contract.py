@@ -39,7 +39,7 @@ FACTS = ScalingFacts(
 DECISION = ScalingDecision(action=Action.START, why="1 healthy node, 2 wanted", healthy=1, wanted=2)
 
 
-def test_a_command_is_told_the_same_by_input_and_by_environment() -> None:
+def test_a_command_gets_the_same_request_on_stdin_and_in_its_environment() -> None:
     document = request_document(FACTS, DECISION, action=Action.START, node="n", kind="iri", url="")
     assert document == {
         "version": 1,
@@ -150,7 +150,7 @@ def test_what_was_counted_before_the_first_look_is_no_load() -> None:
     assert fed((0, {"a": 1_000_000}), (10, {"a": 1_000_100})) == 10
 
 
-def test_counters_that_start_anew_and_servers_that_come_and_go_keep_the_rate() -> None:
+def test_the_rate_survives_counter_resets_and_servers_that_come_and_go() -> None:
     assert fed((0, {"a": 500, "b": 100}), (5, {"a": 50, "b": 100}), (10, {"b": 120, "c": 30})) == 10
 
 

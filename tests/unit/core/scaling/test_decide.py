@@ -90,7 +90,7 @@ def test_a_degraded_or_draining_node_is_not_a_healthy_one() -> None:
         assert decided(facts(*TWO, third), ledger()).action is Action.START
 
 
-def test_a_node_that_nobody_judged_yet_may_still_be_healthy() -> None:
+def test_a_node_that_is_not_evaluated_yet_counts_as_starting() -> None:
     decision = decided(facts(*TWO, member("c", Status.UNKNOWN)), ledger())
     assert (decision.action, decision.starting) == (Action.NOTHING, 1)
 
@@ -171,8 +171,8 @@ def test_a_surplus_goes_when_it_lasts_and_only_of_its_own() -> None:
     decision = decided(four, before, now=NOW + 600)
     assert (decision.action, decision.node) == (Action.DRAIN, OWN)
     assert noted(facts(*THREE), before).surplus_since is None
-    strangers = facts(*THREE, member("d"))
-    assert noted(strangers, ledger()).surplus_since is None
+    with_unmanaged = facts(*THREE, member("d"))
+    assert noted(with_unmanaged, ledger()).surplus_since is None
 
 
 def test_the_least_busy_goes_first() -> None:

@@ -40,7 +40,7 @@ def test_money_is_exact_for_programs_and_short_for_people(
     assert (amount, money(amount, "EUR")) == (exact, shown)
 
 
-def test_calls_without_a_known_method_are_told_and_yesterdays_are_not_todays() -> None:
+def test_calls_without_a_known_method_count_as_other_and_yesterdays_are_not_todays() -> None:
     provider = Provider(requests_per_day=100, price=Decimal(1))
     usage = {
         "p": Usage(day=DAY, today=50, this_month=90),

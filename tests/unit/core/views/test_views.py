@@ -81,7 +81,7 @@ def test_spans_are_read_at_a_glance(seconds: float, text: str):
     assert span(seconds) == text
 
 
-def test_a_node_that_nothing_has_judged_is_unknown_and_says_so():
+def test_a_node_that_was_never_evaluated_is_unknown_with_a_reason():
     daemon = DaemonDouble()
     daemon.add(an_iri("a", source=Source.FILE))
     [row] = NodesDocument(nodes=node_rows(daemon.snapshot)).nodes
@@ -282,13 +282,13 @@ def test_the_last_lag_of_a_node_that_does_not_answer_says_nothing_of_now(
 
 
 def test_a_cluster_in_one_sentence_names_who_is_gone():
-    def told(**alive: bool) -> str:
+    def summary(**alive: bool) -> str:
         rows = tuple(GatewayRow.model_construct(name=name, alive=here) for name, here in alive.items())
         view = cluster_view(GatewaysDocument.model_construct(me="a", gateways=rows))
         return "" if view is None else view.text
 
-    assert told(a=True, b=True) == "a; 2 of 2 gateways alive"
-    assert told(a=True, b=False, c=False) == "a; 1 of 3 gateways alive, not b, c"
+    assert summary(a=True, b=True) == "a; 2 of 2 gateways alive"
+    assert summary(a=True, b=False, c=False) == "a; 1 of 3 gateways alive, not b, c"
     assert cluster_view(GatewaysDocument(me=None)) is None
 
 
@@ -314,22 +314,22 @@ def test_a_row_leads_back_to_the_node(provider: Provider | None):
     assert record_of(NodeRow(**row)) == replace(node, version=1)
 
 
-def test_a_node_whose_id_tells_its_address_is_found_by_what_clients_are_told():
+def test_a_node_whose_id_reveals_its_address_is_found_by_its_alias():
     daemon = DaemonDouble()
     daemon.add(an_iri("a"))
     daemon.add(an_iri("192.0.2.1-14265"))
     running = Running(routing=Routing(config_hash="s"), pid=1, uptime=1.0, alias_key="k")
     snapshot = replace(daemon.snapshot, running=running)
-    plain, told = (alias_of(snapshot, name) for name in ("a", "192.0.2.1-14265"))
+    plain, alias = (alias_of(snapshot, name) for name in ("a", "192.0.2.1-14265"))
     assert plain is None
-    assert told is not None
-    found = node_detail(snapshot, told)
+    assert alias is not None
+    found = node_detail(snapshot, alias)
     assert found is not None
-    assert (found.id, found.alias) == ("192.0.2.1-14265", told)
+    assert (found.id, found.alias) == ("192.0.2.1-14265", alias)
     assert alias_of(replace(snapshot, running=replace(running, alias_key=None)), found.id) is None
 
 
-def test_a_source_tells_how_old_its_list_is_and_what_is_wrong_with_it():
+def test_a_source_shows_the_age_of_its_list_and_its_error():
     daemon = DaemonDouble()
     sources = tuple(
         SourceState(url="dns://x", nodes=1, read_at=at, error=error)

@@ -38,7 +38,7 @@ def registered(
     agent: str, admin: str = "127.0.0.1:9780", listen: str = "0.0.0.0:14267", **cluster: Any
 ) -> str:
     document = {"gateway": {"admin": admin, "listen": [listen]}, "cluster": cluster}
-    return " ".join(check_targets(agent, Settings.model_validate(document)) or ("told",))
+    return " ".join(check_targets(agent, Settings.model_validate(document)) or ("ttl",))
 
 
 @pytest.mark.parametrize(
@@ -47,24 +47,24 @@ def registered(
         (LOCAL, {}, "http://127.0.0.1:9780/readyz 127.0.0.1:14267"),
         (LOCAL, {"admin": "*:9780", "listen": "[::]:7"}, "http://127.0.0.1:9780/readyz 127.0.0.1:7"),
         (LOCAL, {"listen": "[2001:db8::1]:7"}, "http://127.0.0.1:9780/readyz [2001:db8::1]:7"),
-        (LOCAL, {"check": "ttl"}, "told"),
-        (REMOTE, {}, "told"),
+        (LOCAL, {"check": "ttl"}, "ttl"),
+        (REMOTE, {}, "ttl"),
         (
             REMOTE,
             {"admin": "192.0.2.1:9780", "listen": "192.0.2.1:7"},
             "http://192.0.2.1:9780/readyz 192.0.2.1:7",
         ),
         (REMOTE, {"admin": "*:9780", "address": "192.0.2.1"}, "http://192.0.2.1:9780/readyz 192.0.2.1:14267"),
-        (REMOTE, {"admin": "*:9780"}, "told"),
+        (REMOTE, {"admin": "*:9780"}, "ttl"),
     ],
 )
-def test_consul_asks_where_it_can_reach_the_gateway_and_is_told_elsewhere(
+def test_consul_polls_a_reachable_gateway_and_otherwise_uses_a_ttl_check(
     agent: str, options: dict[str, str], wanted: str
 ) -> None:
     assert registered(agent, **options) == wanted
 
 
-def test_a_listener_on_all_addresses_is_told_as_a_port() -> None:
+def test_a_listener_on_all_addresses_is_advertised_as_a_port_only() -> None:
     assert advertised("*:7") == advertised("0.0.0.0:7") == advertised("[::]:7") == ":7"
     assert advertised("192.0.2.1:7") == "192.0.2.1:7"
     assert advertised(None) == ""

@@ -123,7 +123,7 @@ async def test_gateways_know_each_other_and_share_what_they_do(pair: tuple[Gatew
         (other,) = one.cluster.sharing().others
         assert (other.name, other.address, other.tls) == ("b", "127.0.0.1:7", True)
 
-        await until(lambda: one.row("b").disagrees, what="b has told how it judges")
+        await until(lambda: one.row("b").disagrees, what="b has published its nodes' health")
         assert one.row("b").disagrees == {"n1": "up here, down there"}
         assert (one.row("a").disagrees, one.row("b").differs) == (None, ())
 

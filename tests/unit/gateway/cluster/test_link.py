@@ -1,4 +1,4 @@
-"""What gateways ask each other, and whom they believe."""
+"""Requests between gateways, and their authentication."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ async def test_a_question_is_answered_when_its_secret_and_its_time_are_right() -
 
         await until(answers, what="the link listens")
         assert await asked() == (b"7!", "state")
-        stranger = await asked(a_link(place, b"other"))
-        assert isinstance(stranger, Refused)
-        assert "different secrets" in str(stranger)
+        wrong_secret = await asked(a_link(place, b"other"))
+        assert isinstance(wrong_secret, Refused)
+        assert "different secrets" in str(wrong_secret)
         assert isinstance(await asked(path="/y"), Malformed)
         assert await status(session, f"http://{place}", {}) == 403
         for ahead, expected in (
@@ -71,7 +71,7 @@ async def status(session: aiohttp.ClientSession, url: str, headers: Mapping[str,
         return response.status
 
 
-async def test_a_server_that_signs_with_another_secret_or_says_too_much_is_not_believed(
+async def test_a_response_that_is_oversized_or_signed_with_another_secret_is_rejected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "MAX_RESPONSE_BYTES", 10)

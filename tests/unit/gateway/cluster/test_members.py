@@ -55,16 +55,18 @@ def entry(of: Member, *statuses: str, address: str = "192.0.2.1") -> dict[str, A
     policies=st.dictionaries(NAMES, PLAIN.filter(bool), max_size=3),
 )
 @settings(max_examples=100)
-def test_what_a_gateway_tells_comes_back_from_consul(
+def test_a_members_data_round_trips_through_consul(
     name: str, version: str, port: int, started: Instant | None, policies: dict[str, str]
 ) -> None:
-    told = member(name, version=version, port=port, started_at=started, policies=policies, admin="http://x:1")
-    assert parse_members([entry(told, "passing")]) == (told,)
+    published = member(
+        name, version=version, port=port, started_at=started, policies=policies, admin="http://x:1"
+    )
+    assert parse_members([entry(published, "passing")]) == (published,)
 
 
 def test_a_place_without_host_is_at_the_gateways_own_address() -> None:
-    told = member(peers=":14268", exchange="10.0.0.9:7")
-    (found,) = parse_members([entry(told, address="2001:db8::1")])
+    published = member(peers=":14268", exchange="10.0.0.9:7")
+    (found,) = parse_members([entry(published, address="2001:db8::1")])
     assert (found.peers, found.exchange) == ("[2001:db8::1]:14268", "10.0.0.9:7")
 
 
@@ -119,7 +121,7 @@ def test_a_list_without_this_gateway_makes_nobody_go() -> None:
     assert listed(before, 20.0, member("d")).keys() == {"b", "c", "d", "me"}
 
 
-def test_since_tells_when_a_gateway_died_and_when_it_came_back() -> None:
+def test_since_records_when_a_gateway_died_and_when_it_came_back() -> None:
     one = listed({}, 1.0, member("me"), member("b"))
     two = listed(one, 2.0, member("me"), member("b", alive=False))
     three = listed(two, 3.0, member("me"), member("b", alive=False, why="still"))
@@ -155,7 +157,7 @@ def test_the_agent_asks_the_control_plane_and_the_data_plane() -> None:
     assert serves["TCP"] == asked[1]
 
 
-def test_an_agent_that_cannot_ask_is_told() -> None:
+def test_an_agent_that_cannot_poll_the_gateway_gets_a_ttl_check() -> None:
     document = service_definition(ClusterSettings(address="192.0.2.7"), None, member("a"))
     assert document["Address"] == "192.0.2.7"
     assert [check["TTL"] for check in document["Checks"]] == ["3s"]
@@ -177,7 +179,7 @@ def assessments(**statuses: Status) -> NodeStatuses:
     return NodeStatuses(lambda: snapshot)
 
 
-def test_differences_between_gateways_are_told_from_here() -> None:
+def test_differences_between_gateways_are_described_from_the_local_side() -> None:
     here = assessments(a=Status.UP, b=Status.DOWN, c=Status.DOWN, d=Status.UP)
     assert here.differences({"a": "down", "b": "down", "gone": "down"}) == {
         "a": "up here, down there",
@@ -185,7 +187,7 @@ def test_differences_between_gateways_are_told_from_here() -> None:
     }
 
 
-def test_a_gateway_that_judges_everything_otherwise_fills_no_screen() -> None:
+def test_the_list_of_differences_is_bounded() -> None:
     here = assessments(**{f"n{number:03}": Status.DOWN for number in range(3 * MAX_DIFFERENCES)})
     assert len(here.differences({})) == MAX_DIFFERENCES
 

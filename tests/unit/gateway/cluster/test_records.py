@@ -1,4 +1,4 @@
-"""Gateways tell each other what they have asked of providers."""
+"""Gateways share their provider usage with each other."""
 
 from __future__ import annotations
 

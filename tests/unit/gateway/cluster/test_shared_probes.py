@@ -106,7 +106,7 @@ def test_only_new_results_of_own_nodes_are_shared() -> None:
     ] == [-1.0]
 
 
-def test_a_cursor_from_before_a_restart_starts_anew() -> None:
+def test_a_cursor_from_before_a_restart_starts_from_the_beginning() -> None:
     probes = shared_probes()
     probes.record_own(MINE, seen(MINE, 99.0))
     assert len(probes.report("otherlife:999", Instant(100.0), None).observations) == 1

@@ -66,7 +66,7 @@ def test_a_gateway_without_a_cluster_says_so_and_is_well(command: Command) -> No
     assert json.loads(command("gateways", "--json").out)["me"] is None
 
 
-def test_all_gateways_are_shown_with_what_is_in_force_there(daemon: DaemonDouble, command: Command) -> None:
+def test_all_gateways_are_shown_with_their_active_policies(daemon: DaemonDouble, command: Command) -> None:
     daemon.gateways = GatewaysDocument(me="a", gateways=(row("a"), row("b", differs=("iri",))))
     done = command("gateways")
     assert done.code == 0
@@ -83,7 +83,7 @@ def test_all_gateways_are_shown_with_what_is_in_force_there(daemon: DaemonDouble
         (GatewaysDocument(me="a", gateways=(row("a"),), faults=("Consul is away",)), "! Consul is away"),
     ],
 )
-def test_the_exit_code_tells_a_monitoring_system_when_something_is_wrong(
+def test_the_exit_code_signals_a_problem_to_a_monitoring_system(
     daemon: DaemonDouble, command: Command, document: GatewaysDocument, words: str
 ) -> None:
     daemon.gateways = document
@@ -92,7 +92,7 @@ def test_the_exit_code_tells_a_monitoring_system_when_something_is_wrong(
     assert words in done.out
 
 
-def test_other_judgements_are_named(daemon: DaemonDouble, command: Command) -> None:
+def test_disagreements_about_node_health_are_listed(daemon: DaemonDouble, command: Command) -> None:
     daemon.gateways = GatewaysDocument(
         me="a", gateways=(row("a"), row("b", disagrees={"n": "up here, down there"}))
     )

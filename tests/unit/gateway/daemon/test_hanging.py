@@ -1,4 +1,4 @@
-"""A suspicion from HAProxy's counters, and what it takes to believe it."""
+"""Suspecting a hung node from HAProxy's counters, and confirming the suspicion."""
 
 from __future__ import annotations
 

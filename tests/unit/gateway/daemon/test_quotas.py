@@ -112,7 +112,7 @@ async def test_calls_are_counted_by_method_too_each_of_a_batch(tmp_path: Path) -
     haproxy.calls = {"paid|7": 9, "paid|7|eth_call": 3, "paid|7|eth_call*2,eth_chainId": 2}
     quotas = Quotas(tmp_path / "usage.json", haproxy)
     await look(quotas, 7)
-    haproxy.calls = {"paid|7": 10, "paid|7|eth_call": 1}  # an entry that was forgotten begins anew
+    haproxy.calls = {"paid|7": 10, "paid|7|eth_call": 1}  # an expired entry restarts from zero
     usage = (await look(quotas, 7)).usage
     assert {name: each.today for name, each in usage.items()} == {
         "paid": 10,

@@ -75,7 +75,7 @@ def test_whatever_else_changes_needs_one() -> None:
 
 
 class Data:
-    """A driver with policies that does what it is told; no node has a quota."""
+    """A driver with policies that applies every change; no node has a quota."""
 
     def __init__(self) -> None:
         self.crowded: list[str] = []
@@ -170,9 +170,7 @@ class Bed:
         self.control.prober.add_observation(seen)
 
 
-async def test_a_node_that_moved_is_judged_anew_and_its_server_stays_until_the_new_place_has_proven_itself() -> (
-    None
-):
+async def test_a_moved_node_is_reevaluated_and_keeps_its_server_until_the_new_address_is_healthy() -> None:
     bed = Bed()
     stored = await bed.declare(node("a", url="http://192.0.2.1:14265"))
     bed.observe("a", "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))
@@ -232,12 +230,12 @@ async def test_a_node_whose_connections_fail_haproxy_is_probed_at_once(
 async def test_a_node_of_another_kind_does_not_turn_its_pool_into_something_else() -> None:
     bed = Bed()
     await bed.declare(node("z", url="http://192.0.2.1:14265"))
-    stranger = await bed.declare(node("a", url="http://192.0.2.2:8545", kind="nokind"))
+    unknown_kind = await bed.declare(node("a", url="http://192.0.2.2:8545", kind="nokind"))
     inventory = bed.control.snapshot.inventory
     assert inventory is not None
     assert [one.id for one in inventory.nodes] == ["z"]
     assert "pool 'main' holds iri nodes, this one is nokind" in inventory.faults[0]
-    await bed.declare(replace(stranger, intent=Intent.REMOVE))
+    await bed.declare(replace(unknown_kind, intent=Intent.REMOVE))
     inventory = bed.control.snapshot.inventory
     assert inventory is not None
     assert [one.id for one in inventory.nodes] == ["a", "z"]
@@ -264,7 +262,7 @@ async def test_a_new_node_needs_two_passes_one_that_adds_it_and_one_that_sees_it
     assert bed.data.server("b").address == "192.0.2.2"
 
 
-async def test_nodes_that_come_and_go_never_reload_and_a_reload_decides_anew_who_has_lanes() -> None:
+async def test_adding_and_removing_nodes_never_reloads_and_a_reload_reassigns_the_lanes() -> None:
     bed = Bed()
 
     async def reloads() -> list[str]:
@@ -337,7 +335,7 @@ async def test_a_removed_node_is_forgotten_once_it_serves_no_more(monkeypatch: p
     assert bed.data.routing.servers == {}
 
 
-async def test_a_haproxy_that_died_is_started_again_and_told_and_one_that_cannot_be_is_a_fault() -> None:
+async def test_a_dead_haproxy_is_restarted_with_an_event_and_a_failed_restart_is_a_fault() -> None:
     bed = Bed()
     await bed.declare(node("a"))
     bed.data.lost = 1

@@ -1,4 +1,4 @@
-"""What the scaler does by a provider's commands, and what it tells of that."""
+"""How the scaler runs a provider's commands, and the events that it emits."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Scene:
         )
 
 
-async def test_a_started_node_is_declared_and_told(tmp_path: Path) -> None:
+async def test_a_started_node_is_registered_and_emits_an_event(tmp_path: Path) -> None:
     scene = Scene(tmp_path, f"echo '{json.dumps({'url': URL})}'")
     await scene.scaler.tick()
     (name,) = scene.registry.memory.nodes
@@ -77,7 +77,7 @@ async def test_a_started_node_is_declared_and_told(tmp_path: Path) -> None:
     assert len(scene.events) == 1  # it is on its way; nothing new
 
 
-async def test_a_provider_that_fails_is_told_in_its_own_words(tmp_path: Path) -> None:
+async def test_a_provider_failure_emits_an_event_with_the_providers_message(tmp_path: Path) -> None:
     scene = Scene(tmp_path, "echo 'no quota left' >&2; exit 4")
     await scene.scaler.tick()
     assert scene.registry.memory.nodes == {}

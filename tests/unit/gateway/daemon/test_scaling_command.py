@@ -1,4 +1,4 @@
-"""Provider commands are bounded, and what goes wrong with them is told in their own words."""
+"""Provider commands are bounded, and their failures are reported with their own messages."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_a_command_gets_input_environment_and_directory_and_gives_its_outp
     assert await call(script, tmp_path, stdin=b"there", limit=10_000) == f"hello there {tmp_path}\n".encode()
 
 
-async def test_a_failure_is_told_in_the_last_line_of_standard_error(tmp_path: Path) -> None:
+async def test_a_failure_is_reported_with_the_last_line_of_stderr(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match=r"ended with exit code 3: no quota left$"):
         await call("import sys; sys.stderr.write('trace\\nno quota left\\n\\n'); sys.exit(3)", tmp_path)
 
@@ -52,7 +52,7 @@ async def test_a_command_that_does_not_exist_is_named(tmp_path: Path) -> None:
         )
 
 
-async def test_a_command_may_ignore_what_it_is_told(tmp_path: Path) -> None:
+async def test_a_command_may_ignore_its_stdin(tmp_path: Path) -> None:
     assert await call("import os; os.close(0); print(1)", tmp_path, stdin=b"x" * 1_000_000) == b"1\n"
 
 
@@ -112,7 +112,7 @@ async def test_who_is_cancelled_ends_the_command(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_output_that_does_not_say_where_the_node_is_is_told_to_the_commands_author(
+def test_output_without_a_valid_node_address_is_rejected_with_an_explanation(
     output: bytes, words: str
 ) -> None:
     with pytest.raises(Malformed, match=words):

@@ -1,4 +1,4 @@
-"""What scaling is told of a pool's nodes."""
+"""The facts about a pool's nodes that scaling receives."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_requests_are_counted_by_the_servers_of_the_pools_own_nodes() -> None:
     inventory = Inventory(nodes=(node("a", 1), node("b", 1)), index=1, read_at=Instant(0.0))
     snapshot = Snapshot(at=Instant(0.0), started_at=Instant(0.0), inventory=inventory)
     assert counts_of(snapshot, "main") == {}
-    servers = (a_server("a"), a_server("a", backend="pool_main:once"), a_server("stranger"))
-    counted = {name: ServerTraffic(requests=7) for name in ("a", "stranger")}
+    servers = (a_server("a"), a_server("a", backend="pool_main:once"), a_server("unlisted"))
+    counted = {name: ServerTraffic(requests=7) for name in ("a", "unlisted")}
     snapshot = replace(snapshot, running=running(*servers, traffic=counted))
     assert counts_of(snapshot, "main") == {"pool_main/a": 7, "pool_main:once/a": 7}

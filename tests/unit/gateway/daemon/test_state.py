@@ -32,7 +32,9 @@ def test_a_held_directory_is_refused_with_the_process_that_holds_it(tmp_path: Pa
         pass
 
 
-def test_a_lock_that_is_no_file_is_told_by_all_who_need_it(tmp_path: Path) -> None:
+def test_a_directory_in_place_of_the_lock_file_fails_both_locking_and_the_owner_lookup(
+    tmp_path: Path,
+) -> None:
     (tmp_path / "lock").mkdir()
     directory = StateDir(tmp_path)
     with pytest.raises(Unavailable, match=r"lock: Is a directory; .*--state"), directory.locked():
@@ -41,7 +43,7 @@ def test_a_lock_that_is_no_file_is_told_by_all_who_need_it(tmp_path: Path) -> No
         directory.owner()
 
 
-def test_a_file_in_place_of_the_directory_is_told(tmp_path: Path) -> None:
+def test_a_file_in_place_of_the_state_directory_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(Unavailable, match="Not a directory"):
         StateDir(tmp_path / "file").owner()
@@ -101,7 +103,7 @@ def test_a_full_disk_does_not_keep_a_gateway_from_its_directory(full_disk: Path)
         assert directory.admin.read_text() == "http://[::1]:80\n"
 
 
-def test_a_read_only_disk_is_told(full_disk: Path) -> None:
+def test_a_read_only_file_system_is_an_error(full_disk: Path) -> None:
     subprocess.run(["mount", "-o", "remount,ro", full_disk.parent], check=True)
     with pytest.raises(Unavailable, match="is on a read-only file system"):
         StateDir(full_disk).prepare()

@@ -73,7 +73,7 @@ def test_status_500_is_no_failure_in_a_pool_with_json_rpc_1(tmp_path: Path) -> N
     assert sample.failed == {"a": 1, "b": 2}
 
 
-def test_a_log_that_was_put_aside_begins_anew_and_much_traffic_costs_no_more(tmp_path: Path) -> None:
+def test_a_rotated_log_is_read_from_its_start_and_a_sample_is_bounded(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.write_text(line(1) * 10)
     tail = LogTail(log)

@@ -118,7 +118,7 @@ async def test_a_relay_that_froze_while_nodegate_was_away_is_replaced_or_stopped
         await remove_folder(paths.directory)
 
 
-async def test_a_service_that_does_not_answer_is_told_and_one_that_is_not_there_has_nothing(
+async def test_querying_an_unresponsive_relay_fails_and_querying_an_absent_one_returns_none(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     paths = Paths(directory=tmp_path)

@@ -18,7 +18,7 @@ from nodegate.gateway.wiring.supervisor import Supervisor
 from support import free_port, remove_folder, until
 
 
-async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_haproxy(
+async def test_a_gateway_serves_reports_on_all_its_parts_and_stops_with_its_haproxy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     folder = Path(tempfile.mkdtemp(prefix="ng-"))
@@ -55,7 +55,7 @@ async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_ha
         headers = {"Authorization": f"Bearer {directory.token.read_text().strip()}"}
         async with httpx.AsyncClient(base_url=f"http://{admin}/api/v1", headers=headers) as api:
 
-            async def told(path: str) -> Any:
+            async def get_json(path: str) -> Any:
                 return (await api.get(path)).json()
 
             async def is_ready() -> bool:
@@ -67,19 +67,19 @@ async def test_a_gateway_serves_and_tells_of_all_its_parts_and_stops_with_its_ha
             await until(is_ready, what="the first round of probes is over")
 
             async def lives() -> bool:
-                (me,) = (await told("/gateways"))["gateways"]
+                (me,) = (await get_json("/gateways"))["gateways"]
                 return me["name"] == "me" and me["alive"]
 
             await until(lives, what="it knows itself")
 
             async def restarted_tasks() -> set[str]:
                 return {
-                    each["data"]["task"] for each in (await told("/events?kind=task-restarted"))["events"]
+                    each["data"]["task"] for each in (await get_json("/events?kind=task-restarted"))["events"]
                 }
 
             assert "certificate" in await until(restarted_tasks, what="a job that fails is reported")
-            (pool,) = (await told("/scaling"))["pools"]
-            events = (await told("/events"))["events"]
+            (pool,) = (await get_json("/scaling"))["pools"]
+            events = (await get_json("/events"))["events"]
             listed = await api.get(f"http://{firewall}/list_addresses")
         assert pool["pool"] == "main"
         assert "started" in {each["kind"] for each in events}

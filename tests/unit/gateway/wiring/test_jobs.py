@@ -28,7 +28,7 @@ from support.daemon_double import NoEvents, SetClock
         ),
     ],
 )
-def test_the_start_tells_all_addresses_there_are(sections: dict[str, Any], words: set[str]) -> None:
+def test_the_startup_banner_lists_all_configured_addresses(sections: dict[str, Any], words: set[str]) -> None:
     first, *lines = banner(
         Settings.model_validate(sections), StateDir(Path("/s")), "http://x", "HAProxy runs"
     )
@@ -52,7 +52,7 @@ class Driver:
         return bool(step)
 
 
-async def test_a_bad_certificate_is_told_once_and_again_after_a_good_one(
+async def test_a_bad_certificate_is_reported_once_and_again_after_a_good_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(jobs, "CERTIFICATE_CHECK_INTERVAL", 0.0)
@@ -65,7 +65,7 @@ async def test_a_bad_certificate_is_told_once_and_again_after_a_good_one(
     assert events.emitted[0].text.endswith("no key; the old certificate stays in use")
 
 
-async def test_a_writer_of_the_access_log_that_was_gone_is_told_as_a_failure(
+async def test_a_restart_of_the_access_log_writer_is_reported_as_a_failure(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     class Log:

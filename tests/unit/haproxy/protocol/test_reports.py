@@ -95,7 +95,7 @@ def test_administrative_bits_are_states(bits: int, state: ServerState) -> None:
     assert servers(state_row(administrative=bits), stat_row())["n"].state is state
 
 
-def test_a_backup_is_told_from_other_servers() -> None:
+def test_the_backup_flag_of_a_server_is_parsed() -> None:
     assert [servers(state_row(), stat_row(backup=bit))["n"].backup for bit in (0, 1)] == [False, True]
 
 

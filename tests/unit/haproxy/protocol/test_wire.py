@@ -112,7 +112,7 @@ def test_a_certificate_is_sent_without_the_empty_line_that_would_end_it() -> Non
 
 @given(st.lists(st.binary(max_size=40).filter(lambda data: b"> " not in data), max_size=6))
 @settings(max_examples=100)
-def test_replies_are_told_apart_by_the_prompt(parts: list[bytes]) -> None:
+def test_replies_are_split_at_the_prompt(parts: list[bytes]) -> None:
     data = b"".join(part + wire.PROMPT for part in parts)
     assert wire.split_replies(data, len(parts)) == tuple(part.decode(errors="replace") for part in parts)
 
@@ -137,7 +137,7 @@ def test_any_reply_is_accepted_refused_or_malformed(reply: str) -> None:
             continue
 
 
-def test_severity_tells_a_refusal_from_a_success() -> None:
+def test_severity_distinguishes_a_refusal_from_a_success() -> None:
     assert wire.check_reply("[6]: New server registered.\n") == "New server registered."
     assert wire.check_reply("[4]: IP changed from 'a' to 'b'\n") == "IP changed from 'a' to 'b'"
     assert wire.check_reply("+ + \n") == ""
@@ -156,7 +156,7 @@ def test_the_version_of_a_prepared_map_is_read() -> None:
         wire.map_version("[6]: something else\n")
 
 
-def test_whose_servers_they_are_is_told_once_for_all_lanes_and_never_forgotten_for_a_moment() -> None:
+def test_the_nodes_map_has_one_entry_for_all_lanes_and_is_updated_in_place() -> None:
     named = Server(
         backend="pool_main",
         name="n",

@@ -21,7 +21,7 @@ def at(height: int) -> dict[str, PoolSnapshot]:
     return {"main": PoolSnapshot(view=PoolView(pool="main", height=height, step=1.0, chain="c"), level=True)}
 
 
-async def test_what_has_not_changed_is_told_again_to_another_process_only(
+async def test_unchanged_pool_state_is_resent_only_to_a_new_process(
     haproxy: HaproxyDouble, cache: Cache
 ) -> None:
     await cache.update(7, at(5), {}, {})

@@ -87,7 +87,7 @@ def test_an_haproxy_that_did_not_take_a_new_shape_knows_its_servers_by_the_names
     assert {server.host for server in outcome.servers.values()} == {None}
 
 
-def test_a_node_that_moves_while_haproxy_keeps_its_old_shape_is_called_anew_all_the_same() -> None:
+def test_a_moved_node_gets_its_new_host_even_while_haproxy_runs_the_old_config() -> None:
     moved = replace(SERVER, host="moved.example:1")
     known = {("pool_main", "n"): replace(SERVER, host="n.example:1")}
     wanted = Routing(config_hash="s", servers={("pool_main", "n"): moved})
@@ -116,7 +116,7 @@ def test_a_server_that_is_not_to_go_yet_is_only_taken_out_and_none_of_its_name_c
     assert rest == changes[2:]
 
 
-def test_the_time_since_the_last_failure_begins_anew_with_each_one() -> None:
+def test_the_time_since_the_last_failure_resets_with_each_failure() -> None:
     place = ("pool_main", "a")
     first = latest_failures({}, {place: 1}, 10.0)
     assert first == {place: (1, 10.0)}

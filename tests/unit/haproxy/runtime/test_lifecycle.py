@@ -157,7 +157,7 @@ async def test_another_service_has_a_while_to_start_its_haproxy_before_clients_a
     monkeypatch.setattr(lifecycle, "LISTENER_HOLD_TIMEOUT", 0.0)
     assert await is_missing() == 1
     await rig.life.init_process(await rig.life.info())
-    assert await is_missing() == 1  # the time begins anew
+    assert await is_missing() == 1  # the timer restarts
     rig.process.found = Processes(master=10, workers=(12,), old_workers=())
     assert await rig.life.stop(0) is False
     assert rig.process.found is not None
@@ -244,7 +244,7 @@ async def test_a_service_finds_a_checked_configuration_with_free_addresses(
         await rig.life.prepare(rig.shape)
 
 
-async def test_a_haproxy_that_its_service_starts_still_tells_clients_which_node_answered(rig: Rig) -> None:
+async def test_a_haproxy_started_by_its_service_has_the_map_of_node_names(rig: Rig) -> None:
     rig.had()
     named = Store(rig.process.paths, aliases=True)
     await rig.lifecycle(named).prepare(rig.shape)

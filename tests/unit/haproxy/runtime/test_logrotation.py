@@ -1,4 +1,4 @@
-"""The access log is put aside at its size, three older ones are kept, and lost lines are told."""
+"""The access log is rotated at its size limit, three older files are kept, and lost lines are reported."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def paths(tmp_path: Path) -> Paths:
     return Paths(directory=tmp_path / "haproxy")
 
 
-def test_lost_lines_are_told_for_a_while(tmp_path: Path, paths: Paths) -> None:
+def test_lost_lines_are_reported_as_a_fault_for_a_limited_time(tmp_path: Path, paths: Paths) -> None:
     log = AccessLog(paths, 1000)
     lost = paths.lost_lines
     log.look()

@@ -52,7 +52,7 @@ async def test_a_map_that_haproxy_does_not_have_is_a_refusal_and_no_other_change
     assert haproxy.maps["guard"] == {"iri": "1"}
 
 
-async def test_heights_are_told_now_and_then_and_to_a_new_process_at_once(
+async def test_height_updates_are_throttled_but_sent_to_a_new_process_at_once(
     haproxy: HaproxyDouble, changes: MapChanges, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heights = {"main": Heights(head=5), "b": Heights(head=1, blocks=Retention(old=3))}
@@ -70,7 +70,7 @@ async def test_heights_are_told_now_and_then_and_to_a_new_process_at_once(
     assert haproxy.said == []
 
 
-async def test_a_height_that_changes_after_a_quiet_time_is_told_at_once(
+async def test_a_height_that_changes_after_a_quiet_period_is_sent_at_once(
     haproxy: HaproxyDouble, changes: MapChanges, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nodegate.haproxy.runtime.changes.HEIGHTS_INTERVAL", 0.0)

@@ -51,7 +51,7 @@ async def test_a_bad_configuration_is_refused_with_haproxys_words(tmp_path: Path
         await HaproxyProcess(find_haproxy(), Paths(directory=tmp_path)).validate(file)
 
 
-async def test_a_process_that_ends_at_its_start_is_told_with_its_words_and_a_hint(tmp_path: Path) -> None:
+async def test_a_startup_failure_is_reported_with_haproxys_message_and_a_hint(tmp_path: Path) -> None:
     paths = Paths(directory=tmp_path)
     installed = find_haproxy()
     paths.config.write_text(
@@ -119,7 +119,7 @@ async def test_without_a_master_there_are_no_processes(tmp_path: Path) -> None:
 async def test_a_busy_master_that_cuts_a_conversation_is_asked_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It cuts them when it starts itself anew, however long it took to get there."""
+    """HAProxy closes them when it re-executes itself, however long it took to get there."""
     monkeypatch.setattr(process, "REEXEC_TIMEOUT", 0.5)
     asked = 0
 

@@ -48,7 +48,7 @@ def stream(number: int, server: str, answer: str, pool: str = "main", frontend: 
     )
 
 
-def judged(*rules: str, status: Status = Status.DOWN) -> FleetHealth:
+def health_with(*rules: str, status: Status = Status.DOWN) -> FleetHealth:
     """The node `a` is out by these rules."""
     return FleetHealth(nodes={"a": NodeHealth(node_id="a", status=status, since=T0, rules=rules)})
 
@@ -82,10 +82,10 @@ OTHER = a_server("b")
 
 async def test_requests_leave_a_node_that_does_not_answer_where_another_one_can_take_them(rig: Rig) -> None:
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE") + stream(2, "b", "MSG_RPBEFORE")
-    assert await rig.ended(routing(OUT, OTHER), judged(*HANGS)) == ["0x1"]
+    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == ["0x1"]
     assert rig.sockets == {}
-    assert await rig.ended(routing(OUT, OTHER), judged("lag")) == []
-    assert await rig.ended(routing(OUT, OTHER), judged(*HANGS, status=Status.UP)) == []
+    assert await rig.ended(routing(OUT, OTHER), health_with("lag")) == []
+    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS, status=Status.UP)) == []
     for other in (
         None,
         replace(OTHER, weight=0),
@@ -93,35 +93,35 @@ async def test_requests_leave_a_node_that_does_not_answer_where_another_one_can_
         a_server("b", pool="once"),
         a_server("b", ServerState.DRAIN),
     ):
-        assert await rig.ended(routing(OUT, *([other] if other else [])), judged(*HANGS)) == []
-    assert await rig.ended(routing(replace(OUT, state=ServerState.DRAIN), OTHER), judged(*HANGS)) == []
-    assert await rig.ended(routing(a_server("a"), OTHER), judged(*HANGS)) == []
+        assert await rig.ended(routing(OUT, *([other] if other else [])), health_with(*HANGS)) == []
+    assert await rig.ended(routing(replace(OUT, state=ServerState.DRAIN), OTHER), health_with(*HANGS)) == []
+    assert await rig.ended(routing(a_server("a"), OTHER), health_with(*HANGS)) == []
 
 
 async def test_an_answer_that_has_begun_and_a_pool_without_second_tries_keep_their_requests(rig: Rig) -> None:
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_DATA")
-    assert await rig.ended(routing(OUT, OTHER), judged(*HANGS)) == []
+    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == []
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE", pool="once")
     once = routing(a_server("a", ServerState.MAINT, "once"), a_server("b", pool="once"))
-    assert await rig.ended(once, judged(*HANGS)) == []
+    assert await rig.ended(once, health_with(*HANGS)) == []
 
 
-async def test_haproxy_3_is_told_who_hangs_and_moves_the_requests_itself(rig: Rig) -> None:
+async def test_haproxy_3_gets_a_map_of_hung_nodes_and_moves_their_requests_itself(rig: Rig) -> None:
     rig.haproxy.version = "3.0.5"
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE")
-    assert await rig.ended(routing(OUT, OTHER), judged(*HANGS)) == []
+    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == []
     assert rig.haproxy.maps["silent"] == {"a": "1"}
-    await rig.release.run(routing(OUT, OTHER), judged(*HANGS), T0)
+    await rig.release.run(routing(OUT, OTHER), health_with(*HANGS), T0)
     assert rig.haproxy.heard("prepare map") == []
-    await rig.release.run(routing(OTHER), judged(*HANGS), T0)
+    await rig.release.run(routing(OTHER), health_with(*HANGS), T0)
     assert rig.haproxy.maps["silent"] == {}
 
 
 async def test_a_suspected_node_is_named_at_once_and_stays_named_when_it_is_down(rig: Rig) -> None:
-    await rig.release.run(routing(a_server("a"), OTHER), judged(), T0)
+    await rig.release.run(routing(a_server("a"), OTHER), health_with(), T0)
     await rig.release.suspect({"a", "b"})
     assert rig.haproxy.maps["silent"] == {"a": "1", "b": "1"}
-    await rig.release.run(routing(OUT, OTHER), judged(*HANGS), T0)
+    await rig.release.run(routing(OUT, OTHER), health_with(*HANGS), T0)
     await rig.release.suspect(set())
     assert rig.haproxy.maps["silent"] == {"a": "1"}
 
@@ -130,16 +130,16 @@ async def test_websockets_end_at_once_unless_their_node_is_drained_which_gives_t
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_TUNNEL") + stream(
         2, "a", "MSG_TUNNEL", frontend="reads"
     )
-    assert await rig.ended(routing(OUT), judged("lag")) == ["0x1", "0x2"]
+    assert await rig.ended(routing(OUT), health_with("lag")) == ["0x1", "0x2"]
     assert rig.sockets == {"a": 2}
     drained = routing(a_server("a", ServerState.DRAIN))
-    assert await rig.ended(drained, judged(), T0) == ["0x2"]  # that of nodegate's own service
-    assert await rig.ended(drained, judged(), T0 + 59.9) == ["0x2"]
-    assert await rig.ended(drained, judged(), T0 + 60) == ["0x1", "0x2"]
-    await rig.ended(routing(a_server("a")), judged(), T0 + 61)
-    assert await rig.ended(drained, judged(), T0 + 62) == ["0x2"]  # it is drained anew
+    assert await rig.ended(drained, health_with(), T0) == ["0x2"]  # the relay's
+    assert await rig.ended(drained, health_with(), T0 + 59.9) == ["0x2"]
+    assert await rig.ended(drained, health_with(), T0 + 60) == ["0x1", "0x2"]
+    await rig.ended(routing(a_server("a")), health_with(), T0 + 61)
+    assert await rig.ended(drained, health_with(), T0 + 62) == ["0x2"]  # it is drained again
 
 
 async def test_haproxy_is_not_asked_for_streams_where_no_server_that_is_out_has_any(rig: Rig) -> None:
-    await rig.release.run(routing(replace(OUT, sessions=0), OTHER), judged(), T0)
+    await rig.release.run(routing(replace(OUT, sessions=0), OTHER), health_with(), T0)
     assert rig.haproxy.heard("show sess") == []

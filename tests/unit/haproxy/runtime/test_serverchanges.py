@@ -47,7 +47,7 @@ async def test_a_new_server_is_named_before_it_is_there(rig: Rig) -> None:
     assert rig.haproxy.heard("show map") == []
 
 
-async def test_a_haproxy_without_names_is_not_told_any(rig: Rig) -> None:
+async def test_a_haproxy_without_a_nodes_map_gets_no_map_entries(rig: Rig) -> None:
     assert await rig.do((ChangeKind.ADD, A)) == []
     assert rig.haproxy.heard("add map") == []
 
@@ -99,7 +99,7 @@ async def test_a_server_whose_connections_failed_lately_is_only_taken_out(
     assert rig.haproxy.heard("show stat") == []
 
 
-async def test_a_node_that_is_called_anew_has_another_id_until_its_former_server_is_gone(rig: Rig) -> None:
+async def test_a_node_whose_host_changes_gets_another_id_until_its_former_server_is_gone(rig: Rig) -> None:
     """Otherwise it has its own in all lanes, so that clients stay with it."""
     (own,) = server_ids(["a"]).values()
     rig.changes.ids = {own: A}

@@ -1,4 +1,4 @@
-"""How a process that hangs is told from one that is short of CPU."""
+"""How the watchdog distinguishes a hung process from one that is starved of CPU."""
 
 from __future__ import annotations
 
@@ -174,7 +174,7 @@ async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_start
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.0)
     found = {1: [Liveness.FROZEN], 2: [Liveness.SPINNING, Liveness.SPINNING], 3: [Liveness.GONE]}
     killed: list[tuple[int, Path]] = []
-    told: list[str] = []
+    reported: list[str] = []
     monkeypatch.setattr(Watched, "check", lambda watched: found[watched.pid].pop(0))
     monkeypatch.setattr(watchdog, "kill", lambda *which: killed.append(which))
     gone = asyncio.Event()
@@ -183,12 +183,12 @@ async def test_a_haproxy_that_hangs_is_ended_with_the_reason_and_a_new_one_start
     def worker() -> int | None:
         return next((pid for pid, left in found.items() if left), None)
 
-    watching = asyncio.create_task(watchdog.watch(paths, worker, gone.set, told.append))
+    watching = asyncio.create_task(watchdog.watch(paths, worker, gone.set, reported.append))
     async with asyncio.timeout(TEST_TIMEOUT):
         await gone.wait()
     watching.cancel()
     assert killed == [(2, paths.config)]
-    assert told == ["process 2 hangs: it does not respond and is stuck in a loop; replacing it"]
+    assert reported == ["process 2 hangs: it does not respond and is stuck in a loop; replacing it"]
 
 
 ASLEEP = Thread(user=10**6, kernel=5, sleeps=7, interruptions=3, runnable=False)

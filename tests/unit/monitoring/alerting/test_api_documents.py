@@ -32,7 +32,7 @@ def test_alerts_that_fire_come_first_then_the_worst_and_the_oldest() -> None:
     assert [row.subject for row in rows] == ["node/d", "node/e", "node/b", "node/a"]
 
 
-def test_an_alert_tells_its_state_and_since_when() -> None:
+def test_an_alert_row_has_its_state_and_timestamps() -> None:
     rows = {
         row.subject: row
         for row in alert_rows(RULES, {each.key: each for each in (PENDING, FIRING, ENDED)}, (), NOW)

@@ -108,7 +108,7 @@ def test_what_waits_since_before_an_upgrade_is_still_sent() -> None:
     assert for_slack(waiting)["text"] == old["title"]
 
 
-def test_text_of_strangers_mentions_nobody_and_is_no_link_in_any_chat_but_the_page_is_one() -> None:
+def test_untrusted_text_creates_no_mentions_or_links_in_chats_but_the_page_url_is_a_link() -> None:
     page = "https://gateway.example.org/ui"
     hostile = "@channel @all see [here](http://evil.example/x) ![](HTTPS://evil.example) www.evil.example"
     notice = Notice(rule=Rule(name="node-down", on=("node-down",)), firing=(alert(text=hostile),))

@@ -238,7 +238,7 @@ def test_what_an_operator_wants_is_not_wrong() -> None:
     assert condition(_wanting(out, {"a": Intent.DRAIN})).faults == ("no node of pool main gets requests",)
 
 
-def test_a_pools_first_node_is_given_time_to_be_judged() -> None:
+def test_a_pools_first_node_has_a_grace_period_for_its_first_evaluation() -> None:
     fresh = a_verdict("a", Status.UNKNOWN, since=T0)
     new = fleet(fresh, running=running())
     assert condition(new, at=T0 + 5).state is State.OK

@@ -74,7 +74,7 @@ def test_a_first_look_at_a_healthy_fleet_is_no_news() -> None:
     assert Log().kinds(UP) == []
 
 
-def test_a_change_of_status_is_told_once_with_its_reasons() -> None:
+def test_a_status_change_emits_one_event_with_its_reasons() -> None:
     log = Log()
     log.see(UP)
     [event] = log.see(DOWN)
@@ -85,7 +85,7 @@ def test_a_change_of_status_is_told_once_with_its_reasons() -> None:
     assert log.kinds(UP) == ["node-up"]
 
 
-def test_nothing_is_told_before_the_gateway_is_ready_and_ignorance_after_a_restart_is_no_news() -> None:
+def test_no_event_is_emitted_before_the_gateway_is_ready_or_for_unknown_health_after_a_restart() -> None:
     log = Log()
     log.see(DOWN)
     unasked = a_verdict("a", Status.UNKNOWN)
@@ -95,13 +95,13 @@ def test_nothing_is_told_before_the_gateway_is_ready_and_ignorance_after_a_resta
     assert log.kinds(UP) == ["node-up"]
 
 
-def test_a_node_whose_observations_have_grown_old_is_told_as_unknown() -> None:
+def test_a_node_with_stale_observations_emits_node_unknown() -> None:
     log = Log()
     log.see(UP)
     assert log.kinds(snapshot(an_iri("a"), verdicts=(probed("a", Status.UNKNOWN),))) == ["node-unknown"]
 
 
-def test_nodes_that_come_and_go_are_told_but_not_the_first_inventory() -> None:
+def test_added_and_removed_nodes_emit_events_but_the_first_inventory_does_not() -> None:
     log = Log()
     log.see(UP)
     both = snapshot(an_iri("a"), an_iri("b"), verdicts=(probed("a"), probed("b")))
@@ -120,7 +120,7 @@ def test_an_inventory_that_may_lack_nodes_removes_none(fields: dict[str, Any]) -
     assert "node-removed" not in log.kinds(replace(UP, inventory=inventory, **lost))
 
 
-def test_what_operators_want_is_told() -> None:
+def test_a_changed_intent_emits_an_event() -> None:
     log = Log()
     log.see(UP)
     [event] = log.see(
@@ -134,14 +134,14 @@ def test_what_operators_want_is_told() -> None:
     ("field", "lost", "back"),
     [("registry_error", "registry-lost", "registry-back"), ("haproxy_error", "haproxy-lost", "haproxy-back")],
 )
-def test_links_are_told_when_lost_and_when_back(field: str, lost: str, back: str) -> None:
+def test_a_lost_and_a_restored_connection_each_emit_one_event(field: str, lost: str, back: str) -> None:
     log = Log()
     log.see(UP)
     bad = replace(UP, **{field: "no answer"})
     assert [log.kinds(bad), log.kinds(bad), log.kinds(UP), log.kinds(UP)] == [[lost], [], [back], []]
 
 
-def test_lost_nodes_are_told_once_and_when_they_are_settled() -> None:
+def test_lost_nodes_emit_one_event_and_another_when_they_are_settled() -> None:
     log = Log()
     log.see(UP)
     assert UP.inventory is not None
@@ -167,7 +167,7 @@ def test_a_recovery_without_lost_nodes_has_its_own_events() -> None:
     assert log.kinds(UP) == ["data-settled"]
 
 
-def test_a_pool_without_a_serving_node_is_told_unless_haproxy_cannot_be_asked() -> None:
+def test_a_pool_without_a_serving_node_emits_an_event_unless_haproxy_is_unreachable() -> None:
     log = Log()
     log.see(UP)
     empty = replace(UP, running=running(a_server("a", state=ServerState.MAINT)))
@@ -181,7 +181,7 @@ def test_a_plan_that_brings_the_node_in_just_now_leaves_no_pool_empty() -> None:
     assert Log().kinds(replace(UP, running=running(), plan=adding)) == []
 
 
-def test_a_pool_whose_height_stands_still_is_told_and_when_it_moves_again() -> None:
+def test_a_pool_emits_an_event_when_it_stalls_and_when_it_advances_again() -> None:
     view = PoolView(pool="main", height=10, height_at=T0, step=Seconds(10.0))
     log = Log()
 
@@ -207,13 +207,13 @@ def test_a_pool_that_nobody_witnesses_does_not_stand_still() -> None:
     assert "pool-still" not in Log().kinds(dead, at=5000)
 
 
-def test_neighbours_are_told_below_two() -> None:
+def test_fewer_than_two_neighbours_emit_an_event() -> None:
     log = Log()
     shown = [snapshot(an_iri("a"), verdicts=(probed("a", peers=peers),)) for peers in (3, 1, 0, 2)]
     assert [log.kinds(one) for one in shown] == [[], ["neighbours-lost"], [], ["neighbours-back"]]
 
 
-def test_what_safety_holds_back_is_told_once_for_a_pool() -> None:
+def test_withheld_changes_emit_one_event_per_pool() -> None:
     change = Change(kind=ChangeKind.SET_STATE, why="down", server=a_server("a"))
     held = replace(UP, plan=Plan(withheld=(Withheld(change=change, rule="last server", why="1 of 1"),)))
     log = Log()
@@ -224,7 +224,7 @@ def test_what_safety_holds_back_is_told_once_for_a_pool() -> None:
     assert [log.kinds(UP), log.kinds(held), log.kinds(UP)] == [[], ["withheld"], ["released"]]
 
 
-def test_bans_are_told_when_made_and_when_over_but_not_while_nobody_can_know() -> None:
+def test_bans_emit_events_at_their_start_and_end_but_not_while_the_bans_are_unknown() -> None:
     banned = AlertFacts(bans=(Ban(client="192.0.2.1", until=Instant(T0 + 600), automatic=True),))
     log = Log()
     [event] = log.see(UP, banned)
@@ -233,13 +233,13 @@ def test_bans_are_told_when_made_and_when_over_but_not_while_nobody_can_know() -
     assert log.kinds(UP, AlertFacts(bans=())) == ["unbanned"]
 
 
-def test_a_certificate_is_told_two_weeks_before_its_end() -> None:
+def test_a_certificate_emits_an_event_two_weeks_before_it_expires() -> None:
     log = Log()
     ends = [AlertFacts(certificate_ends=Instant(T0 + days * DAY)) for days in (20, 13, 2, 90)]
     assert [log.kinds(UP, one) for one in ends] == [[], ["certificate-ending"], [], ["certificate-good"]]
 
 
-def test_policies_peers_channels_and_faults_are_told() -> None:
+def test_policies_peers_channels_and_faults_emit_events() -> None:
     log = Log()
     log.see(UP, AlertFacts(policies={"iri": "1"}, gateways={"gw2": True}))
     bad = AlertFacts(
@@ -258,7 +258,7 @@ def test_policies_peers_channels_and_faults_are_told() -> None:
     assert log.kinds(UP, replace(bad, gateways=None)) == ["policy-fault", "channel-failed"]
 
 
-def test_what_haproxy_refuses_is_told_once_until_it_is_gone() -> None:
+def test_a_change_that_haproxy_refuses_emits_one_event_until_it_clears() -> None:
     refused = replace(UP, refused=("add a: no",))
     log = Log()
     assert [log.kinds(refused), log.kinds(refused), log.kinds(UP), log.kinds(refused)] == [
@@ -289,13 +289,13 @@ def test_an_alert_is_an_event_when_it_begins_to_fire_and_when_it_is_over() -> No
     firing = replace(pending, fired_at=T0)
     ended = replace(firing, ended_at=T0)
 
-    def told(before: Alert | None, after: Alert | None) -> list[tuple[Kind, str]]:
+    def events_for(before: Alert | None, after: Alert | None) -> list[tuple[Kind, str]]:
         old, new = ({one.key: one} if one else {} for one in (before, after))
         return [(each.kind, each.text) for each in alert_changes(old, new, old.keys() - new.keys(), T0)]
 
     begins = (Kind.ALERT_FIRING, "alert down: a is down")
     over = (Kind.ALERT_RESOLVED, "alert down is resolved")
-    assert told(None, firing) == told(pending, firing) == told(ended, firing) == [begins]
-    assert told(firing, ended) == told(firing, None) == [over]
+    assert events_for(None, firing) == events_for(pending, firing) == events_for(ended, firing) == [begins]
+    assert events_for(firing, ended) == events_for(firing, None) == [over]
     for before, after in ((None, pending), (firing, firing), (ended, ended), (pending, None), (ended, None)):
-        assert told(before, after) == []
+        assert events_for(before, after) == []

@@ -174,7 +174,7 @@ async def test_one_recipient_that_is_refused_delays_no_alert_for_the_others(rig:
     assert len(await rig.store.deliveries("ops")) == 8
 
 
-async def test_what_else_sends_is_told_while_it_fails(rig: Rig) -> None:
+async def test_another_sender_is_listed_as_failing_until_it_recovers(rig: Rig) -> None:
     rig.outboxes.report("mails", "no route")
     rig.clock.forward(5)
     rig.outboxes.report("mails", "no login")

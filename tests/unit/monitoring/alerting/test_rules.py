@@ -92,7 +92,7 @@ def test_an_alert_and_its_end_are_each_sent_once() -> None:
 
 
 def test_the_hold_time_counts_from_the_beginning_that_the_signal_knows() -> None:
-    """So a restart of the daemon does not begin it anew."""
+    """So a restart of the daemon does not reset it."""
     rules = Rules(rule(group=Seconds(0.0)))
     assert rules.at(0, down(since=Instant(T0 - 61)))
 
@@ -171,27 +171,27 @@ def test_a_node_that_lags_and_then_dies_is_over_once_and_not_before_it_is_back()
     lag = Rule(name="lag", on=("node-lag",), above=5)
     rules = Rules(lag, rule(mutes=("lag",)))
     behind = Signal("node-lag", "node/a", 12, "12 behind", "main")
-    told = rules.between(0, 30, behind)
-    told += [n for at in range(30, 300) for n in rules.at(at, down(pool="main"), unmeasured={"node/a"})]
-    told += rules.between(300, 500)
-    assert [(notice.rule.name, bool(notice.firing), bool(notice.ended)) for notice in told] == [
+    notices = rules.between(0, 30, behind)
+    notices += [n for at in range(30, 300) for n in rules.at(at, down(pool="main"), unmeasured={"node/a"})]
+    notices += rules.between(300, 500)
+    assert [(notice.rule.name, bool(notice.firing), bool(notice.ended)) for notice in notices] == [
         ("lag", True, False),
         ("down", True, False),
         ("down", False, True),
     ]
 
 
-def test_who_was_told_of_trouble_is_told_of_its_end_whatever_else_others_hear() -> None:
+def test_a_notified_alert_gets_its_resolution_even_if_another_alert_mutes_it() -> None:
     lag = Rule(name="lag", on=("node-lag",), above=5)
     rules = Rules(lag, replace(rule(mutes=("lag",)), channels=("pager",)))
     rules.between(0, 30, Signal("node-lag", "node/a", 12, "12 behind", "main"))
-    told = [n for at in range(30, 300) for n in rules.at(at, down(pool="main"), unmeasured={"node/a"})]
-    told += rules.between(300, 500)
-    assert {notice.rule.name for notice in told if notice.ended} == {"lag", "down"}
+    notices = [n for at in range(30, 300) for n in rules.at(at, down(pool="main"), unmeasured={"node/a"})]
+    notices += rules.between(300, 500)
+    assert {notice.rule.name for notice in notices if notice.ended} == {"lag", "down"}
 
 
 @pytest.mark.parametrize("silenced", [True, False])
-def test_the_end_is_told_though_an_alert_of_which_nobody_heard_would_cover_it(silenced: bool) -> None:
+def test_a_resolution_is_sent_even_if_an_unnotified_alert_would_mute_it(silenced: bool) -> None:
     """One of two nodes is down, the other one follows: for a moment the pool is empty, or nobody is to hear of that."""
     rules = Rules(Rule(name="empty", on=("pool-empty",), mutes=("down",)), rule())
     rules.between(0, 200, down("a", pool="main"))
@@ -199,32 +199,32 @@ def test_the_end_is_told_though_an_alert_of_which_nobody_heard_would_cover_it(si
     if silenced:
         rules.silences = (Silence(rule="empty", subject="*", until=Instant(T0 + 900)),)
     back = 300 if silenced else 205
-    told = rules.between(200, back, empty, down("a", pool="main"))
-    told += rules.between(back, back + 2, empty)  # the node is well before it gets requests again
-    told += rules.between(back + 2, 500)
-    assert [(notice.rule.name, subjects(notice.ended)) for notice in told] == [("down", ["node/a"])]
+    notices = rules.between(200, back, empty, down("a", pool="main"))
+    notices += rules.between(back, back + 2, empty)  # the node is well before it gets requests again
+    notices += rules.between(back + 2, 500)
+    assert [(notice.rule.name, subjects(notice.ended)) for notice in notices] == [("down", ["node/a"])]
 
 
 def test_an_empty_pool_speaks_for_its_nodes_and_for_no_others() -> None:
     empty = Rule(name="empty", on=("pool-empty",), mutes=("down",))
     rules = Rules(empty, rule())
     signals = [down("a", pool="main"), down("b", pool="main"), down("c", pool="other")]
-    told = rules.between(0, 200, Signal("pool-empty", "pool/main", 1, "nobody serves", "main"), *signals)
-    assert [subjects(notice.firing) for notice in told] == [["pool/main"], ["node/c"]]
+    notices = rules.between(0, 200, Signal("pool-empty", "pool/main", 1, "nobody serves", "main"), *signals)
+    assert [subjects(notice.firing) for notice in notices] == [["pool/main"], ["node/c"]]
     # One of two comes back: the pool is no longer empty, and the other node is news.
-    told = rules.between(200, 300, *signals[1:])
-    assert [(subjects(n.firing), subjects(n.ended)) for n in told] == [
+    notices = rules.between(200, 300, *signals[1:])
+    assert [(subjects(n.firing), subjects(n.ended)) for n in notices] == [
         ([], ["pool/main"]),
         (["node/b"], []),
     ]
 
 
-def test_nobody_is_told_of_what_does_not_hold_any_more() -> None:
+def test_an_alert_that_clears_before_it_is_sent_sends_no_notification() -> None:
     rules = Rules(rule(hold=Seconds(0.0)))
     assert rules.between(0, 5, down()) + rules.between(5, 100) == []
 
 
-def test_an_occurrence_fires_at_once_and_nobody_is_told_of_its_end() -> None:
+def test_a_one_off_alert_fires_at_once_and_sends_no_resolution() -> None:
     restarted = Rule(name="restart", on=("haproxy-restarted",), clear=Seconds(60.0))
     rules = Rules(restarted)
     rules.at(0, Signal("haproxy-restarted", "haproxy", 1.0, "HAProxy died"))
@@ -320,10 +320,10 @@ def test_an_alert_whose_rule_is_gone_is_dropped() -> None:
 UNKNOWN = frozenset({"node/a"})
 
 
-def test_a_restart_in_the_middle_of_a_hold_does_not_begin_it_anew() -> None:
+def test_a_restart_does_not_reset_an_alerts_hold_time() -> None:
     rules = Rules(rule(group=Seconds(0.0)))
     rules.between(0, 40, down())
-    for second in range(40, 50):  # a fresh daemon has not judged the node yet
+    for second in range(40, 50):  # a fresh daemon has not evaluated the node yet
         assert rules.at(second, unknown=UNKNOWN) == ()
     assert rules.between(50, 60, down()) == []
     [notice] = rules.at(60, down())
@@ -350,7 +350,7 @@ def test_ignorance_is_no_good_news() -> None:
 
 
 def test_an_unknown_node_does_not_prolong_an_alert_on_an_event() -> None:
-    rules = Rules(rule(name="told", on=("neighbour-dead",), hold=Seconds(0.0), group=Seconds(0.0)))
+    rules = Rules(rule(name="neighbour", on=("neighbour-dead",), hold=Seconds(0.0), group=Seconds(0.0)))
     rules.at(0, Signal("neighbour-dead", "node/a", 1.0, "dead"))
     rules.at(31, unknown=UNKNOWN)
     assert rules.alerts == {}

@@ -1,4 +1,4 @@
-"""Who is told of alerts, also when their own file cannot be used for a while."""
+"""Which channels are notified of alerts, also while the alert store is unavailable."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Lost(EventStore):
         return await super().transact(work, write=write)
 
 
-class Told(Channel):
+class RecordingChannel(Channel):
     """Keeps the titles of what it gets."""
 
     async def deliver(self, document: Document, number: str) -> None:
@@ -60,7 +60,7 @@ async def test_while_the_file_cannot_be_used_alerts_are_sent_and_all_is_stored_l
         }
     )
     store = Lost(tmp_path / "events.db", keep_events=1000, keep=Seconds(1e9))
-    channels = {"ops": Told(settings.alerts.channels["ops"])}
+    channels = {"ops": RecordingChannel(settings.alerts.channels["ops"])}
     alerting = Alerting(settings, store, channels, daemon.clock, gateway="gw1")
     daemon.refresh()
     alerting.update_snapshot(daemon.snapshot)
@@ -88,7 +88,7 @@ async def test_the_first_channel_that_takes_an_alert_gets_what_fires_already(tmp
     daemon.add(an_iri("a"), a_verdict("a", Status.DOWN), a_server("a"))
     daemon.refresh()
 
-    async def told(**channels: str) -> list[str]:
+    async def notified(**channels: str) -> list[str]:
         """By which of these channels an alert is sent after a start with them."""
         command = {"kind": "command", "command": ["true"]}
         rule = {"on": ["node-down"], "severity": "warning"}
@@ -110,9 +110,9 @@ async def test_the_first_channel_that_takes_an_alert_gets_what_fires_already(tmp
         await store.close()
         return waiting
 
-    assert await told() == []
-    assert await told(pager="critical") == []
-    assert await told(pager="critical", mail="warning") == ["mail"]
+    assert await notified() == []
+    assert await notified(pager="critical") == []
+    assert await notified(pager="critical", mail="warning") == ["mail"]
 
 
 @asynccontextmanager

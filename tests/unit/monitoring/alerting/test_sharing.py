@@ -1,4 +1,4 @@
-"""Several gateways have the same alerts: somebody is told, by one of them."""
+"""Several gateways have the same alerts: one of them sends each notification."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from support.daemon_double import T0
 DOWN = Rule(name="down", on=("node-down",), hold=Seconds(60.0))
 NODE = Signal("node-down", "node/a", 1.0, "a is down", "main")
 EXCHANGED = 4
-"""Seconds until the others have read what a gateway told."""
+"""Seconds until the others have read what a gateway has published."""
 
 
 @dataclass
@@ -41,7 +41,7 @@ class Gateway:
     channels: tuple[str, ...] = ("mail",)
     memory: EvaluationState = field(default_factory=EvaluationState)
     silences: tuple[Silence, ...] = ()
-    told: list[Notice] = field(default_factory=list)
+    notices: list[Notice] = field(default_factory=list)
     delivers: bool = True
     broken: tuple[str, ...] = ()
 
@@ -56,7 +56,7 @@ class Gateway:
         self.memory, due, _ = evaluate(
             [DOWN], {"down": self.channels}, self.memory, signals, now, silences=self.silences, others=others
         )
-        self.told += due
+        self.notices += due
 
     @property
     def record(self) -> bytes:
@@ -77,8 +77,8 @@ class Gateway:
 
     def said_by(self, channel: str) -> tuple[int, int]:
         """The same for one channel."""
-        told = [notice.for_channel(channel) for notice in self.told]
-        return sum(bool(one.firing) for one in told), sum(bool(one.ended) for one in told)
+        sent = [notice.for_channel(channel) for notice in self.notices]
+        return sum(bool(one.firing) for one in sent), sum(bool(one.ended) for one in sent)
 
 
 def run(
@@ -104,25 +104,25 @@ def run(
 
 @pytest.mark.parametrize("late", [0, 1, 5, 10])
 @pytest.mark.parametrize("which", ["a", "b", "c"])
-def test_one_gateway_tells_of_what_all_see_however_late_each_notices(late: int, which: str) -> None:
+def test_one_gateway_notifies_of_a_shared_alert_however_late_each_detects_it(late: int, which: str) -> None:
     gateways = [Gateway("a"), Gateway("b"), Gateway("c")]
     down = {name: range(10 + late * (name == which), 200 + late * (name == which)) for name in "abc"}
     said = run(gateways, down)
     assert [sum(each) for each in zip(*said, strict=True)] == [1, 1]
 
 
-def test_what_only_some_gateways_see_is_told_by_one_of_them() -> None:
+def test_an_alert_that_only_some_gateways_see_is_sent_by_one_of_them() -> None:
     gateways = [Gateway("a"), Gateway("b"), Gateway("c")]
     assert run(gateways, {"b": range(10, 200), "c": range(10, 200)}) == [(0, 0), (1, 1), (0, 0)]
 
 
-def test_the_end_is_told_by_another_when_the_one_that_began_is_gone() -> None:
+def test_another_gateway_sends_the_resolution_when_the_notifier_is_gone() -> None:
     both = {name: range(10, 200) for name in "ab"}
     assert run([Gateway("a"), Gateway("b")], both, away={"a": range(150, 400)}) == [(1, 0), (0, 1)]
 
 
 @pytest.mark.parametrize("back", [200, 250])
-def test_what_ended_while_the_gateway_that_told_was_away_is_over_for_it_too(back: int) -> None:
+def test_an_alert_resolved_while_its_notifier_was_away_is_resolved_for_it_too(back: int) -> None:
     well = range(120, 160)
     down = {name: [second for second in range(10, 500) if second not in well] for name in "ab"}
     said = run([Gateway("a"), Gateway("b")], down, 700, away={"a": range(100, back)})
@@ -132,18 +132,18 @@ def test_what_ended_while_the_gateway_that_told_was_away_is_over_for_it_too(back
     assert run([Gateway("a"), Gateway("b")], down, away={"a": range(100, back)}) == [(1, 0), (0, 1)]
 
 
-def test_a_restart_of_the_gateway_that_told_is_no_news() -> None:
+def test_a_restart_of_the_notifier_sends_no_duplicate() -> None:
     all_three = {name: range(10, 300) for name in "abc"}
     said = run([Gateway("a"), Gateway("b"), Gateway("c")], all_three, away={"a": range(150, 165)})
     assert [sum(each) for each in zip(*said, strict=True)] == [1, 1]
 
 
-def test_who_has_other_channels_tells_too() -> None:
+def test_a_gateway_with_other_channels_notifies_too() -> None:
     both = {name: range(10, 200) for name in "ab"}
     assert run([Gateway("a"), Gateway("b", channels=("pager",))], both) == [(1, 1), (1, 1)]
 
 
-def test_what_the_first_gateway_cannot_deliver_another_one_tells() -> None:
+def test_another_gateway_delivers_what_the_first_one_cannot() -> None:
     both = {name: range(10, 200) for name in "ab"}
     assert run([Gateway("a", delivers=False), Gateway("b")], both) == [(1, 1), (1, 1)]
 
@@ -164,7 +164,7 @@ def test_only_what_the_first_gateway_cannot_deliver_comes_from_another_one() -> 
     assert [each.said_by("pager") for each in gateways] == [(1, 1), (1, 1), (0, 0)]
 
 
-def test_who_told_by_one_channel_tells_the_end_by_all_when_the_first_gateway_is_gone() -> None:
+def test_a_gateway_that_notified_one_channel_resolves_on_all_when_the_first_gateway_is_gone() -> None:
     both = {name: range(10, 200) for name in "ab"}
     gateways = [Gateway(name, channels=("mail", "pager")) for name in "ab"]
     gateways[0].broken = ("pager",)
@@ -172,7 +172,7 @@ def test_who_told_by_one_channel_tells_the_end_by_all_when_the_first_gateway_is_
     assert gateways[1].said_by("pager") == (1, 1)
 
 
-def test_a_gateway_that_still_sees_trouble_tells_of_it_when_the_first_one_says_it_is_over() -> None:
+def test_a_gateway_that_still_sees_the_problem_notifies_when_the_first_one_resolves_it() -> None:
     assert run([Gateway("a"), Gateway("b")], {"a": range(10, 100), "b": range(10, 300)}) == [(1, 1), (1, 1)]
 
 

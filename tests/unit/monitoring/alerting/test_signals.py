@@ -53,23 +53,23 @@ def reading(**fields: Any) -> dict[str, Observation]:
     return {"a": Observation(node_id="a", at=T0, duration=Seconds(0.1), outcome=Reading(**fields))}
 
 
-def test_a_healthy_node_tells_its_numbers() -> None:
+def test_a_healthy_node_yields_its_measurements_as_signals() -> None:
     verdict = a_verdict("a", height=10, height_at=T0, observed_at=NOW, peers=3, lag=0)
     shown = snapshot(verdict, observations=reading(height=10, claimed_tip=17))
     assert values(shown) == {"node-lag": 7, "node-neighbours": 3, "node-still": 100, "pool-out": 0}
 
 
 @pytest.mark.parametrize(
-    ("lag", "claimed", "told"), [(9, 13, 9), (None, 13, 3), (4, None, 4), (None, None, None)]
+    ("lag", "claimed", "expected"), [(9, 13, 9), (None, 13, 3), (4, None, 4), (None, None, None)]
 )
 def test_a_node_lags_behind_its_pool_or_behind_what_it_knows_of(
-    lag: int | None, claimed: int | None, told: int | None
+    lag: int | None, claimed: int | None, expected: int | None
 ) -> None:
     shown = snapshot(a_verdict("a", lag=lag), observations=reading(height=10, claimed_tip=claimed))
-    assert values(shown).get("node-lag") == told
+    assert values(shown).get("node-lag") == expected
 
 
-def test_only_a_node_that_should_serve_and_is_not_judged_is_unknown() -> None:
+def test_only_a_node_that_should_serve_and_has_no_health_status_is_unknown() -> None:
     assert unknown(snapshot(a_verdict("a", Status.UNKNOWN))) == {"node/a"}
     assert unknown(snapshot(a_verdict("a"), health=FleetHealth())) == {"node/a"}
     assert unknown(snapshot(a_verdict("a", Status.DOWN))) == frozenset()
@@ -82,7 +82,7 @@ def test_an_alert_on_a_measured_value_ends_on_a_node_that_is_up() -> None:
     assert unmeasured(snapshot(a_verdict("a"))) == frozenset()
 
 
-def test_a_node_that_is_down_tells_only_that() -> None:
+def test_a_node_that_is_down_yields_no_measurements() -> None:
     verdict = a_verdict("a", Status.DOWN, height=10, height_at=T0, peers=1)
     assert values(snapshot(verdict)) == {"node-down": 700, "pool-out": 1}
 
@@ -126,11 +126,11 @@ def test_a_pool_is_empty_as_soon_as_one_lane_finds_that_its_last_node_refuses() 
 
 
 @pytest.mark.parametrize("intent", [Intent.DRAIN, Intent.REMOVE])
-def test_what_is_out_on_purpose_tells_nothing(intent: Intent) -> None:
+def test_a_node_that_is_out_on_purpose_yields_no_signals(intent: Intent) -> None:
     assert values(snapshot(a_verdict("a", Status.DOWN), intent)) == {}
 
 
-def test_a_node_without_a_height_is_told() -> None:
+def test_a_node_without_a_height_yields_a_signal() -> None:
     assert values(snapshot(a_verdict("a"), observations=reading()))["node-no-height"] == 1
 
 
@@ -143,14 +143,16 @@ def test_a_node_without_a_height_is_told() -> None:
         ({"today": 99, "this_month": 995}, 0.995),
     ],
 )
-def test_a_quota_that_is_spent_before_its_time_is_told(usage: dict[str, int], spent: float | None) -> None:
+def test_a_quota_that_is_being_spent_too_fast_yields_a_signal(
+    usage: dict[str, int], spent: float | None
+) -> None:
     provider = Provider(requests_per_day=100, requests_per_month=1000)
     inventory = Inventory(nodes=(an_iri("a", provider=provider),), index=1, read_at=T0)
     known = {"a": Usage(day=int(NOW // DAY), **usage)}
     assert values(snapshot(a_verdict("a"), inventory=inventory, usage=known)).get("node-quota") == spent
 
 
-def test_the_gateways_own_troubles_are_told() -> None:
+def test_the_gateways_own_problems_yield_signals() -> None:
     lost = snapshot(a_verdict("a"), registry_error="gone", haproxy_error="away")
     facts = AlertFacts(
         certificate_ends=Instant(NOW + 2 * DAY),

@@ -67,7 +67,7 @@ async def test_events_and_last_reported_states_survive_a_restart(tmp_path: Path)
     assert (tmp_path / "events.db").stat().st_mode & 0o777 == 0o600
 
 
-async def test_the_log_tells_since_when_each_node_is_as_it_is(store: EventStore) -> None:
+async def test_the_log_yields_each_nodes_last_status_and_its_time(store: EventStore) -> None:
     def stands(node: str, kind: Kind) -> StateChange:
         return StateChange("status", f"node/{node}", kind.value, None)
 
@@ -186,7 +186,7 @@ async def test_after_closing_everything_is_unavailable(store: EventStore) -> Non
         await store.last_reported()
 
 
-async def test_whoever_follows_a_log_that_was_damaged_is_told_the_new_one_from_its_beginning(
+async def test_a_follower_of_a_damaged_log_reads_the_new_log_from_its_start(
     tmp_path: Path,
 ) -> None:
     first = open_store(tmp_path / "events.db")

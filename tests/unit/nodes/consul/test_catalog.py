@@ -83,7 +83,7 @@ def instance(name: str = "a", **changes: Any) -> Instance:
 
 
 def checks(**services: str) -> dict[CatalogKey, Check]:
-    """Checks of the instances at these names, as Consul tells them: `a` is one of service `s`, `b` of `other`."""
+    """Checks of the instances at these names, as Consul returns them: `a` is one of service `s`, `b` of `other`."""
     names = {"b": "other"}
     return parse_checks(
         [

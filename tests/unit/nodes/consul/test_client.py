@@ -318,7 +318,7 @@ def _has(agent: ConsulAgent, key: str) -> bool:
 
 
 @pytest.mark.scenario
-async def test_a_server_that_reads_its_log_again_is_not_believed_before_its_end(
+async def test_a_server_that_is_replaying_its_log_is_not_read_until_it_has_finished(
     new: Callable[..., ConsulClient],
 ) -> None:
     consul_binary()

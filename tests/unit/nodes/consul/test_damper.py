@@ -1,4 +1,4 @@
-"""What looks like a disaster is held back, what is one gets through, and a token that may not read is not believed."""
+"""An apparent mass outage is held back, a real one gets through, and results filtered by ACLs are rejected."""
 
 from __future__ import annotations
 
@@ -269,7 +269,7 @@ def test_a_catalogue_that_no_cluster_has_is_refused(checks: Any, services: Any) 
         refuse_if_filtered(checks, services)
 
 
-def test_a_catalogue_with_consul_itself_is_believed() -> None:
+def test_a_catalogue_that_lists_consul_itself_is_accepted() -> None:
     refuse_if_filtered([1], {"consul": []})
 
 
@@ -282,7 +282,7 @@ async def test_neither_no_token_nor_an_unknown_one_reads_as_an_empty_catalogue(
             await CatalogWatch(client, SteadyClock()).read()
 
 
-async def test_who_sees_what_everybody_with_the_right_sees_is_believed_whatever_its_token(
+async def test_any_token_is_accepted_if_it_can_read_the_whole_catalogue(
     agent: ConsulAgent,
 ) -> None:
     async with ConsulClient((agent.url,), agent.acl) as client:

@@ -144,7 +144,7 @@ async def test_a_write_whose_answer_was_lost_is_looked_up_and_done_once(
     assert await keys.get(key) is None
 
 
-async def test_a_write_that_is_lost_each_time_is_told_and_not_sent_for_ever(
+async def test_a_write_that_is_always_lost_fails_after_a_bounded_number_of_attempts(
     forgetful: tuple[Forgetful, KeyValues], prefix: str
 ) -> None:
     between, keys = forgetful

@@ -354,7 +354,7 @@ async def test_an_answer_that_was_overtaken_on_its_way_is_no_sign_of_lost_data(
     async def is_gone() -> bool:
         return not (await watch.read()).instances
 
-    await until(is_gone, what="the service is believed to be gone")
+    await until(is_gone, what="the service counts as gone")
 
 
 async def test_a_leader_that_is_lost_raises_and_leaves_what_was_known(

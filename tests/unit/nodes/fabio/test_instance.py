@@ -57,7 +57,7 @@ def test_one_or_all_checks_and_the_wanted_statuses(
     assert not found.maintenance
 
 
-def test_an_instance_without_a_check_of_its_own_is_told() -> None:
+def test_an_instance_without_its_own_check_is_flagged_as_unchecked() -> None:
     assert instance_health(instance("web", checks=(), node_checks=(serf(),)), FabioSettings()).unchecked
     published = (Check(id="_nodegate_verdict:web-1", name="verdict", status="passing", service_id="web-1"),)
     assert instance_health(instance("web", checks=published), FabioSettings()).unchecked
@@ -95,7 +95,7 @@ def faults(one: Instance, **options: Any) -> tuple[str, ...]:
     return read_instance(one, FabioSettings(**options)).faults
 
 
-def test_tags_that_disagree_and_meta_that_say_nothing_more_are_told() -> None:
+def test_conflicting_tags_and_ineffective_meta_are_reported_as_faults() -> None:
     tags = ("urlprefix-/a proto=https", "urlprefix-/b")
     (fault,) = faults(instance("web", *tags))
     assert fault.endswith("its tags disagree on proto; HTTPS is used")

@@ -278,7 +278,7 @@ def test_whatever_is_registered_never_touches_another_service(
     others: list[tuple[str, list[str], int]],
 ) -> None:
     mine = instance("mine", "urlprefix-mine.example/p")
-    strangers = [
+    neighbours = [
         Instance(
             service=f"z{name}",
             id=f"z{name}",
@@ -291,13 +291,13 @@ def test_whatever_is_registered_never_touches_another_service(
         for name, tags, port in others
     ]
     alone = convert_instances([mine], FabioSettings())
-    together = convert_instances([mine, *strangers], FabioSettings())
+    together = convert_instances([mine, *neighbours], FabioSettings())
     assert alone.nodes[0] in together.nodes
     assert alone.routes[0] in together.routes
     assert len({node.id for node in together.nodes}) == len(together.nodes)
 
 
-def test_instances_of_one_name_are_told_apart_by_their_consul_nodes_and_then_by_number() -> None:
+def test_instances_with_one_name_are_distinguished_by_consul_node_and_then_by_number() -> None:
     same = [replace(instance("web", "urlprefix-/"), node=node) for node in ("a", "b", "b!", "b?")]
     assert sorted(convert_instances(same, FabioSettings()).instance_keys) == [
         "web-1",

@@ -147,7 +147,7 @@ def test_a_redirect_that_cannot_be_understood_is_proxied_only_when_strict() -> N
     assert "proxied" in parsed.warnings[0]
 
 
-def test_tags_are_told_apart_after_trimming() -> None:
+def test_tags_are_classified_after_trimming() -> None:
     tags = [" urlprefix-/x", "a", " b ", "urlprefix-/y weight=1", ""]
     assert [is_routing(tag, PREFIX) for tag in tags] == [True, False, False, True, False]
     assert other_tags(tags, PREFIX) == ("a", "b")

@@ -1,4 +1,4 @@
-"""A kind's conversation with a node, which is gone through anew with all answers so far."""
+"""A kind's probe of a node, which is replayed from the start with all responses so far."""
 
 from __future__ import annotations
 

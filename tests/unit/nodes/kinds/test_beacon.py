@@ -45,7 +45,7 @@ def findings(reading: Reading) -> list[tuple[Status, str]]:
     return [(each.severity, each.rule) for each in found]
 
 
-def test_a_node_tells_its_slot_and_then_what_it_likes_to() -> None:
+def test_the_probe_reads_the_slot_first_and_then_the_optional_fields() -> None:
     (question,) = beacon.ask(a_node(), ())
     assert (question.method, question.path, question.optional) == ("GET", "/eth/v1/node/syncing", False)
     further = beacon.ask(a_node(), (an_answer(STATE),))

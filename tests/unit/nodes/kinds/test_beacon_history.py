@@ -76,7 +76,7 @@ def test_a_mainnet_node_is_examined_in_two_probes_and_then_costs_two_requests() 
     assert [node.probe(), node.probe(), node.header_requests] == [11_000_032, 11_000_032, 2]
 
 
-def test_a_node_that_is_synced_anew_and_backfills_is_followed() -> None:
+def test_the_oldest_block_follows_a_node_that_resyncs_and_backfills() -> None:
     node = ProbedNode(origin=1)
     assert [node.probe(), node.header_requests] == [0, 1]
     node.origin = 11_000_000

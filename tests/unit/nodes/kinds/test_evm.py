@@ -1,4 +1,4 @@
-"""Kind `evm`: one batch or single calls, what a node must tell, and what may be odd or missing."""
+"""Kind `evm`: one batch or single calls, the required results, and those that may be malformed or missing."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ def test_where_calls_are_counted_what_holds_for_a_while_is_not_asked_again() -> 
 
 
 @pytest.mark.parametrize("code", [-32601, -32600, -32001, 403, "closed"])
-def test_peers_are_unknown_where_the_node_does_not_tell(code: Any) -> None:
+def test_the_peer_count_is_unknown_if_the_node_does_not_report_it(code: Any) -> None:
     closed = {"error": {"code": code, "message": "Unsupported method: net_peerCount"}}
     assert evm.read(a_node(), (batched(net_peerCount=closed),)).peers is None
     forbidden = an_answer(b"Forbidden", 403)
@@ -199,8 +199,8 @@ def test_peers_are_not_asked_without_the_option() -> None:
     node = a_node(peers=False)
     (question,) = evm.ask(node, ())
     assert methods(question.body) == [method for method in RESULTS if method != "net_peerCount"]
-    told = [element(method, number, {}) for number, method in enumerate(methods(question.body), start=1)]
-    assert evm.read(node, (an_answer(told),)).peers is None
+    results = [element(method, number, {}) for number, method in enumerate(methods(question.body), start=1)]
+    assert evm.read(node, (an_answer(results),)).peers is None
 
 
 @pytest.mark.parametrize(("value", "peers"), [("0x0", 0), (25, 25), ("25", 25), ("many", None), (None, None)])
@@ -238,7 +238,7 @@ def test_client_software_and_version(name: Any, app: str | None, version: str | 
     assert (reading.app, reading.version) == (app, version)
 
 
-def test_only_the_chain_and_the_newest_block_must_be_told() -> None:
+def test_only_the_chain_id_and_the_newest_block_are_required() -> None:
     closed = dict.fromkeys((method for method in RESULTS if method not in NEEDED), NO_METHOD)
     reading = evm.read(a_node(), (batched(**closed),))
     assert reading == Reading(
@@ -256,7 +256,7 @@ def test_only_the_chain_and_the_newest_block_must_be_told() -> None:
 @pytest.mark.parametrize(
     "value", [None, "0x", "0xg", " 0x1", "0x1\n", -1, 1.5, True, "1e3", [], {}, NO_METHOD]
 )
-def test_what_must_be_told_and_is_not_is_named(method: str, value: Any) -> None:
+def test_the_error_for_a_missing_required_result_names_its_method(method: str, value: Any) -> None:
     answers = (an_answer(b"no batches", 403), *singles(**{method: value}))
     with pytest.raises(Malformed, match=method):
         evm.read(a_node(), answers)

@@ -125,11 +125,11 @@ KEPT = {"type": "window", "retentionBlocks": 90_000}
         ({}, {"disabled": False}, HEAD - 200, None),
     ],
 )
-def test_a_node_is_believed_that_tells_what_it_has(
+def test_the_history_that_a_node_reports_is_used_without_probing_for_it(
     state: dict[str, Any], receipts: dict[str, Any], pruned: int, first_receipt: int | None
 ) -> None:
     everything = {"disabled": False, "oldestBlock": "0x7"}
-    told = {
+    capabilities = {
         "state": state,
         "blocks": everything,
         "tx": {"oldestBlock": "0x0"},
@@ -139,7 +139,7 @@ def test_a_node_is_believed_that_tells_what_it_has(
     probed_state = with_state_since(HEAD - 128, {"code": -32000, "message": "pruned"})
 
     def reply(method: str, height: int) -> Mapping[str, Any]:
-        return {"result": told} if method == "eth_capabilities" else probed_state(method, height)
+        return {"result": capabilities} if method == "eth_capabilities" else probed_state(method, height)
 
     reading, node, _ = probed(reply)
     assert (reading.pruned, reading.first_block, reading.first_receipt) == (pruned, 7, first_receipt)
@@ -148,7 +148,7 @@ def test_a_node_is_believed_that_tells_what_it_has(
     assert (again, asked) == (reading, [])
 
 
-def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
+def test_geths_reported_retention_of_recent_blocks_is_used() -> None:
     """The answer of geth 1.17.11 at block 398, moved to another height."""
     recent = {
         "disabled": False,
@@ -161,7 +161,7 @@ def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
         "deleteStrategy": {"type": "window", "retentionBlocks": "0x23dbb0"},
     }
     all_of_them = {"disabled": False, "oldestBlock": "0x0"}
-    told = {
+    capabilities = {
         "head": {
             "number": hex(HEAD),
             "hash": "0x37862fe5996d59db4cdcaa4472c4aadc0220dcd9d321f0ef594125da1471b438",
@@ -175,7 +175,11 @@ def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
     }
 
     def reply(method: str, height: int) -> Mapping[str, Any]:
-        return {"result": told} if method == "eth_capabilities" else with_state_since(0, {})(method, height)
+        return (
+            {"result": capabilities}
+            if method == "eth_capabilities"
+            else with_state_since(0, {})(method, height)
+        )
 
     reading, _, _ = probed(reply)
     assert (reading.pruned, reading.first_block, reading.first_receipt) == (HEAD - 128, 0, 0)
@@ -185,8 +189,16 @@ def test_geth_is_believed_what_it_keeps_of_the_newest_blocks() -> None:
 def test_short_indexes_do_not_count_as_missing_receipts() -> None:
     everything = {"oldestBlock": "0x0"}
     index = {"oldestBlock": hex(HEAD - 500)}
-    told = {"state": everything, "blocks": everything, "receipts": everything, "tx": index, "logs": index}
-    reading, _, _ = probed(lambda method, _: {"result": told if method == "eth_capabilities" else None})
+    capabilities = {
+        "state": everything,
+        "blocks": everything,
+        "receipts": everything,
+        "tx": index,
+        "logs": index,
+    }
+    reading, _, _ = probed(
+        lambda method, _: {"result": capabilities if method == "eth_capabilities" else None}
+    )
     assert (reading.first_receipt, reading.first_indexed) == (0, HEAD - 500)
 
 

@@ -70,7 +70,7 @@ def paths(node: Node, *answers: Answer) -> list[str]:
     return [question.path for question in hornet.ask(node, answers)]
 
 
-def test_a_node_of_the_second_generation_tells_its_info_and_its_routes() -> None:
+def test_a_second_generation_node_is_read_from_its_info_and_its_routes() -> None:
     (question,) = hornet.ask(a_node(), ())
     assert (question.method, question.path, question.body) == ("GET", "/api/core/v2/info", b"")
     assert paths(a_node(), an_answer()) == ["/api/routes"]
@@ -133,7 +133,7 @@ def test_a_node_that_was_upgraded_is_found_again() -> None:
     assert hornet.learned(node, answers) == {"generation": 2}
 
 
-def test_a_node_that_knows_neither_is_told_by_its_first_answer() -> None:
+def test_a_node_with_neither_api_is_reported_with_its_first_response() -> None:
     answers = (unknown(403), unknown(404))
     assert paths(a_node(), *answers) == []
     with pytest.raises(Malformed, match='/api/core/v2/info: status 403, error "not known here"'):
@@ -174,7 +174,7 @@ def test_a_development_node_without_peers_can_be_taken_as_it_is() -> None:
 
 
 @pytest.mark.parametrize("first", [(), (unknown(),)])
-def test_whether_strangers_get_the_peers_is_seen_on_demand(first: tuple[Answer, ...]) -> None:
+def test_a_public_peers_route_is_detected_on_demand(first: tuple[Answer, ...]) -> None:
     node = a_node(check_exposed=True)
     info = (*first, an_answer({"data": CHRYSALIS}) if first else an_answer())
     routes = () if first else (ROUTES,)
@@ -195,7 +195,7 @@ def test_whether_strangers_get_the_peers_is_seen_on_demand(first: tuple[Answer, 
         (an_answer(b"ok"), "not JSON"),
     ],
 )
-def test_what_judging_needs_is_named_when_it_is_not_there(answer: Answer, words: str) -> None:
+def test_the_error_for_a_missing_required_field_names_it(answer: Answer, words: str) -> None:
     with pytest.raises(Malformed, match=words):
         hornet.read(a_node(), (answer,))
 

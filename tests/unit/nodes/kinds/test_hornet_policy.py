@@ -52,7 +52,7 @@ MANAGEMENT = [
 ]
 
 
-def judged(request: str, body: bytes = b'{"nonce":"7"}', kind: str = "application/json") -> DryRunResult:
+def validated(request: str, body: bytes = b'{"nonce":"7"}', kind: str = "application/json") -> DryRunResult:
     method, _, target = request.partition(" ")
     headers = [("Content-Type", kind.encode())] if method == "POST" else []
     return validate_request(
@@ -69,7 +69,7 @@ def test_the_policy_has_no_findings() -> None:
 
 @pytest.mark.parametrize(("request_", "name"), OPEN.items())
 def test_public_routes_are_open(request_: str, name: str) -> None:
-    verdict = judged(request_)
+    verdict = validated(request_)
     assert verdict.facts is not None, verdict.reason
     assert verdict.facts.method == name
 
@@ -91,7 +91,7 @@ RAW = "application/vnd.iota.serializer-v1"
     ],
 )
 def test_a_block_that_the_node_has_to_work_for_counts_as_such(body: bytes, kind: str, method: str) -> None:
-    verdict = judged("POST /api/core/v2/blocks", body, kind)
+    verdict = validated("POST /api/core/v2/blocks", body, kind)
     assert (verdict.facts.method if verdict.facts is not None else verdict.rule) == method
 
 
@@ -110,7 +110,7 @@ def test_only_the_brokers_path_takes_websockets() -> None:
 
 def test_what_a_plug_in_offers_goes_to_the_nodes_that_have_it() -> None:
     indexer, info = (
-        judged(f"GET {path}").facts for path in ("/api/indexer/v1/outputs/basic", "/api/core/v2/info")
+        validated(f"GET {path}").facts for path in ("/api/indexer/v1/outputs/basic", "/api/core/v2/info")
     )
     assert indexer is not None
     assert info is not None
@@ -129,7 +129,7 @@ def test_what_a_plug_in_offers_goes_to_the_nodes_that_have_it() -> None:
 @pytest.mark.parametrize("ending", ["", "?/health", "?x=/api/core/v2/info", "?/api/core/v2/blocks/"])
 @pytest.mark.parametrize("request_", MANAGEMENT)
 def test_management_is_closed_whatever_follows(request_: str, ending: str) -> None:
-    verdict = judged(request_ + ending)
+    verdict = validated(request_ + ending)
     assert (verdict.allowed, verdict.rule) == (False, "method-denied")
 
 
@@ -155,7 +155,7 @@ def test_management_is_closed_whatever_follows(request_: str, ending: str) -> No
     ],
 )
 def test_another_spelling_opens_nothing(target: str) -> None:
-    assert not judged(f"GET {target}").allowed
+    assert not validated(f"GET {target}").allowed
 
 
 @given(
@@ -172,4 +172,4 @@ def test_no_encoding_of_letters_leads_to_a_managing_route(
         if 0 < place < len(letters) and letters[place].isalnum():
             code = f"%{ord(letters[place]):02x}"
             letters[place] = code.upper() if high else code
-    assert not judged(f"{method} {''.join(letters)}?{query}").allowed
+    assert not validated(f"{method} {''.join(letters)}?{query}").allowed

@@ -195,7 +195,7 @@ def test_an_unknown_command_is_not_exposed() -> None:
 
 
 @pytest.mark.parametrize("status", [0, 301, 429, 502, 503, 504])
-def test_a_node_is_no_worse_for_a_command_whose_answer_does_not_tell(status: int) -> None:
+def test_an_inconclusive_response_to_an_optional_command_does_not_affect_the_reading(status: int) -> None:
     silent = an_answer(b"", status)
     neighbours = an_answer({"neighbors": [], "duration": 0})
     node = a_node(check_exposed=True)

@@ -19,7 +19,7 @@ def test_a_kind_of_full_node_has_what_all_tools_need(kind: str) -> None:
     conventions = conventions_of(kind)
     has = {
         "a usual port": conventions.port is not None,
-        "a policy in force": conventions.guarded and load_policy(kind).policy.methods.keys() - {"health"},
+        "an active policy": conventions.guarded and load_policy(kind).policy.methods.keys() - {"health"},
         "a limit for lag": adapter_of(kind).criteria.max_lag is not None,
         "a question for checks and trials": typical_request(kind),
         "neighbours, or where they are": kind in set(NodeKind) or conventions.peers != "",

@@ -84,7 +84,7 @@ def test_only_the_newest_checkpoint_is_needed(odd: Any) -> None:
     assert (reading.height, reading.chain, reading.version) == (90210345, None, None)
 
 
-def test_only_a_network_that_is_not_known_has_to_be_told() -> None:
+def test_the_chain_id_is_required_only_until_it_is_known() -> None:
     questions = rebased.ask(a_node(version=True), (newest(),))
     assert [question.optional for question in questions] == [False, True, True]
     known = a_node(known_chain="6364aad5", known_history=True)
@@ -97,8 +97,8 @@ def test_a_pruned_node_has_no_history() -> None:
     missing = an_answer({"error": {"code": -32602, "message": "Verified checkpoint not found"}})
     pruned = rebased.read(a_node(), (newest(), result("6364aad5"), missing))
     assert (pruned.features, pruned.pruned) == ((), 1)
-    told = replace(newest(), headers={"x-iota-oldest-available-checkpoint": "501"})
-    assert rebased.read(a_node(), (told, result("6364aad5"), missing)).pruned == 500
+    with_oldest = replace(newest(), headers={"x-iota-oldest-available-checkpoint": "501"})
+    assert rebased.read(a_node(), (with_oldest, result("6364aad5"), missing)).pruned == 500
     unknown = rebased.read(a_node(history=False), (newest(), result("6364aad5")))
     assert (unknown.features, unknown.pruned) == (None, None)
 

@@ -29,13 +29,13 @@ def call(method: str, *params: Any) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(params)}
 
 
-def judged(body: Any, path: str = "/") -> DryRunResult:
+def validated(body: Any, path: str = "/") -> DryRunResult:
     raw = body if isinstance(body, bytes) else json.dumps(body).encode()
     return validate_request(LOADED.policy, GuardRequest(target=path.encode(), headers=HEADERS, body=raw))
 
 
 def cost(method: str, *params: Any) -> int:
-    verdict = judged(call(method, *params))
+    verdict = validated(call(method, *params))
     assert verdict.facts is not None, verdict.reason
     return verdict.facts.cost
 
@@ -75,19 +75,19 @@ SENT = [
 @pytest.mark.parametrize("path", ["/", "/json-rpc", "/public"])
 @pytest.mark.parametrize("body", SENT, ids=lambda body: str(body["method"]))
 def test_what_the_library_sends_is_let_through(body: dict[str, Any], path: str) -> None:
-    verdict = judged(body, path)
+    verdict = validated(body, path)
     assert verdict.facts is not None, verdict.reason
     assert verdict.facts.method == body["method"]
 
 
 def test_base64_may_have_escaped_slashes() -> None:
     body = json.dumps(call("iota_executeTransactionBlock", "AAAB/w==", ["A/8="])).replace("/", "\\/")
-    assert judged(body.encode()).facts is not None
+    assert validated(body.encode()).facts is not None
 
 
 def test_the_largest_transaction_fits() -> None:
     largest = "A" * (131_072 * 4 // 3 + 4)
-    assert judged(call("iota_executeTransactionBlock", largest, ["A" * 132] * 2, None)).facts is not None
+    assert validated(call("iota_executeTransactionBlock", largest, ["A" * 132] * 2, None)).facts is not None
 
 
 def test_the_price_depends_on_the_arguments() -> None:
@@ -109,12 +109,12 @@ def test_the_price_depends_on_the_arguments() -> None:
     ],
 )
 def test_the_rest_is_refused(body: dict[str, Any], rule: str) -> None:
-    assert judged(body).rule == rule
+    assert validated(body).rule == rule
 
 
 @pytest.mark.parametrize("count", [1, 2, 100])
 def test_no_batch_reaches_a_node(count: int) -> None:
-    verdict = judged([call("iota_getChainIdentifier")] * count)
+    verdict = validated([call("iota_getChainIdentifier")] * count)
     assert verdict.outcome is Outcome.SPLIT
     assert [one.facts is not None for one in verdict.calls] == [True] * count
 

@@ -40,7 +40,7 @@ def graphql(document: Any, status: int = 200) -> Reading:
     return RebasedGraphql().read(GRAPHQL, (answer,))
 
 
-def test_a_graphql_service_tells_its_range_of_checkpoints() -> None:
+def test_the_range_of_checkpoints_is_read_from_a_graphql_service() -> None:
     assert graphql({"data": DATA}) == Reading(
         height=90210345, head_time=Instant(1780000000.25), chain="6364aad5", pruned=79999999, epoch=612
     )
@@ -59,7 +59,7 @@ def test_a_graphql_service_tells_its_range_of_checkpoints() -> None:
         ([], "the response is a list"),
     ],
 )
-def test_other_answers_of_a_graphql_service_are_judged_with_a_reason(document: Any, words: str) -> None:
+def test_other_graphql_responses_are_rejected_with_a_reason(document: Any, words: str) -> None:
     with pytest.raises(Malformed, match=words):
         graphql(document)
 

@@ -36,7 +36,7 @@ def test_a_node_at_the_end_of_what_it_knows_is_not_syncing(value: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [None, "", "no", "synced", 0, 1, [], "[]", "5"])
-def test_what_is_no_answer_tells_nothing(value: Any) -> None:
+def test_an_invalid_result_leaves_the_sync_state_unknown(value: Any) -> None:
     assert parse_syncing(value, HEIGHT) == (None, None)
 
 
@@ -58,7 +58,7 @@ def test_a_newer_block_that_is_named_counts_in_any_form(highest: Any) -> None:
         AT_HEAD | {"warpChunksAmount": None, "warpChunksProcessed": None},
     ],
 )
-def test_who_names_no_block_or_never_a_newer_one_is_believed(value: Any) -> None:
+def test_a_syncing_result_without_a_newer_block_counts_as_syncing(value: Any) -> None:
     assert parse_syncing(value, HEIGHT)[0] is True
 
 

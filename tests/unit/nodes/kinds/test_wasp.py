@@ -34,8 +34,8 @@ def answer(body: bytes) -> Answer:
     def reply(call: dict[str, object]) -> dict[str, object]:
         return {"jsonrpc": "2.0", "id": call["id"], "result": RESULTS[str(call["method"])]}
 
-    told = [reply(call) for call in calls] if isinstance(calls, list) else reply(calls)
-    return Answer(status=200, body=json.dumps(told).encode(), duration=Seconds(0.01))
+    document = [reply(call) for call in calls] if isinstance(calls, list) else reply(calls)
+    return Answer(status=200, body=json.dumps(document).encode(), duration=Seconds(0.01))
 
 
 def probed(health: Answer, *, node: Node = NODE, batches: bool = True) -> tuple[Reading, list[str]]:

@@ -194,5 +194,5 @@ async def test_a_refused_address_is_followed_by_the_next_within_one_probe(
 @pytest.mark.parametrize(
     ("host", "expected"), [("::1", True), ("10.0.0.1", True), ("a.b", False), ("10.0.0", False)]
 )
-def test_addresses_and_names_are_told_apart(host: str, expected: bool) -> None:
+def test_ip_addresses_are_distinguished_from_host_names(host: str, expected: bool) -> None:
     assert is_address(host) is expected

@@ -25,7 +25,7 @@ async def test_nodes_are_what_the_first_that_answers_is() -> None:
         assert await kind_of([dead], FixedClock()) is None
 
 
-async def test_a_service_that_tells_nothing_of_itself_is_no_node_that_is_taken_unasked(
+async def test_no_kind_is_detected_for_a_generic_http_service(
     serve: Callable[..., Awaitable[Any]],
 ) -> None:
     async def ok(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -68,5 +68,5 @@ async def test_a_kind_that_fails_on_the_answers_of_others_is_not_theirs(serve: A
     )
 
 
-async def test_urls_that_are_none_tell_no_kind() -> None:
+async def test_no_kind_is_detected_for_an_invalid_url() -> None:
     assert await kind_of(["two words"], FixedClock()) is None

@@ -398,7 +398,7 @@ async def test_tls_answered_with_plain_bytes(exchanger: Exchanger) -> None:
     assert "does the node speak plain HTTP?" in found.text
 
 
-def test_failures_are_told_apart_on_the_daemon_s_loop_too(certificate: Any) -> None:
+def test_failures_are_classified_correctly_on_uvloop_too(certificate: Any) -> None:
     """uvloop raises errors of its own making in places; all of the above runs on asyncio's loop."""
 
     async def never(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

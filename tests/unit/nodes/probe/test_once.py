@@ -57,7 +57,7 @@ async def test_what_need_not_be_answered_may_fail_on_the_way(serve: Any) -> None
         (b"", "connection closed without a response"),
     ],
 )
-async def test_a_node_that_must_speak_http2_and_does_not_is_told(
+async def test_a_node_without_the_required_http2_fails_with_a_clear_reason(
     serve: Any, answer: bytes, words: str
 ) -> None:
     async def answers(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -123,12 +123,12 @@ async def test_a_node_that_cannot_be_reached_has_no_latency() -> None:
 
 
 async def test_questions_that_use_up_the_time_take_no_node_down(serve: Any) -> None:
-    async def tells_only_its_info(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serves_only_its_info(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if b"getNodeInfo" not in server.requests[-1]:
             await reader.read()
         writer.write(response(INFO))
 
-    server = await serve(tells_only_its_info)
+    server = await serve(serves_only_its_info)
     settings = ProbeSettings(timeout=1.5)
     plain = await once(a_node(server.url), settings)
     observation = await once(a_node(server.url, check_exposed=True), settings)
@@ -514,9 +514,9 @@ async def test_nodes_may_come_before_and_after_the_start(serve: Any, sending: An
 async def test_nodes_that_rest_or_are_left_to_other_gateways_are_not_asked(serve: Any, sending: Any) -> None:
     servers = {name: await serve(sending(response(INFO))) for name in ("own", "resting", "left")}
     prober = Prober(QUICK, CLOCK)
-    told: list[str] = []
+    recorded: list[str] = []
     prober.may_skip = lambda node, now: node.id == "left"
-    prober.record_own = lambda node, observation: told.append(node.id)
+    prober.record_own = lambda node, observation: recorded.append(node.id)
     prober.update(an_inventory(*(a_node(server.url, name) for name, server in servers.items())))
     prober.set_throttled(["resting"])
     async with running(prober.run()):
@@ -526,7 +526,7 @@ async def test_nodes_that_rest_or_are_left_to_other_gateways_are_not_asked(serve
         prober.probe_soon("left")  # somebody waits for it
         prober.set_throttled([])
         await until(lambda: {"left", "resting"} <= prober.observations.keys())
-    assert set(told) == set(servers)
+    assert set(recorded) == set(servers)
 
 
 def test_of_observations_made_elsewhere_the_newest_of_a_known_node_counts() -> None:
@@ -537,7 +537,7 @@ def test_of_observations_made_elsewhere_the_newest_of_a_known_node_counts() -> N
     def at(time: float, node_id: str = "n") -> Observation:
         return Observation(node_id=node_id, at=Instant(time), duration=Seconds(0.1), outcome=Reading())
 
-    for observation in (at(5.0), at(4.0), at(5.0), at(9.0, "stranger"), at(6.0)):
+    for observation in (at(5.0), at(4.0), at(5.0), at(9.0, "unlisted"), at(6.0)):
         prober.add_observation(observation)
     assert reported == [at(5.0), at(6.0)]
     assert prober.observations == {"n": at(6.0)}

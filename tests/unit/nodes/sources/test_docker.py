@@ -160,7 +160,7 @@ async def test_an_engine_that_is_away_or_talks_nonsense_is_an_error(
         await anext(source(engine).lists())
 
 
-async def test_events_that_end_are_asked_for_anew(
+async def test_an_event_stream_that_ends_is_reopened(
     engine: DockerEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(docker, "RECONNECT_DELAY", 0.0)

@@ -151,7 +151,7 @@ async def test_an_old_view_of_a_node_that_left_the_file_is_refused(
     assert (await registry.read()).nodes == (drained,)
 
 
-async def test_a_registry_node_under_a_declared_id_is_a_fault_and_the_file_is_in_force(
+async def test_a_registry_node_with_a_declared_id_is_a_fault_and_the_file_takes_precedence(
     registry: SourcedRegistry, inner: MemoryRegistry, memory: Memory
 ) -> None:
     own = await inner.put(a_node("file", url="http://192.0.2.3:1", intent=Intent.DRAIN))

@@ -1,4 +1,4 @@
-"""What stays in force of one source's lists."""
+"""Which nodes stay active as one source's lists change."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Found = Sequence[Mapping[str, object]]
 
 
 class Example:
-    """Lists what it is told; an error is raised."""
+    """Yields the lists that the test supplies, and raises the errors."""
 
     options = ()
 
@@ -94,7 +94,7 @@ def test_nodes_that_were_about_to_go_are_no_loss_and_the_last_of_a_pool_stays_un
     assert ids(update_list(alone, [], Instant(7.0 + LAST_NODE_GRACE_SECONDS), SETTINGS)) == []
 
 
-def test_a_node_that_has_not_changed_is_not_made_anew() -> None:
+def test_an_unchanged_node_is_not_rebuilt() -> None:
     before = take(SourceList(name="s"), A, B)
     after = take(before, dict(A), {**B, "weight": 5})
     assert after.nodes[0] is before.nodes[0]

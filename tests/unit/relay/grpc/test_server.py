@@ -153,7 +153,9 @@ async def test_a_call_without_messages_has_its_status_as_a_header(
         assert (response.headers["grpc-status"], await response.read()) == (code, b"")
 
 
-async def test_a_client_is_told_when_its_node_goes_in_the_middle_of_a_stream(haproxy: Haproxy) -> None:
+async def test_a_client_gets_status_unavailable_when_its_node_disconnects_mid_stream(
+    haproxy: Haproxy,
+) -> None:
     haproxy.answers = [answer(b"one", end=False)]
     async with haproxy.call(WEB, way=STREAM) as response:
         found = await response.read()

@@ -42,7 +42,7 @@ from support.error_tables import error_response, evm_guard
         (None, None),
     ],
 )
-def test_a_refused_range_is_told_from_other_errors(message: str | None, blocks: int | None) -> None:
+def test_a_refused_range_is_distinguished_from_other_errors(message: str | None, blocks: int | None) -> None:
     assert block_limit(evm_guard().classify(200, error_response(-32000, message))) == blocks
 
 

@@ -54,7 +54,7 @@ def test_what_is_not_a_clear_response_is_no_vote(body: bytes) -> None:
 
 
 @given(st.binary())
-def test_any_body_can_be_judged(body: bytes) -> None:
+def test_any_body_can_be_turned_into_a_vote(body: bytes) -> None:
     assert vote_of(b'{"jsonrpc":"2.0","result":' + body) != vote_of(b'{"jsonrpc":"2.0","error":{}}')
 
 

@@ -96,14 +96,14 @@ async def answer(calls: SubscriptionCalls, method: str, *params: object, caller:
     return document["error"]["code"] if "error" in document else document["result"]
 
 
-async def test_a_filter_tells_each_change_once_and_only_in_its_pool(
+async def test_a_filter_returns_each_change_once_and_only_in_its_pool(
     calls: SubscriptionCalls, pools: dict[str, Pool]
 ) -> None:
     name = await answer(calls, "eth_newBlockFilter")
     pools["main"].feed.publish(Topic(HEADS), b"{}", for_filters=b'"0xa"')
-    stranger = replace(CALLER, pool="other")
-    assert await answer(calls, "eth_getFilterChanges", name, caller=stranger) == SERVER_ERROR
-    assert await answer(calls, "eth_uninstallFilter", name, caller=stranger) is False
+    other_pool = replace(CALLER, pool="other")
+    assert await answer(calls, "eth_getFilterChanges", name, caller=other_pool) == SERVER_ERROR
+    assert await answer(calls, "eth_uninstallFilter", name, caller=other_pool) is False
     assert await answer(calls, "eth_getFilterChanges", name) == ["0xa"]
     assert await answer(calls, "eth_getFilterChanges", name) == []
     assert await answer(calls, "eth_uninstallFilter", name) is True

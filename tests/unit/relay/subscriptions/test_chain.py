@@ -1,4 +1,4 @@
-"""Whatever heads nodes tell, and in whatever order: who follows the changes has each block once, and the nodes' chain."""
+"""Whatever heads nodes announce, in any order, a subscriber gets each block once and ends on the nodes' chain."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_node_that_is_behind_changes_nothing() -> None:
     assert chain.head == block(3, 2, 3)
 
 
-def test_after_a_long_gap_the_newest_blocks_are_told() -> None:
+def test_after_a_long_gap_only_the_newest_blocks_are_published() -> None:
     known = {str(name): block(name, name - 1, name) for name in range(2000)}
     chain = Chain()
     offered(chain, known["1"], known)
@@ -65,7 +65,7 @@ def test_after_a_long_gap_the_newest_blocks_are_told() -> None:
     assert (change.removed, len(change.added), change.added[-1]) == ((), MAX_BLOCKS, known["1999"])
 
 
-def test_a_chain_that_begins_anew_takes_all_back() -> None:
+def test_a_chain_reset_removes_all_earlier_blocks() -> None:
     chain = Chain()
     offered(chain, block(50, 49, 50), {})
     reborn = block(1, 0, 1)

@@ -247,7 +247,7 @@ async def test_only_who_neither_says_nor_subscribes_to_anything_is_sent_away(
         assert (await hearing).data == "news"
 
 
-async def test_a_call_that_an_outdated_worker_refuses_is_asked_anew_and_notifications_have_no_answer(
+async def test_a_call_that_an_outdated_worker_refuses_is_retried_and_notifications_get_no_response(
     service: Service, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nodegate.relay.http.client.IDLE_CHECK_INTERVAL", 3600)
@@ -255,13 +255,13 @@ async def test_a_call_that_an_outdated_worker_refuses_is_asked_anew_and_notifica
     service.answers = [
         web.Response(body=b"\n"),
         web.Response(status=503, headers=hangs_up),
-        web.json_response({"id": 1, "error": "anew"}),
+        web.json_response({"id": 1, "error": "retried"}),
         web.json_response({"id": 1, "error": "no node"}, status=503),
         web.json_response({"id": 1, "error": "the last one"}, headers=hangs_up),
     ]
     async with service.session.ws_connect("http://x/") as client:
         await client.send_str("{}")
         await until(lambda: service.gateway._idle)
-        for answer in ("anew", "no node", "the last one"):
+        for answer in ("retried", "no node", "the last one"):
             await client.send_str(CALL)
             assert (await client.receive_json())["error"] == answer

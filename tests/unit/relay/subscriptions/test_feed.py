@@ -51,8 +51,8 @@ def test_logs_are_chosen_by_address_and_topics(criteria: object, taken: str) -> 
     feed.add(client.wish(parse_topic(["logs", criteria])))
     for number, each in enumerate((log(ONE), log(ONE, A), log(ONE, A, B), log(TWO, A)), start=1):
         feed.publish_log({**each, "logIndex": str(number)})
-    told = [json.loads(frame[2 if frame[1] < 126 else 4 :])["params"]["result"] for _, frame in client.frames]
-    assert "".join(each["logIndex"] for each in told) == taken
+    logs = [json.loads(frame[2 if frame[1] < 126 else 4 :])["params"]["result"] for _, frame in client.frames]
+    assert "".join(each["logIndex"] for each in logs) == taken
 
 
 @pytest.mark.parametrize("contract", [None, ONE])

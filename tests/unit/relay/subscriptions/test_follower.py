@@ -57,19 +57,19 @@ async def test_logs_are_retained_for_reorganisations_within_a_bound(
     filter_ = wish(follower, "logs")
     follower._due += [(False, block) for block in reversed(blocks)]
     follower._logs_due.set()
-    telling = asyncio.create_task(follower._publish_due_logs())
+    publishing = asyncio.create_task(follower._publish_due_logs())
     await until(lambda: filter_.lost)  # the oldest block's logs were evicted
-    telling.cancel()
+    publishing.cancel()
     assert changes(filter_) == [{**log, "removed": True} for log in (logs[2], logs[1])]
 
 
 async def test_others_have_their_turn_between_the_logs_of_a_block(follower: Follower) -> None:
     logs = wish(follower, "logs")
-    telling = asyncio.create_task(follower._publish_logs([{"address": "0x1", "topics": []}] * 3))
+    publishing = asyncio.create_task(follower._publish_logs([{"address": "0x1", "topics": []}] * 3))
     for number in (1, 2, 3):
         await asyncio.sleep(0)
         assert len(logs.items) == number
-    await telling
+    await publishing
 
 
 async def look(follower: Follower, monkeypatch: pytest.MonkeyPatch, *heads: int) -> None:
@@ -95,14 +95,14 @@ async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
         return [{"address": "0x1", "topics": []}]
 
     monkeypatch.setattr(follower, "_logs_of", logs_of)
-    telling = asyncio.create_task(follower._publish_due_logs())
+    publishing = asyncio.create_task(follower._publish_due_logs())
     await look(follower, monkeypatch, 100, 101)
     await until(lambda: not follower._due)
     logs = wish(follower, "logs")
     await look(follower, monkeypatch, 102)
     await until(lambda: len(logs.items) == 1)
     assert asked == [102]
-    telling.cancel()
+    publishing.cancel()
 
 
 async def test_log_subscribers_are_ended_instead_of_missing_logs(
@@ -124,7 +124,7 @@ async def test_log_subscribers_are_ended_instead_of_missing_logs(
     assert logs.lost
 
 
-async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_was_away_for_long_is(
+async def test_one_nodes_bogus_height_is_ignored_but_a_confirmed_jump_of_the_pool_is_followed(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heads = wish(follower, "newHeads")
@@ -137,7 +137,7 @@ async def test_a_node_that_makes_its_height_up_is_not_believed_but_a_pool_that_w
     assert changes(heads)[-1] == hex(away[-1])
 
 
-async def test_a_node_behind_a_chain_that_has_just_begun_is_not_believed_but_a_pool_that_begins_anew_is(
+async def test_one_node_far_behind_is_ignored_but_a_confirmed_chain_reset_is_followed(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heads = wish(follower, "newHeads")
@@ -202,7 +202,7 @@ async def test_lagging_nodes_do_not_rewind_the_chain_while_another_has_its_head(
     assert changes(heads) == [hex(1001)]
 
 
-async def test_a_head_that_a_node_tells_of_early_counts_once_a_node_hands_it_out(
+async def test_a_head_announced_early_is_published_once_a_node_serves_it(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "BLOCK_RETRY_DELAYS", (0.0, 0.0))

@@ -33,8 +33,8 @@ async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_
         async for message in socket:
             name = hex(message.json()["id"])
             await socket.send_json({"id": message.json()["id"], "result": name})
-            news = {"subscription": name, "result": "0xabc"}
-            await socket.send_json({"method": "eth_subscription", "params": news})
+            params = {"subscription": name, "result": "0xabc"}
+            await socket.send_json({"method": "eth_subscription", "params": params})
         return socket
 
     async def offer(*_: Any) -> None:
@@ -53,7 +53,7 @@ async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_
         await asyncio.wait([running])
 
 
-async def test_a_node_that_tells_what_nobody_wants_any_more_is_left(tmp_path: Path) -> None:
+async def test_a_notification_without_subscribers_marks_the_node_socket_as_unwanted(tmp_path: Path) -> None:
     async def offer(*_: Any) -> None:
         """No head comes."""
 
@@ -61,8 +61,8 @@ async def test_a_node_that_tells_what_nobody_wants_any_more_is_left(tmp_path: Pa
     socket = NodeSocket(reads, Feed(), offer)
     socket._topics = {"0x1": Topic(PENDING)}
     for name, unwanted in (("0x2", False), ("0x1", True)):  # the first one was never subscribed to
-        news = {"subscription": name, "result": "0xabc"}
-        await socket._read({"method": "eth_subscription", "params": news}, {}, 1)
+        params = {"subscription": name, "result": "0xabc"}
+        await socket._read({"method": "eth_subscription", "params": params}, {}, 1)
         assert socket._unwanted is unwanted
     await reads.session.close()
 

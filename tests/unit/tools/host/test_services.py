@@ -49,11 +49,11 @@ def test_a_program_is_closed_where_a_link_leads_out_of_reach(program: Path) -> N
     assert closed_to("nobody", link) == program.parent
 
 
-def test_a_program_for_another_machine_is_not_judged(program: Path) -> None:
+def test_the_permissions_of_a_program_that_is_missing_locally_are_not_checked(program: Path) -> None:
     assert closed_to("nobody", program.with_name("missing")) is None
 
 
-def test_only_root_installs_and_is_told_the_whole_command(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_installing_without_root_fails_with_the_full_sudo_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     with pytest.raises(Refused, match=r"this needs root: sudo /\S*nodegate install 'my gate.toml'$"):
         install(Path("my gate.toml"), replace=False, report=print)
@@ -166,7 +166,7 @@ def test_a_unit_is_written_once_and_another_command_of_that_name_stays(
     assert "is another one" in said[0]
 
 
-def test_a_configuration_that_the_services_cannot_use_is_told_as_it_was_found(
+def test_a_configuration_error_of_the_services_is_passed_on_unchanged(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def answers(code: int, text: str) -> None:

@@ -119,16 +119,16 @@ class Daemon(BaseHTTPRequestHandler):
     """Knows its status, and nothing else."""
 
     def do_GET(self) -> None:
-        told = self.headers["Authorization"] == "Bearer key" and self.path == "/api/v1/status"
-        self.send_response(200 if told else 404)
+        is_served = self.headers["Authorization"] == "Bearer key" and self.path == "/api/v1/status"
+        self.send_response(200 if is_served else 404)
         self.end_headers()
-        self.wfile.write(b'{"up": true}' if told else b"no such path")
+        self.wfile.write(b'{"up": true}' if is_served else b"no such path")
 
     def log_message(self, *_: object) -> None:
         """Nobody reads it."""
 
 
-def test_what_a_daemon_does_not_tell_is_left_out_with_the_reason() -> None:
+def test_data_that_the_daemon_does_not_return_is_omitted_with_the_reason() -> None:
     with HTTPServer(("127.0.0.1", 0), Daemon) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
@@ -156,7 +156,9 @@ def test_the_journal_has_the_units_that_said_something(
     assert found["journal/iri.log"] == "said: --no-pager -q -n 3000 -u iri.service\n"
 
 
-def test_a_nodes_unit_is_told_with_its_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_nodes_unit_is_included_with_its_environment_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "iri.env").write_text("KEY=s3cret\n")
     program = tmp_path / "systemctl"
     program.write_text(f"#!/bin/sh\necho '[Service]'; echo 'EnvironmentFile=-{tmp_path}/iri.env'\n")

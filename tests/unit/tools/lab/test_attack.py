@@ -78,7 +78,7 @@ async def test_refused_commands_do_no_harm_to_a_bare_node() -> None:
         assert report.during["reads"].ok > 0
 
 
-async def test_what_a_bare_node_takes_is_told() -> None:
+async def test_attacks_that_a_bare_node_accepts_are_reported() -> None:
     async with quick_lab() as lab:
         (node,) = await lab.start(1)
         campaign = await run(options(node.url, "big-headers"))
@@ -93,7 +93,7 @@ async def test_the_stall_is_heard_by_honest_clients_of_a_bare_node() -> None:
         (report,) = (await run(options(node.url, "stall", seconds=1.5))).reports
         assert node.requests["getTransactionsToApprove"] == report.sent.sent
     assert report.sent.timed_out > 0
-    assert report.seconds < 1.5 + 3 * ATTACKER_TIMEOUT + 3.0  # patience of attackers, then of honest clients
+    assert report.seconds < 1.5 + 3 * ATTACKER_TIMEOUT + 3.0  # the attackers' timeouts, then the clients'
     assert "lookups" in report.harmed
     assert report.quiet["lookups"].failures == 0
 

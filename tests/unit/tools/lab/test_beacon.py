@@ -69,8 +69,8 @@ def test_a_node_that_lags_is_syncing_once_it_is_an_epoch_behind(node: BeaconNode
     assert got(node, "/eth/v1/node/health")[0] == 200
     for behind, syncing in ((SLOTS_PER_EPOCH, False), (SLOTS_PER_EPOCH + 1, True)):
         node.set_fault(fault("lag", milestones=behind), NOW)
-        told = got(node, "/eth/v1/node/syncing")[1]
-        assert (told["sync_distance"], told["is_syncing"], told["el_offline"]) == (
+        state = got(node, "/eth/v1/node/syncing")[1]
+        assert (state["sync_distance"], state["is_syncing"], state["el_offline"]) == (
             str(behind),
             syncing,
             False,

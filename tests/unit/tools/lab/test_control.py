@@ -82,7 +82,7 @@ async def test_all_faults_are_listed(control: str) -> None:
         ("PATCH", "/nodes", None, 405, ""),
     ],
 )
-async def test_a_bad_request_is_told_why(
+async def test_a_bad_request_is_refused_with_the_reason(
     control: str, lab: Lab, method: str, path: str, body: object, status: int, word: str
 ) -> None:
     answered, document = await call(method, control + path, json=body)

@@ -46,7 +46,7 @@ def call(node: EvmNode, name: str, *params: Any, now: Instant = NOW) -> Any:
     return document.get("result", document.get("error"))
 
 
-def test_a_node_tells_its_chain_height_and_peers(node: EvmNode) -> None:
+def test_a_node_reports_its_chain_height_and_peers(node: EvmNode) -> None:
     assert call(node, "eth_chainId") == hex(CHAIN_ID)
     assert call(node, "net_version") == str(CHAIN_ID)
     assert call(node, "eth_blockNumber") == hex(HEIGHT)
@@ -172,5 +172,5 @@ def test_logs_are_found_by_range_block_and_address(node: EvmNode) -> None:
 
 def test_a_node_that_lags_says_from_where_to_where(node: EvmNode) -> None:
     node.set_fault(fault("lag", milestones=9), NOW)
-    told = call(node, "eth_syncing")
-    assert (told["currentBlock"], told["highestBlock"]) == (hex(HEIGHT - 9), hex(HEIGHT))
+    syncing = call(node, "eth_syncing")
+    assert (syncing["currentBlock"], syncing["highestBlock"]) == (hex(HEIGHT - 9), hex(HEIGHT))

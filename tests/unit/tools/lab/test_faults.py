@@ -25,7 +25,7 @@ def test_parameters_are_taken() -> None:
     assert fault("garbage", layer="wire").layer == "wire"
 
 
-def test_a_liar_is_far_ahead_unless_told_otherwise() -> None:
+def test_a_lying_node_is_far_ahead_by_default() -> None:
     assert fault("lie").milestones == 1_000_000
     assert fault("lie", milestones=3).milestones == 3
     assert fault("lag").milestones == 20

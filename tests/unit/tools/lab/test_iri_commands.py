@@ -98,7 +98,7 @@ def test_remote_pow_is_a_feature_exactly_when_attaching_is_open(asked: Ask) -> N
     assert "RemotePOW" in opened(command="getNodeInfo")[1]["features"]
 
 
-def test_limits_are_told(asked: Ask) -> None:
+def test_the_api_configuration_lists_the_limits(asked: Ask) -> None:
     _, limits = asked()(command="getNodeAPIConfiguration")
     assert limits == {
         "maxFindTransactions": 100_000,
@@ -296,7 +296,7 @@ def test_without_a_milestone_since_its_snapshot_a_node_looks_well_and_refuses_wh
     assert ask(command="getTransactionsToApprove", depth=3)[0] == 200
 
 
-def test_consistency_is_told_with_the_reason(asked: Ask, tangle: Tangle) -> None:
+def test_check_consistency_returns_the_state_with_the_reason(asked: Ask, tangle: Tangle) -> None:
     ask = asked()
     base = tangle.hash_of(tangle.height(NOW))
     empty = "9" * TRANSACTION_TRYTES

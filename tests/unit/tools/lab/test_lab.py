@@ -98,7 +98,7 @@ async def test_ports_count_up_from_the_base_and_a_taken_one_leaves_nothing_start
             assert [node.port for node in nodes] == [base, base + 1]
 
 
-async def test_nodes_on_addresses_share_one_port_and_are_told_apart(connect: Connect) -> None:
+async def test_nodes_on_separate_addresses_share_one_port_and_stay_independent(connect: Connect) -> None:
     async with Lab(QUIET) as lab:
         nodes = await lab.start(600, addresses=True)
         assert len({node.port for node in nodes}) == 1

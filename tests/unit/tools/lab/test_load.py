@@ -116,7 +116,7 @@ async def test_each_failure_has_its_reason(serve: Serve, answer: bytes, reason: 
     assert f" s: {reason}: " in report.samples[0]
 
 
-async def test_a_refused_connection_and_a_reset_one_are_told_apart(lab: Lab) -> None:
+async def test_refused_and_reset_connections_are_counted_separately(lab: Lab) -> None:
     report = (await run(get(f"http://127.0.0.1:{free_port()}", requests=2))).report()
     assert dict(report.failed) == {"refused": 2}
     (node,) = await lab.start(1)
@@ -180,7 +180,7 @@ async def test_it_ends_at_its_duration(lab: Lab) -> None:
     assert 0.25 <= load.report().seconds < TEST_TIMEOUT
 
 
-async def test_stopping_lets_the_answers_under_way_arrive(lab: Lab) -> None:
+async def test_stopping_waits_for_the_responses_in_flight(lab: Lab) -> None:
     (node,) = await lab.start(1)
     await lab.fault(node.id, "slow", seconds=0.2)
     load = Load(LoadOptions(url=node.url, connections=3))

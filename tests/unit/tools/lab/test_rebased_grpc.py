@@ -80,7 +80,7 @@ async def test_lists_have_a_result_for_what_is_there_and_a_status_for_the_rest(l
             assert fields(missing).keys() == {2}
 
 
-async def test_health_and_checkpoints_are_told_as_asked(lab: Lab) -> None:
+async def test_health_and_checkpoints_are_served_as_requested(lab: Lab) -> None:
     (node,) = await lab.start(1, "rebased-grpc")
     async with channel(node) as client:
         assert 1 in fields(await client.unary_unary(f"{LEDGER}/GetHealth")(b""))
@@ -126,8 +126,8 @@ def test_a_stream_without_checkpoints_gives_a_sign_of_life_as_often_as_asked() -
     node = RebasedGrpcNode(Ledger(seed="test", now=NOW), name="n", delay=Seconds(0.0))
     height = node.height(NOW)
     _, stream = node.begin(f"{LEDGER}/StreamCheckpoints", number(1, height + 10**6) + number(7, 1500), NOW)
-    told = [next(stream), *(stream.send(Instant(NOW + after)) for after in (1.4, 1.5, 2.9, 3.0))]
-    assert [[list(fields(message)) for message in messages] for messages in told] == [
+    batches = [next(stream), *(stream.send(Instant(NOW + after)) for after in (1.4, 1.5, 2.9, 3.0))]
+    assert [[list(fields(message)) for message in messages] for messages in batches] == [
         [],
         [],
         [[4]],

@@ -179,7 +179,7 @@ def test_memory_is_bounded_and_totals_go_on(ledger: Ledger, monkeypatch: pytest.
     assert spent.balance < GENESIS_BALANCE
     for letter in "cde":
         assert len(own(ledger, f"0x{letter * 64}")) == GENESIS_COINS
-    assert own(ledger)[0].balance == GENESIS_BALANCE  # an address that was forgotten begins anew
+    assert own(ledger)[0].balance == GENESIS_BALANCE  # an evicted address is reset
 
 
 def test_a_coin_that_was_given_away_is_the_others(ledger: Ledger) -> None:

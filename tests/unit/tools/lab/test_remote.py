@@ -47,7 +47,7 @@ async def test_a_lab_that_is_not_there_is_unavailable() -> None:
 
 
 @pytest.mark.parametrize("body", ["hello", "[]"])
-async def test_something_else_on_the_port_is_told_apart(body: str) -> None:
+async def test_another_service_on_the_control_port_is_detected(body: str) -> None:
     async def answer(request: web.BaseRequest) -> web.Response:
         return web.Response(text=body, content_type="text/html" if body == "hello" else "application/json")
 

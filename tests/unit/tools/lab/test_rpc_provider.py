@@ -63,7 +63,7 @@ async def test_calls_that_it_does_not_offer_are_refused_one_by_one(provider: Lab
     assert provider.refused == {"method": 1, "range": 1, "batch": 1}
 
 
-async def test_a_spent_quota_is_told_with_the_time_to_wait(provider: LabProvider) -> None:
+async def test_an_exhausted_quota_is_refused_with_the_time_to_wait(provider: LabProvider) -> None:
     provider.terms = replace(provider.terms, requests_per_day=2, retry_after=7)
     assert (await ask(provider, [call("eth_chainId"), call("eth_chainId")])).status_code == 200
     refused = await ask(provider, call("eth_chainId", identity=5))

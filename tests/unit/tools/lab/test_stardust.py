@@ -70,8 +70,8 @@ def sent(node: StardustNode, block: Block, *, as_json: bool = False, now: Instan
 
 
 def reading(node: StardustNode, now: Instant = NOW) -> Reading:
-    told = (asked(node, path, now=now) for path in ("/api/core/v2/info", "/api/routes"))
-    answers = tuple(Answer(status=status, body=body, duration=Seconds(0.0)) for status, body in told)
+    responses = (asked(node, path, now=now) for path in ("/api/core/v2/info", "/api/routes"))
+    answers = tuple(Answer(status=status, body=body, duration=Seconds(0.0)) for status, body in responses)
     return Hornet().read(Node(id="n", url="http://192.0.2.1", kind="hornet"), answers)
 
 
@@ -134,7 +134,7 @@ def test_what_is_no_block_is_refused(node: StardustNode, body: bytes, kind: str,
     assert asked(node, "/api/core/v2/blocks", method="POST", body=body, content_type=kind)[0] == status
 
 
-def test_public_routes_are_told_by_the_end_of_the_uri_as_on_the_real_node(node: StardustNode) -> None:
+def test_public_routes_are_matched_by_the_end_of_the_uri_as_on_the_real_node(node: StardustNode) -> None:
     assert asked(node, "/api/core/v2/peers")[0] == 401
     assert asked(node, "/api/core/v2/peers?/health")[0] == 200
     assert asked(node, "/elsewhere")[0] == 403

@@ -169,7 +169,7 @@ def test_storing_twice_changes_nothing(tangle: Tangle) -> None:
     assert len(tangle.find("address", [fake_trytes("twice")])) == 1
 
 
-def test_ages_tell_old_references_from_pending_and_unknown_ones(tangle: Tangle) -> None:
+def test_age_distinguishes_old_references_from_pending_and_unknown_ones(tangle: Tangle) -> None:
     base = newest(tangle)
     pending = tangle.add(trytes("pending", trunk=base, branch=base))
     assert tangle.age_of(base) == FIRST_INDEX

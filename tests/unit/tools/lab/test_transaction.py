@@ -157,7 +157,7 @@ def test_made_up_trytes_are_the_same_for_the_same_seed_and_differ_otherwise() ->
 
 
 @pytest.mark.parametrize("text", ["a", "A1", None, 5, ["A"], "A\n"])
-def test_what_is_not_trytes_is_told_apart(text: object) -> None:
+def test_invalid_trytes_are_detected(text: object) -> None:
     assert not is_trytes(text)
 
 

@@ -28,13 +28,13 @@ async def test_subscribers_hear_of_each_block_and_its_logs_until_the_node_dies()
                 "address": [token(number) for number in range(0, 1000, LOGS_PER_BLOCK)]
             }  # one in each block
             await ask(socket, "eth_subscribe", "logs", every)
-            told: dict[bool, list[dict[str, Any]]] = {True: [], False: []}
-            while min(map(len, told.values())) < 4:
-                news = (await socket.receive_json())["params"]
-                told[news["subscription"] == heads].append(news["result"])
-            numbers = [int(head["number"], 16) for head in told[True]]
+            received: dict[bool, list[dict[str, Any]]] = {True: [], False: []}
+            while min(map(len, received.values())) < 4:
+                notification = (await socket.receive_json())["params"]
+                received[notification["subscription"] == heads].append(notification["result"])
+            numbers = [int(head["number"], 16) for head in received[True]]
             assert numbers == list(range(numbers[0], numbers[0] + len(numbers)))
-            log = told[False][0]
+            log = received[False][0]
             assert await ask(socket, "eth_getLogs", {"blockHash": log["blockHash"], **every}) == [log]
             assert await ask(socket, "eth_unsubscribe", heads) is True
             assert node.requests["eth_subscribe"] == 3

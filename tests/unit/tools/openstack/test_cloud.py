@@ -94,7 +94,7 @@ def test_a_region_that_the_cloud_lacks_is_named_with_those_it_has() -> None:
         logged_in("three", points)
 
 
-def test_what_the_libraries_raise_is_told_in_our_words(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_library_exceptions_are_translated_into_nodegates_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     refused = "Unable to connect to http://x: HTTPConnectionPool(host='x'): [Errno 111] Connection refused'))"
     cases: tuple[tuple[Exception, type[NodegateError], str], ...] = (
         (keystone.Unauthorized("who?"), Refused, "the cloud does not accept these credentials: who?"),
@@ -107,10 +107,10 @@ def test_what_the_libraries_raise_is_told_in_our_words(monkeypatch: pytest.Monke
         (Exception("username is a required attribute"), Refused, "username missing (OS_USERNAME, or auth"),
     )
     for error, kind, words in cases:
-        with pytest.raises(kind) as told, translate_errors():
+        with pytest.raises(kind) as raised, translate_errors():
             raise error
-        assert words in str(told.value)
-        assert "quotation marks" not in str(told.value)
+        assert words in str(raised.value)
+        assert "quotation marks" not in str(raised.value)
     monkeypatch.setenv("OS_PASSWORD", '"secret"')
     with pytest.raises(Refused, match="OS_PASSWORD has quotation marks"), translate_errors():
         raise keystone.Unauthorized("who?")

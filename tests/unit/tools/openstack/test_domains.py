@@ -107,7 +107,9 @@ def test_the_machines_of_a_hypervisor_come_in_the_order_of_people_with_their_dis
     assert machines_on("qemu:///system", "elsewhere", "*") == ()
 
 
-def test_who_is_not_let_in_or_has_no_virsh_is_told(virsh: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_login_and_a_missing_virsh_get_clear_errors(
+    virsh: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with pytest.raises(Refused, match="qemu:///session: authentication failed: no agent"):
         machines_on("qemu:///session", "brbm", "*")
     virsh.write_text("#!/bin/sh\necho 'error: no hypervisor' >&2; exit 1\n")

@@ -1,4 +1,4 @@
-"""Servers as Nova or Ironic tell them, and a server for one node."""
+"""Servers as Nova or Ironic list them, and starting a server for one node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def listing(*things: Any) -> Any:
     return lambda **_: iter(things)
 
 
-def test_nova_tells_fixed_addresses_on_the_network() -> None:
+def test_nova_servers_are_listed_with_their_fixed_addresses_on_the_network() -> None:
     addresses = {
         "ctlplane": [{"addr": "10.0.0.5"}, {"addr": "198.51.100.1", "OS-EXT-IPS:type": "floating"}],
         "other": [{"addr": "10.9.0.5", "OS-EXT-IPS:type": "fixed"}],
@@ -51,7 +51,7 @@ def neutron_port(name: str, mac: str, address: str) -> Any:
     return Thing(id=name, mac_address=mac, fixed_ips=[{"ip_address": address}])
 
 
-def test_ironic_tells_deployed_machines_with_the_ports_that_are_theirs() -> None:
+def test_deployed_ironic_machines_are_listed_with_their_own_ports() -> None:
     def nic(node: str, mac: str, vif: str | None = None, extra: str | None = None) -> Any:
         return Thing(
             node_id=node,

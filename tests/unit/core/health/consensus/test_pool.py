@@ -94,7 +94,7 @@ def test_reorgs_that_reach_the_nodes_seconds_apart_eject_nobody(
     assert (pool.consensus.verified, pool.consensus.identity) == (pool.lab.keys(), identity)
 
 
-def test_a_wrong_majority_is_believed_until_it_is_corrected() -> None:
+def test_a_wrong_majority_wins_until_it_is_corrected() -> None:
     pool = Pool()
     pool.fault("fork", "n0", "n1")
     pool.run(20)

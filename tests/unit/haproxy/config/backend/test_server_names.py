@@ -59,7 +59,7 @@ def test_pools_whose_nodes_have_no_names_pay_nothing() -> None:
         (BODY, {"upstream_host": "inner.example"}, True),
     ],
 )
-def test_the_clients_name_is_told_to_those_who_may_need_it(
+def test_the_clients_host_header_is_forwarded_to_nodes_that_may_need_it(
     traffic: Traffic, pool: Mapping[str, Any], forwarded: bool
 ) -> None:
     assert ("set-header X-Forwarded-Host" in text_of("main", traffic=traffic, main=pool)) is forwarded
@@ -82,7 +82,7 @@ def test_clients_get_aliases_by_default_and_the_log_has_ids() -> None:
         "iri-192.0.2.1",
     ],
 )
-def test_an_alias_tells_no_address(made: str) -> None:
+def test_an_alias_does_not_reveal_the_address(made: str) -> None:
     name = server_names.alias(made, "key")
     assert name.startswith("node-")
     assert made[:5] not in name

@@ -24,7 +24,7 @@ def pool(
     return {"main": PoolSnapshot(view=view, level=level, affine=affine)}
 
 
-def test_haproxy_is_told_how_far_a_pool_is_and_how_long_its_blocks_last() -> None:
+def test_a_pools_height_and_block_time_are_sent_to_haproxy() -> None:
     assert START.updated(pool(5, affine=True)).numbers()["main"][1:] == (5, 5, 12_000, 1, 1, 0)
     assert START.updated(pool(None, level=False, step=None)).numbers()["main"][1:] == (0, 600, 0, 0, 0, 0)
 

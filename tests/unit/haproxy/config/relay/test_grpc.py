@@ -47,11 +47,11 @@ def test_only_grpc_pools_refuse_in_its_way() -> None:
     assert {"400", "429", "503"} <= answers["refusals:evm"]
 
 
-def test_bodies_of_other_pools_are_still_whole_when_they_are_judged() -> None:
+def test_bodies_of_other_pools_are_still_buffered_before_validation() -> None:
     (clients, *_) = built("evm", "rebased-grpc").frontends
     waits = [place for place, line in enumerate(clients.lines) if "wait-for-body" in line]
-    judged = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
-    assert waits[0] < judged < waits[1]
+    guard_line = next(place for place, line in enumerate(clients.lines) if "NODEGATE_GUARD" in " ".join(line))
+    assert waits[0] < guard_line < waits[1]
     assert [clients.lines[place][4:11] for place in waits] == [
         (word, "{", "var(txn.pool)", "-m", "str", "rebased-grpc", "}") for word in ("unless", "if")
     ]
@@ -68,7 +68,7 @@ def test_a_pool_without_a_policy_has_streams_and_browsers_too() -> None:
     assert "use_backend grpc: if" in text
 
 
-def test_the_service_is_told_which_calls_stay_open_if_any_do() -> None:
+def test_streaming_calls_are_flagged_for_the_relay_only_if_there_are_any() -> None:
     def handed(*lasting: str) -> list[str]:
         traffic = Traffic(grpc=True, lasting=frozenset(lasting))
         lines = relay_lines(GatewaySpec(Settings(), ("a",), {"a": traffic}, PATHS))

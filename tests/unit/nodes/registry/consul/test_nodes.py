@@ -243,7 +243,7 @@ def test_a_record_wins_over_a_service_of_the_same_id_and_it_is_said() -> None:
     assert "'own'" in found.faults[0]
 
 
-def test_the_check_that_a_gateway_registered_tells_what_its_agent_sees_and_nothing_about_the_node() -> None:
+def test_a_failing_check_that_a_gateway_registered_does_not_affect_the_node() -> None:
     failing = replace(CRITICAL, id=check_id("nodegate-own"), output="connection refused")
     picture = instance(
         "nodegate-own", meta={RECORD_META_KEY: "own", "nodegate-kind": "iri"}, checks=(failing,)

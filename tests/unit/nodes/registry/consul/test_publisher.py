@@ -232,10 +232,10 @@ async def test_a_machine_that_is_back_in_time_keeps_its_services(
 def quiet(**settings: Any) -> Publisher:
     """A publisher that no round is run of."""
     registry = SimpleNamespace(client=None, stored={}, lost_agents=frozenset, agent="here", clock=Clock())
-    return Publisher(registry, Settings.model_validate(settings), judged)  # type: ignore[arg-type]
+    return Publisher(registry, Settings.model_validate(settings), snapshot_with)  # type: ignore[arg-type]
 
 
-def judged(**statuses: Status) -> Snapshot:
+def snapshot_with(**statuses: Status) -> Snapshot:
     verdicts = {
         name: NodeHealth(node_id=name, status=status, since=Instant(0.0)) for name, status in statuses.items()
     }
@@ -246,7 +246,12 @@ def test_a_round_begins_when_a_verdict_has_changed_and_verdicts_are_published() 
     loop = quiet(registry={"publish_verdict": True})
     silent = quiet(registry={"publish_verdict": False})
     begins = []
-    for snapshot in (judged(a=Status.UP), judged(a=Status.UP), judged(a=Status.DOWN), judged()):
+    for snapshot in (
+        snapshot_with(a=Status.UP),
+        snapshot_with(a=Status.UP),
+        snapshot_with(a=Status.DOWN),
+        snapshot_with(),
+    ):
         loop._changed.clear()
         loop.published(snapshot)
         silent.published(snapshot)

@@ -90,9 +90,7 @@ def register(agent: ConsulAgent, name: str = "theirs") -> None:
     agent.register("iri", name, Address="10.0.0.2", Port=14265, Meta={"nodegate-kind": "iri"})
 
 
-async def test_a_token_that_may_not_read_the_keys_is_refused_and_not_believed(
-    agent: ConsulAgent, open_: Open
-) -> None:
+async def test_a_token_that_cannot_read_the_keys_is_refused(agent: ConsulAgent, open_: Open) -> None:
     await open_(memory=None).put(a_node())
     await open_(memory=None).read()
     rules = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
@@ -253,15 +251,15 @@ async def test_another_consul_is_not_taken_for_the_one_that_was_known_until_some
     document = json.loads((tmp_path / "inventory.json").read_text())
     (tmp_path / "inventory.json").write_text(json.dumps({**document, "origin": ["http://10.0.0.1:8500"]}))
     agent.clear("nodegate/")
-    stranger = open_(memory=None)
-    await stranger.read()
-    await stranger.put(a_node("strange"))
+    other_registry = open_(memory=None)
+    await other_registry.read()
+    await other_registry.put(a_node("strange"))
     registry = open_()
     with pytest.raises(Refused, match="has other data than the one at http://10"):
         await registry.read()
     with pytest.raises(Refused, match="has other data"):
         await registry.shared.maintain()
-    assert [one.id for one in (await stranger.read()).nodes] == ["strange"]
+    assert [one.id for one in (await other_registry.read()).nodes] == ["strange"]
     kept = registry.cached()
     assert kept is not None
     assert kept.nodes == (node,)
@@ -270,7 +268,7 @@ async def test_another_consul_is_not_taken_for_the_one_that_was_known_until_some
 
 
 @pytest.mark.parametrize("garbage", [b"garbage", b"[]", b"{}", b'{"store": ""}', b"\xff"])
-async def test_a_damaged_marker_is_told_with_what_it_was(
+async def test_the_error_for_a_damaged_marker_shows_how_to_restore_it(
     agent: ConsulAgent, open_: Open, garbage: bytes
 ) -> None:
     registry = open_()
@@ -359,7 +357,7 @@ async def test_a_record_that_cannot_be_understood_is_a_fault_and_hides_no_other(
 # Publishing
 
 
-def judged(*nodes: Node, status: Status = Status.UP) -> Callable[[], Snapshot]:
+def snapshot_with(*nodes: Node, status: Status = Status.UP) -> Callable[[], Snapshot]:
     from nodegate.common.model import Instant
 
     verdicts = {node.id: NodeHealth(node_id=node.id, status=status, since=Instant(0.0)) for node in nodes}
@@ -375,7 +373,7 @@ def judged(*nodes: Node, status: Status = Status.UP) -> Callable[[], Snapshot]:
 def publisher(
     registry: ConsulRegistry, snapshot: Callable[[], Snapshot] | None = None, **settings: Any
 ) -> Publisher:
-    return Publisher(registry, Settings(registry=RegistrySettings(**settings)), snapshot or judged())
+    return Publisher(registry, Settings(registry=RegistrySettings(**settings)), snapshot or snapshot_with())
 
 
 async def test_a_round_registers_changes_and_drops_services_and_leaves_those_of_others_alone(
@@ -467,7 +465,7 @@ async def test_a_further_name_that_the_token_may_not_take_is_said_with_the_right
     assert agent.instances("shop") == []
 
 
-async def test_verdicts_are_told_told_again_after_a_loss_and_taken_back(
+async def test_verdicts_are_published_republished_after_a_loss_and_withdrawn(
     agent: ConsulAgent, open_: Open
 ) -> None:
     register(agent)
@@ -477,7 +475,9 @@ async def test_verdicts_are_told_told_again_after_a_loss_and_taken_back(
     await loop.sync()
     own = await registry.put(a_node())
     nodes = (await registry.read()).nodes
-    loop = publisher(registry, judged(*nodes, status=Status.DEGRADED), publish_verdict=True, check="none")
+    loop = publisher(
+        registry, snapshot_with(*nodes, status=Status.DEGRADED), publish_verdict=True, check="none"
+    )
     assert await loop.sync() == ()
     assert await loop.sync() == ()
     names = {f"_nodegate_verdict:nodegate-{own.id}", "_nodegate_verdict:theirs"}

@@ -158,7 +158,7 @@ def test_verdicts_in_consuls_words(status: Status, word: str) -> None:
     )
 
 
-def test_a_node_that_nobody_has_judged_is_critical() -> None:
+def test_a_node_that_was_never_evaluated_is_critical() -> None:
     assert health_status(None) == ("critical", "not evaluated yet")
 
 

@@ -184,10 +184,10 @@ async def test_a_write_of_another_process_is_noticed(
 ) -> None:
     index = (await registry.read()).index
     waiting = asyncio.create_task(registry.changed(index))
-    other = process("put", "stranger")
-    assert await other.next_line() == "stranger"
+    other = process("put", "external")
+    assert await other.next_line() == "external"
     assert await asyncio.wait_for(waiting, TEST_TIMEOUT) == index + 1
-    assert [node.id for node in (await registry.read()).nodes] == ["stranger"]
+    assert [node.id for node in (await registry.read()).nodes] == ["external"]
 
 
 async def test_processes_that_begin_at_once_make_one_registry(
@@ -331,7 +331,7 @@ def restore(path: Path, backup: Path) -> None:
 
 
 @pytest.mark.parametrize(("damage", "words"), DAMAGE.values(), ids=DAMAGE.keys())
-async def test_a_damaged_file_is_told_in_words_left_alone_and_used_again_once_healed(
+async def test_a_damaged_file_is_reported_left_untouched_and_used_again_once_restored(
     registry: SqliteRegistry, path: Path, damage: Callable[[Path], object], words: str
 ) -> None:
     node = await registry.put(a_node(options={"padding": "x" * 20_000}))
@@ -374,7 +374,7 @@ async def test_a_file_that_was_damaged_before_the_start_is_not_taken_for_an_empt
     assert contents(path) == left
 
 
-async def test_a_backup_that_is_put_in_the_files_place_is_in_force_at_once(
+async def test_a_backup_that_replaces_the_file_takes_effect_at_once(
     registry: SqliteRegistry, path: Path
 ) -> None:
     kept = await registry.put(a_node("kept"))
@@ -454,13 +454,11 @@ async def test_a_record_that_cannot_be_understood_does_not_hide_the_others(
             "record of node 'odd' (version 2)",
             "record of node '\\\\xff' (version 5)",
         ]
-    mended = await registry.put(a_node("odd", version=2))
-    assert mended in (await registry.read()).nodes
+    repaired = await registry.put(a_node("odd", version=2))
+    assert repaired in (await registry.read()).nodes
 
 
-async def test_a_record_that_another_program_changed_is_read_anew(
-    registry: SqliteRegistry, path: Path
-) -> None:
+async def test_a_record_that_another_program_changed_is_reread(registry: SqliteRegistry, path: Path) -> None:
     put = await registry.put(a_node(weight=11))
     assert (await registry.read()).nodes == (put,)
     with closing(sqlite3.connect(path, isolation_level=None)) as db:
@@ -472,7 +470,7 @@ async def test_a_record_that_another_program_changed_is_read_anew(
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
-async def test_a_stranger_to_the_file_is_told_to_check_owner_and_mode(tmp_path: Path) -> None:
+async def test_a_permission_error_advises_checking_the_files_owner_and_mode(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         os.chmod(folder, 0o755)
         path = Path(folder) / "registry.db"
@@ -503,7 +501,7 @@ async def test_when_the_disk_takes_no_more_nothing_that_was_confirmed_is_lost(
     assert (int(readable), int(after)) == (int(confirmed), int(confirmed) + 1)
 
 
-async def test_a_directory_that_cannot_be_made_is_told(tmp_path: Path) -> None:
+async def test_a_directory_that_cannot_be_created_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("in the way")
     registry = SqliteRegistry(tmp_path / "file" / "registry.db", FixedClock())
     with pytest.raises(Unavailable, match="Not a directory; check its directory"):

@@ -169,7 +169,7 @@ def test_a_fault_points_into_the_file(format: Format, text: str, expected: str) 
     ("name", "format"),
     [("a.json", "json"), ("A.JSON", "json"), ("x.y.toml", "toml"), ("nodes", "plain"), ("nodes.txt", "plain"), ("json", "json")],
 )  # fmt: skip
-def test_the_name_of_a_file_tells_its_format(name: str, format: Format) -> None:
+def test_the_format_is_detected_from_the_file_name(name: str, format: Format) -> None:
     assert format_of(name) == format
 
 

@@ -214,7 +214,7 @@ def test_an_alias_that_would_fill_the_memory_costs_nothing() -> None:
     ("text", "form"),
     [("[[nodes]]\n", "toml"), ("[]", "json"), ("nodes:\n", "yaml"), ("url;kind\n", "csv"), ("server a b:1\n", "servers"), ("", "plain")],
 )  # fmt: skip
-def test_a_text_tells_its_form(text: str, form: str) -> None:
+def test_the_format_is_detected_from_the_content(text: str, form: str) -> None:
     assert form_of(text, "list.txt") == form
 
 

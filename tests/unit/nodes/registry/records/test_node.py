@@ -96,7 +96,7 @@ def test_a_fault_in_an_option_names_the_option(options: dict[str, Any], key: str
     str(raised.value).encode()  # can be printed
 
 
-def test_all_faults_are_told_at_once() -> None:
+def test_all_errors_are_reported_at_once() -> None:
     with pytest.raises(BadDocument) as raised:
         new_node({"kind": "a b", "weight": 999, "more": 1})
     assert list(faults(raised)) == ["url", "kind", "weight", "more"]

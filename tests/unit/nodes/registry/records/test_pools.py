@@ -80,7 +80,7 @@ def test_a_node_that_fits_has_no_conflict(new: Node, present: list[Node], settin
         "a prefix",
     ],
 )
-def test_a_node_that_does_not_fit_is_told_why(
+def test_a_conflicting_node_is_rejected_with_the_reason(
     new: Node, present: list[Node], settings: Settings, key: str, words: str
 ) -> None:
     fault = conflicts(new, inventory(*present), settings, file="request")
@@ -114,7 +114,7 @@ def test_an_inventory_whose_pools_are_of_one_kind_is_given_back_itself() -> None
     assert kinds == {"main": "iri", "eth": "evm"}
 
 
-def test_a_stranger_is_left_out_with_a_fault_and_the_pool_stays_what_it_was() -> None:
+def test_a_node_of_another_kind_is_ignored_with_a_fault_and_the_pool_keeps_its_kind() -> None:
     mixed = inventory(
         node("a", kind="evm", source=SERVICE),
         node("b", kind="evm", source=SERVICE),
@@ -163,14 +163,14 @@ def test_a_pool_that_was_empty_for_a_while_is_still_what_it_was() -> None:
     assert kinds == {"main": "iri"}
 
 
-def test_a_stranger_that_is_being_removed_stays_until_it_is_forgotten() -> None:
+def test_a_node_of_another_kind_that_is_being_removed_stays_until_it_is_deleted() -> None:
     leaving = node("a", kind="evm", intent=Intent.REMOVE)
     fitting, _ = enforce_pool_kinds(inventory(leaving, node("b"), node("c")), EMPTY, {}, KNOWN)
     assert leaving in fitting.nodes
     assert fitting.faults == ()
 
 
-def test_a_stranger_in_a_pool_does_not_keep_those_out_who_fit() -> None:
+def test_a_node_of_another_kind_in_a_pool_does_not_block_matching_nodes() -> None:
     mixed = inventory(
         node("a", kind="evm", source=SERVICE), node("b", source=SERVICE), node("c", source=SERVICE)
     )

@@ -71,7 +71,7 @@ def test_the_stored_form_stays_readable_for_what_was_written_before() -> None:
         (json.dumps({"format": 1}), "url: is missing"),
     ],
 )
-def test_a_record_that_cannot_be_understood_is_told_with_id_version_and_field(
+def test_the_error_for_a_malformed_record_names_its_id_version_and_field(
     stored: str | bytes, words: str
 ) -> None:
     with pytest.raises(Malformed) as raised:

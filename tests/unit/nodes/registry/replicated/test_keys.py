@@ -10,7 +10,7 @@ from nodegate.common.model import Seconds
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 
 
-async def test_what_is_below_a_prefix_is_told_at_once_and_with_its_index_only_when_it_has_changed(
+async def test_a_prefix_read_returns_at_once_and_with_an_index_waits_for_a_change(
     tmp_path: Path,
 ) -> None:
     keys = ReplicatedKeys(tmp_path / "keys.db", FixedClock())

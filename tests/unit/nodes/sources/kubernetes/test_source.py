@@ -61,7 +61,7 @@ async def test_changes_come_with_the_watch_and_whole_events_in_any_pieces(api: K
 
 
 @pytest.mark.parametrize("end", ["too old a version", "nonsense", "a cut", "silence", "a refusal"])
-async def test_all_is_listed_anew_when_a_watch_ends_in_any_way(
+async def test_everything_is_relisted_however_a_watch_ends(
     api: KubernetesApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, end: str
 ) -> None:
     monkeypatch.setattr(client, "REQUEST_TIMEOUT", 0.3)

@@ -119,7 +119,7 @@ def test_a_stall_behind_a_continue_is_found() -> None:
     assert analysed(made.packets).unanswered == 1
 
 
-def test_pipelined_requests_are_told_apart() -> None:
+def test_pipelined_requests_are_counted_separately() -> None:
     made = traffic()
     line = made.connection("198.51.100.7")
     line.open(1000)
@@ -193,7 +193,7 @@ def test_a_capture_may_start_in_the_middle(skip: int) -> None:
         (None, True, "it waits"),
     ],
 )
-def test_how_a_request_without_an_answer_ended_is_told(
+def test_the_report_says_how_an_unanswered_request_ended(
     flags: int | None, from_client: bool, state: str
 ) -> None:
     made = traffic()
@@ -235,7 +235,7 @@ def test_a_young_request_is_pending_and_not_unanswered() -> None:
     assert (report.unanswered, report.pending, report.findings) == (0, 1, ())
 
 
-def test_a_request_that_never_ends_is_told_apart() -> None:
+def test_an_incomplete_request_is_counted_as_unfinished() -> None:
     made = traffic()
     line = made.connection("198.51.100.7")
     line.open(1000)
@@ -277,9 +277,9 @@ def test_lost_packets_never_make_a_stall_that_was_not(seed: int, share: float) -
     dice = random.Random(seed)
     kept = [packet for packet in day.sorted() if dice.random() >= share]
     report = analysed(kept)
-    told = {row.command: row.unanswered for row in report.commands if row.unanswered}
-    assert set(told) <= {"getTransactionsToApprove"}
-    assert told.get("getTransactionsToApprove", 0) <= 6
+    unanswered = {row.command: row.unanswered for row in report.commands if row.unanswered}
+    assert set(unanswered) <= {"getTransactionsToApprove"}
+    assert unanswered.get("getTransactionsToApprove", 0) <= 6
 
 
 def test_most_requests_and_stalls_are_seen_in_spite_of_loss() -> None:
@@ -290,7 +290,7 @@ def test_most_requests_and_stalls_are_seen_in_spite_of_loss() -> None:
     assert report.unanswered >= 47
 
 
-def test_packets_that_were_cut_are_told_and_do_no_harm() -> None:
+def test_truncated_packets_are_noted_and_do_not_affect_the_counts() -> None:
     day = daily(200, hung=5)
     report = analysed(day.sorted(), snaplen=300)
     assert report.requests == 205
@@ -306,7 +306,7 @@ def test_packets_that_were_cut_are_told_and_do_no_harm() -> None:
         (lambda made: noise(made, 8443), "the busiest ports are 8443"),
     ],
 )
-def test_what_is_odd_about_a_capture_is_told(packets: Callable[[Traffic], object], words: str) -> None:
+def test_anomalies_of_a_capture_are_noted(packets: Callable[[Traffic], object], words: str) -> None:
     made = traffic()
     packets(made)
     notes = analysed(made.packets).notes
@@ -319,7 +319,7 @@ def noise(made: Traffic, port: int) -> None:
     line.stream(1000.1, b"\x16\x03\x01\x02\x00\x01" + bytes(300), from_client=True)
 
 
-def test_connections_are_bounded_and_what_is_forgotten_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_are_bounded_and_evicted_requests_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(analysis_module, "MAX_CONVERSATIONS", 20)
     analysis = Analysis([14265])
     made = traffic()

@@ -46,7 +46,7 @@ def test_the_stall_of_2018_is_named_with_the_rule_that_refuses_it() -> None:
         ([], []),
     ],
 )
-def test_the_first_cause_that_holds_is_told_and_the_stall_stands_first(
+def test_the_first_matching_cause_is_reported_and_the_stall_is_listed_first(
     silences: list[UnansweredGroup], names: list[str]
 ) -> None:
     assert [finding.cause for finding in findings_of(silences)] == names

@@ -67,7 +67,7 @@ def test_hostile_bytes_have_a_bounded_printable_name(target: bytes, body: bytes)
     assert excerpt(body).isprintable()
 
 
-def test_an_excerpt_is_one_short_line_that_tells_when_it_was_cut() -> None:
+def test_an_excerpt_is_one_short_line_that_marks_truncation() -> None:
     assert excerpt(b'{"a":\n  1}') == '{"a": 1}'
     assert excerpt(b"a" * MAX_EXCERPT) == "a" * MAX_EXCERPT
     assert excerpt(b"a" * (MAX_EXCERPT + 1)) == "a" * (MAX_EXCERPT - 1) + "…"

@@ -84,7 +84,7 @@ def test_a_packet_that_was_cut_knows_its_length(packet: bytes, frame: Callable[[
         ethernet(with_extensions((44, b"\0\0\x09" + bytes(4)))),
     ],
 )
-def test_fragments_are_told(frame: bytes) -> None:
+def test_an_ip_fragment_raises_fragmented(frame: bytes) -> None:
     with pytest.raises(Fragmented):
         segment_of(1, frame)
 

@@ -1,4 +1,4 @@
-"""Capture files: every format says the same, whatever the chunks; damage is told, never guessed at."""
+"""Capture files: all formats yield the same packets in any chunking, and damage is reported."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_a_packet_that_claims_gigabytes_ends_the_reading() -> None:
         (b"\0" * 8, "too short"),
     ],
 )
-def test_a_damaged_block_is_told(body: bytes, words: str) -> None:
+def test_a_damaged_block_is_reported(body: bytes, words: str) -> None:
     reader = CaptureReader()
     assert len(reader.feed(pcapng(PACKETS[:3]) + block("<", 6, body))) == 3
     assert words in str(reader.damage)

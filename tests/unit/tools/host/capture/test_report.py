@@ -37,9 +37,7 @@ def report(*, dropped: int = 0, damage: str | None = None, requests: int = 0, **
         ({"damage": "ends early"}, ["the capture ends early; what comes after that is not counted"]),
     ],
 )  # fmt: skip
-def test_what_is_wrong_with_a_capture_is_told_and_nothing_else(
-    counts: dict[str, Any], notes: list[str]
-) -> None:
+def test_the_notes_list_exactly_the_problems_of_a_capture(counts: dict[str, Any], notes: list[str]) -> None:
     found = report(**counts).notes
     assert len(found) == len(notes)
     assert all(words in note for words, note in zip(notes, found, strict=True))

@@ -1,4 +1,4 @@
-"""Which commands a stranger is answered, read from answers."""
+"""Detecting from a node's responses which commands it exposes to the public."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_something_else_on_the_port_is_said_not_called_closed(kind: str) -> None
 
 
 @pytest.mark.parametrize("status", [301, 429, 502])
-def test_an_answer_that_does_not_tell_is_said_not_called_closed(status: int) -> None:
+def test_an_inconclusive_response_is_an_error_and_does_not_count_as_closed(status: int) -> None:
     with pytest.raises(Malformed, match=f"cannot determine whether all commands are closed: status {status}"):
         exposed("iri", (answer(200, INFO), *[answer(status, {})] * 4))
 

@@ -1,4 +1,4 @@
-"""The script that is sent: whole, free of the product, and honest about what it cannot tell."""
+"""The script that is sent to hosts: self-contained, and explicit about facts that it cannot gather."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nodegate.tools.host.doctor.gather.main import GATHERERS
 from nodegate.tools.host.doctor.hosts import Host, address_of, offered_methods, run_script, script
 
 
-def test_it_runs_without_the_product_and_tells_every_fact_or_why_not() -> None:
+def test_the_script_runs_without_nodegate_and_returns_each_fact_or_why_it_is_unknown() -> None:
     text = script("main", Expect().script_params())
     done = subprocess.run(
         [sys.executable, "-I", "-S", "-"], input=text, capture_output=True, text=True, check=True, timeout=60
@@ -48,7 +48,7 @@ def test_what_a_gatherer_raises_is_a_reason_and_leaves_the_others_whole() -> Non
     }
 
 
-def test_an_old_python_is_told_in_words() -> None:
+def test_an_old_python_gets_a_clear_error() -> None:
     text = script("main", {}).replace("sys.version_info < (3, 9)", "sys.version_info < (9, 9)")
     done = subprocess.run(
         [sys.executable, "-"], input=text, capture_output=True, text=True, check=False, timeout=60
@@ -71,8 +71,8 @@ async def test_a_host_that_is_not_there_is_named_with_the_reason() -> None:
 
 def test_an_option_of_the_operators_counts_more_than_our_own() -> None:
     command = Host(name="192.0.2.1", options=("-o", "ConnectTimeout=45")).ssh("-F", "none", "-G")
-    told = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
-    assert {"connecttimeout 45", "batchmode yes"} <= set(told.splitlines())
+    options_text = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
+    assert {"connecttimeout 45", "batchmode yes"} <= set(options_text.splitlines())
 
 
 async def test_a_host_that_prints_something_else_is_malformed() -> None:
@@ -119,7 +119,7 @@ def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, status: int, output:
         (3, "", False, "h: ended with status 3"),
     ],
 )  # fmt: skip
-async def test_a_failure_is_told_in_words_for_who_has_to_mend_it(
+async def test_an_ssh_failure_is_explained_for_the_operator(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, errors: str, sudo: bool, words: str
 ) -> None:
     fake_ssh(tmp_path, monkeypatch, status, "", errors)
@@ -128,7 +128,7 @@ async def test_a_failure_is_told_in_words_for_who_has_to_mend_it(
     assert words in str(caught.value)
 
 
-async def test_ssh_tells_the_address_and_the_daemon_its_methods(
+async def test_the_address_comes_from_ssh_and_the_login_methods_from_the_daemon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fake_ssh(tmp_path, monkeypatch, 0, "user ops\nhostname 192.0.2.1\nport 22", "")

@@ -1,4 +1,4 @@
-"""Rules judged on facts that were recorded on real Debian hosts, and on changed ones."""
+"""Rules evaluated on facts that were recorded on real Debian hosts, and on modified ones."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
 from nodegate.tools.host.doctor.judge import evaluate_facts
 from nodegate.tools.host.rules import RULES, WANTED
 from support.certificates import Authority
-from support.recordedhost import GUARDED, NOW, judged, recorded, states
+from support.recordedhost import GUARDED, NOW, audited, recorded, states
 
 
-def test_a_bare_host_fails_what_hardening_would_mend() -> None:
+def test_a_bare_host_fails_the_rules_that_hardening_would_fix() -> None:
     assert states(recorded("bare"), State.FAIL) == {
         "ssh-root-login",
         "ssh-passwords",
@@ -40,7 +40,7 @@ def test_a_bare_host_fails_what_hardening_would_mend() -> None:
 
 
 def test_without_root_what_cannot_be_known_is_unknown_and_says_why() -> None:
-    found = judged(recorded("nobody"))
+    found = audited(recorded("nobody"))
     unknown = {name: text for name, (state, text) in found.items() if state is State.UNKNOWN}
     assert {"ssh-root-login", "ssh-keys", "ssh-port", "firewall-default-drop", "firewall-ssh-open"} <= set(
         unknown
@@ -51,14 +51,16 @@ def test_without_root_what_cannot_be_known_is_unknown_and_says_why() -> None:
 
 
 def test_no_fact_at_all_makes_every_rule_unknown_never_fine() -> None:
-    assert {state for state, _ in judged({}).values()} == {State.UNKNOWN}
+    assert {state for state, _ in audited({}).values()} == {State.UNKNOWN}
 
 
 @pytest.mark.parametrize(
     ("days", "certificate", "renewal"),
     [(-1, State.FAIL, None), (5, State.PASS, State.FAIL), (60, State.PASS, State.PASS)],
 )
-def test_certificates_are_judged_by_the_day(days: int, certificate: State, renewal: State | None) -> None:
+def test_certificates_are_evaluated_by_the_days_until_they_expire(
+    days: int, certificate: State, renewal: State | None
+) -> None:
     pem = Authority().issue("gateway.example")
     ends = certificate_expiry(pem)
     assert ends is not None
@@ -72,7 +74,7 @@ def test_certificates_are_judged_by_the_day(days: int, certificate: State, renew
 
 
 def test_an_unreadable_certificate_is_unknown_not_fine() -> None:
-    found = judged(recorded("bare", certificates=[{"path": "/etc/x.pem", "unknown": "needs root"}]))
+    found = audited(recorded("bare", certificates=[{"path": "/etc/x.pem", "unknown": "needs root"}]))
     assert found["tls-certificate"] == (State.UNKNOWN, "/etc/x.pem: needs root")
 
 
@@ -115,7 +117,7 @@ def test_an_unreadable_certificate_is_unknown_not_fine() -> None:
     ],
 )  # fmt: skip
 def test_a_value_is_held_against_the_wanted_one(name: str, fact: str, value: Any, state: State) -> None:
-    assert judged(recorded("bare", **{fact: value}))[name][0] is state
+    assert audited(recorded("bare", **{fact: value}))[name][0] is state
 
 
 def unit(
@@ -151,7 +153,7 @@ def test_what_belongs_on_a_host_has_to_run_and_to_start_with_it(
 ) -> None:
     values = recorded("bare", units={"node": node, "gateway": gateway}, expected={"node": node_here})
     values["node"] = {"unknown": "no node found"}
-    found = judged(values)
+    found = audited(values)
     assert tuple(found.get(rule, (None, ""))[0] for rule in ("node-runs", "gateway-runs")) == states
 
 
@@ -171,7 +173,7 @@ def test_a_gateway_answers_inside_and_outside(inside: Any, outside: Any, state: 
         expected={"node": True},
         answers={"node": inside, "gateway": inside},
     )
-    found = judged(values)
+    found = audited(values)
     assert found["gateway-answers"][0] is state
     assert found["node-answers"][0] is (State.PASS if outside else state)
 
@@ -187,7 +189,7 @@ def test_a_port_that_only_unread_settings_know_is_no_fault(port: int, state: Sta
         expected=expected,
         answers={"node": None, "gateway": None},
     )
-    found = judged(values, Expect(wanted=replace(WANTED, client_port=port)))["gateway-answers"]
+    found = audited(values, Expect(wanted=replace(WANTED, client_port=port)))["gateway-answers"]
     assert found[0] is state
     assert ("needs root" in found[1]) == (state is State.UNKNOWN)
 
@@ -202,7 +204,7 @@ def test_a_mapped_port_is_a_gateways_where_there_is_one(gateway: list[Any]) -> N
         listeners=[],
         answers={"node": None, "gateway": None},
     )
-    found = judged(values)
+    found = audited(values)
     for rule in ("gateway-answers", "firewall-clients-open"):
         assert found.get(rule, (None, ""))[0] is (State.PASS if gateway else None)
 
@@ -213,7 +215,7 @@ def test_a_mapped_port_is_a_gateways_where_there_is_one(gateway: list[Any]) -> N
 def test_a_shared_address_has_exactly_one_holder(holders: list[str], state: State) -> None:
     keepalived = {"active": True, "restart": "always", "addresses": ["192.0.2.100"], "peers": ["192.0.2.2"]}
     values = recorded("bare", keepalived=keepalived, vrrp_holders={"192.0.2.100": holders})
-    assert judged(values)["vrrp-address"][0] is state
+    assert audited(values)["vrrp-address"][0] is state
 
 
 @pytest.mark.parametrize(("source", "state"), [("192.0.2.2", State.PASS), ("192.0.2.3", State.FAIL)])
@@ -238,18 +240,18 @@ def test_protocol_112_must_be_let_in_from_the_peers(source: str, state: State) -
     }
     keepalived = {"active": True, "restart": "always", "addresses": [], "peers": ["192.0.2.2"]}
     values = recorded("bare", keepalived=keepalived, nftables={"nftables": [*GUARDED, passes]})
-    assert judged(values)["vrrp-firewall"][0] is state
+    assert audited(values)["vrrp-firewall"][0] is state
 
 
 def test_rules_that_do_not_concern_a_host_give_no_result() -> None:
-    found = judged(recorded("bare"))
+    found = audited(recorded("bare"))
     assert not {"vrrp-restart", "haproxy-version", "tls-certificate", "firewall-clients-open"} & set(found)
 
 
 def test_what_is_expected_can_be_changed() -> None:
     values = recorded("bare", node_descriptors={"limit": 2000, "open": 10})
     expect = Expect(wanted=replace(WANTED, fd_limit=2000), ssh_port=22)
-    found = judged(values, expect)
+    found = audited(values, expect)
     assert found["node-fd-limit"][0] is State.PASS
     assert found["ssh-port"][0] is State.PASS
 
@@ -313,14 +315,14 @@ MACHINE = {"system": "Debian", "root": True, "now": NOW, "container": None}
 def test_a_bound_holds_for_the_value_that_it_names(
     name: str, facts: dict[str, Any], state: State | None
 ) -> None:
-    found = judged(recorded("bare", **{"identity": MACHINE, **facts}), Expect(version="0.3"))
+    found = audited(recorded("bare", **{"identity": MACHINE, **facts}), Expect(version="0.3"))
     assert found.get(name, (None, ""))[0] is state
 
 
 def test_a_container_leaves_the_clock_to_the_machine_outside() -> None:
     inside = {**MACHINE, "container": "lxc"}
     unsynchronised = {"synchronized": False, "max_error": 16.0}
-    found = judged(recorded("bare", identity=inside, time_service=[], time_synchronized=unsynchronised))
+    found = audited(recorded("bare", identity=inside, time_service=[], time_synchronized=unsynchronised))
     assert "time-service" not in found
     assert found["time-synchronized"][0] is State.UNKNOWN
     assert "outside this container (lxc)" in found["time-synchronized"][1]
@@ -361,4 +363,4 @@ def test_a_certificate_is_renewed_in_time(left: float, states: tuple[State, Stat
     ],
 )  # fmt: skip
 def test_a_finding_says_what_was_found(name: str, facts: dict[str, Any], text: str) -> None:
-    assert judged(recorded("bare", **facts))[name][1] == text
+    assert audited(recorded("bare", **facts))[name][1] == text

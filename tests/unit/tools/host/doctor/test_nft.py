@@ -1,4 +1,4 @@
-"""What the kernel's rules do with a stranger's packet."""
+"""What the kernel's rules do with a packet from the internet."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ INPUT = {
     "prio": 0,
     "policy": "drop",
 }
-STRANGER = PUBLIC_SOURCES[0]
+PUBLIC_SOURCE = PUBLIC_SOURCES[0]
 
 
 def rule(*statements: Any, chain: str = "input") -> dict[str, Any]:
@@ -44,7 +44,7 @@ ODD: dict[str, Any] = {"xt": {"type": "match", "name": "recent"}}
 
 
 def way(
-    *entries: dict[str, Any], port: int = 22, source: str = STRANGER, policy: str = "drop"
+    *entries: dict[str, Any], port: int = 22, source: str = PUBLIC_SOURCE, policy: str = "drop"
 ) -> FirewallAction:
     rules = Ruleset.of({"nftables": [{"chain": {**INPUT, "policy": policy}}, *entries]})
     return rules.action_for(Packet(source=source, interface="eth0", port=port))
@@ -124,7 +124,7 @@ def test_an_ipv4_rule_says_nothing_about_ipv6() -> None:
 def test_without_any_chain_everything_gets_in() -> None:
     rules = Ruleset.of({"nftables": []})
     assert not rules.filters()
-    assert rules.action_for(Packet(source=STRANGER, interface="eth0", port=1)) is FirewallAction.ACCEPT
+    assert rules.action_for(Packet(source=PUBLIC_SOURCE, interface="eth0", port=1)) is FirewallAction.ACCEPT
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ FIB_WAY = {"fib": {"result": "oif", "flags": ["saddr", "iif"]}}
         ({"payload": {"protocol": "ip", "field": "saddr"}}, {"range": ["93.184.215.15", "93.184.216.1"]}, False),
     ],
 )  # fmt: skip
-def test_a_strangers_packet_has_the_values_that_the_kernel_gives_it(
+def test_an_outside_packet_has_the_values_that_the_kernel_would_give_it(
     left: dict[str, Any], right: Any, matches: bool | None
 ) -> None:
     match = {"match": {"op": "==", "left": left, "right": right}}

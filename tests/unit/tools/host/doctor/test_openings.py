@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.tools.host.doctor.facts import Expect, State
-from support.recordedhost import GUARDED, judged, recorded, states
+from support.recordedhost import GUARDED, audited, recorded, states
 
 
 def test_a_guarded_host_passes_the_firewall_rules() -> None:
@@ -32,14 +32,14 @@ def test_two_firewalls_that_start_at_boot_fail() -> None:
     values = recorded(
         "bare", nftables={"nftables": GUARDED}, firewall_at_boot={"nftables": True, "firewalld": True}
     )
-    state, text = judged(values)["firewall-persistent"]
+    state, text = audited(values)["firewall-persistent"]
     assert state is State.FAIL
     assert "nftables, firewalld all start at boot" in text
 
 
-def test_a_firewall_without_ssh_is_told_before_it_locks_out() -> None:
+def test_a_firewall_that_would_lock_out_ssh_fails_the_audit() -> None:
     values = recorded("bare", nftables={"nftables": GUARDED})
-    assert judged(values)["firewall-ssh-open"][0] is State.FAIL
+    assert audited(values)["firewall-ssh-open"][0] is State.FAIL
 
 
 @pytest.mark.parametrize(
@@ -51,11 +51,11 @@ def test_a_firewall_without_ssh_is_told_before_it_locks_out() -> None:
         (None, [], State.FAIL),
     ],
 )
-def test_an_open_port_is_one_that_strangers_reach(met: str | None, nft: list[Any], state: State) -> None:
+def test_a_port_is_open_if_outside_hosts_can_reach_it(met: str | None, nft: list[Any], state: State) -> None:
     values = recorded("bare", nftables={"nftables": nft})
     if met is not None:
         values["outside"] = {"value": {"name": "other", "ports": {"14265": met}}}
-    assert judged(values)["firewall-node-closed"][0] is state
+    assert audited(values)["firewall-node-closed"][0] is state
 
 
 def test_the_daemon_itself_convicts_when_it_offers_passwords() -> None:
@@ -64,20 +64,22 @@ def test_the_daemon_itself_convicts_when_it_offers_passwords() -> None:
         "kbdinteractiveauthentication": ["no"],
         "permitemptypasswords": ["no"],
     }
-    assert judged(recorded("bare", ssh_config=good))["ssh-passwords"][0] is State.PASS
-    told = judged(recorded("bare", ssh_config=good, ssh_offers=["password", "publickey"]))["ssh-passwords"]
-    assert told == (State.FAIL, "the daemon offers password")
-    nobody = judged(recorded("nobody", ssh_offers=["publickey"]))["ssh-passwords"]
+    assert audited(recorded("bare", ssh_config=good))["ssh-passwords"][0] is State.PASS
+    offered = audited(recorded("bare", ssh_config=good, ssh_offers=["password", "publickey"]))[
+        "ssh-passwords"
+    ]
+    assert offered == (State.FAIL, "the daemon offers password")
+    nobody = audited(recorded("nobody", ssh_offers=["publickey"]))["ssh-passwords"]
     assert nobody == (State.PASS, "the daemon offers publickey only")
 
 
-def test_files_that_changed_after_the_daemon_read_them_are_told() -> None:
+def test_config_files_changed_after_sshd_read_them_fail_the_audit() -> None:
     daemon = {
         "pid": 1,
         "read_at": 100.0,
         "changed": {"/etc/ssh/sshd_config": 90.0, "/etc/ssh/sshd_config.d/x.conf": 200.0},
     }
-    state, text = judged(recorded("bare", ssh_daemon=daemon))["ssh-daemon"]
+    state, text = audited(recorded("bare", ssh_daemon=daemon))["ssh-daemon"]
     assert state is State.FAIL
     assert "x.conf" in text
     assert "sshd_config changed" not in text
@@ -105,12 +107,12 @@ def ssh(**options: str) -> dict[str, Any]:
         ("ssh-daemon", {"port": "2222"}, State.FAIL),
     ],
 )
-def test_what_sshd_is_told_is_held_against_the_wanted_words(
+def test_sshd_options_are_compared_with_the_required_values(
     name: str, options: dict[str, str], state: State
 ) -> None:
     keys = [{"user": "ops", "keys": 1, "loose": []}]
     assert (
-        judged(recorded("bare", ssh_config=ssh(**options), ssh_keys=keys, journal_kept=True))[name][0]
+        audited(recorded("bare", ssh_config=ssh(**options), ssh_keys=keys, journal_kept=True))[name][0]
         is state
     )
 
@@ -122,8 +124,8 @@ def test_what_sshd_is_told_is_held_against_the_wanted_words(
         ([{"user": "ops", "keys": 2, "loose": ["/home/ops"]}], "others may write /home/ops"),
     ],
 )
-def test_keys_that_are_not_there_or_that_others_may_write_are_told(keys: list[Any], words: str) -> None:
-    state, text = judged(recorded("bare", ssh_config=ssh(pubkeyauthentication="yes"), ssh_keys=keys))[
+def test_keys_that_are_missing_or_writable_by_others_fail_the_audit(keys: list[Any], words: str) -> None:
+    state, text = audited(recorded("bare", ssh_config=ssh(pubkeyauthentication="yes"), ssh_keys=keys))[
         "ssh-keys"
     ]
     assert state is State.FAIL
@@ -132,9 +134,9 @@ def test_keys_that_are_not_there_or_that_others_may_write_are_told(keys: list[An
 
 def test_ssh_listens_on_the_wanted_port_alone() -> None:
     both = recorded("bare", ssh_listeners=[{"address": "::", "port": port} for port in (2222, 19522)])
-    assert judged(both)["ssh-port"] == (State.PASS, "port 2222, 19522")
-    assert judged(both, Expect(ssh_port=2222))["ssh-port"][1] == "listens on 2222, 19522, not on 2222 alone"
-    assert judged(recorded("bare", ssh_listeners=[]))["ssh-port"] == (State.UNKNOWN, "no SSH daemon listens")
+    assert audited(both)["ssh-port"] == (State.PASS, "port 2222, 19522")
+    assert audited(both, Expect(ssh_port=2222))["ssh-port"][1] == "listens on 2222, 19522, not on 2222 alone"
+    assert audited(recorded("bare", ssh_listeners=[]))["ssh-port"] == (State.UNKNOWN, "no SSH daemon listens")
 
 
 CLOSED = [GUARDED[0]]
@@ -172,7 +174,7 @@ def test_clients_reach_the_gateway_where_one_listens(
     values = recorded("bare", nftables={"nftables": nft}, listeners=listeners)
     if met is not None:
         values["outside"] = {"value": {"name": "other", "ports": {"14267": met}}}
-    found = judged(values).get("firewall-clients-open", (None, ""))
+    found = audited(values).get("firewall-clients-open", (None, ""))
     assert found[0] is state
     assert words in found[1]
 
@@ -190,7 +192,7 @@ def test_the_next_login_has_to_come_through(nft: list[Any], met: str | None, sta
     values = recorded("bare", nftables={"nftables": nft}, ssh_listeners=[{"address": ALL, "port": 19522}])
     if met is not None:
         values["outside"] = {"value": {"name": "other", "ports": {"19522": met}}}
-    assert judged(values)["firewall-ssh-open"][0] is state
+    assert audited(values)["firewall-ssh-open"][0] is state
 
 
 @pytest.mark.parametrize(
@@ -206,13 +208,13 @@ def test_the_next_login_has_to_come_through(nft: list[Any], met: str | None, sta
         (ALL, None, None, State.UNKNOWN, "needs root"),
     ],
 )
-def test_a_port_for_the_host_itself_is_closed_to_strangers(
+def test_the_admin_port_must_be_closed_to_outside_hosts(
     listens: str, met: str | None, nft: list[Any] | None, state: State, words: str
 ) -> None:
     values = recorded("bare", listeners=[{"address": listens, "port": 9780}])
     values["nftables"] = {"unknown": "needs root"} if nft is None else {"value": {"nftables": nft}}
     if met is not None:
         values["outside"] = {"value": {"name": "other", "ports": {"9780": met}}}
-    found = judged(values)["firewall-admin-closed"]
+    found = audited(values)["firewall-admin-closed"]
     assert found[0] is state
     assert words in found[1]

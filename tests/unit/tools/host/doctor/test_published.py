@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from nodegate.tools.host.doctor.facts import State
-from support.recordedhost import GUARDED, judged, recorded
+from support.recordedhost import GUARDED, audited, recorded
 
 
 def audit(*matches: str, **facts: Any) -> dict[str, tuple[State, str]]:
     rules = "".join(f"-A DOCKER {match} -j DNAT --to-destination 172.17.0.2:80\n" for match in matches)
     saved = {"ip": f"*nat\n:PREROUTING ACCEPT [0:0]\n:DOCKER - [0:0]\n{rules}COMMIT\n"}
-    return judged(recorded("bare", nftables={"nftables": GUARDED}, iptables=saved, **facts))
+    return audited(recorded("bare", nftables={"nftables": GUARDED}, iptables=saved, **facts))
 
 
 @pytest.mark.parametrize(

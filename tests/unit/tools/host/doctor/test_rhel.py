@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.facts import State
 from nodegate.tools.host.doctor.gather import base, network, system
-from support.recordedhost import judged, recorded
-from support.toldhost import Told
+from support.recordedhost import audited, recorded
 
 PORTS = """\
 SELinux Port Type              Proto    Port Number
@@ -40,8 +40,8 @@ COMMIT
 
 
 @pytest.fixture
-def rocky(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Told:
-    host = Told(tmp_path)
+def rocky(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeHost:
+    host = FakeHost(tmp_path)
     monkeypatch.setattr(base, "_PATH", str(host.programs))
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr(system, "Path", lambda path: tmp_path / path.lstrip("/"))
@@ -52,7 +52,7 @@ def rocky(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Told:
 
 
 def audit(*gatherers: base.Gatherer, **facts: Any) -> dict[str, tuple[State, str]]:
-    return judged(recorded("bare", **facts) | base.gather({each.__name__: each for each in gatherers}, {}))
+    return audited(recorded("bare", **facts) | base.gather({each.__name__: each for each in gatherers}, {}))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def audit(*gatherers: base.Gatherer, **facts: Any) -> dict[str, tuple[State, str
     ],
 )
 def test_selinux_must_enforce_and_know_the_ssh_port(
-    rocky: Told, enforce: str, config: str, port: int, mode: State, label: State | None
+    rocky: FakeHost, enforce: str, config: str, port: int, mode: State, label: State | None
 ) -> None:
     rocky.files["/sys/fs/selinux/enforce"] = enforce
     rocky.files["/etc/selinux/config"] = (
@@ -78,7 +78,7 @@ def test_selinux_must_enforce_and_know_the_ssh_port(
     assert (found["selinux-mode"][0], found.get("selinux-ssh-port", (None,))[0]) == (mode, label)
 
 
-def test_a_moved_port_is_unknown_without_semanage_and_debian_needs_no_selinux(rocky: Told) -> None:
+def test_a_moved_port_is_unknown_without_semanage_and_debian_needs_no_selinux(rocky: FakeHost) -> None:
     rocky.files["/sys/fs/selinux/enforce"] = "1"
     found = audit(system.selinux, system.selinux_ssh_ports, ssh_config={"port": ["19522"]})
     assert found["selinux-ssh-port"] == (State.UNKNOWN, "semanage is not installed")
@@ -94,7 +94,9 @@ def test_a_moved_port_is_unknown_without_semanage_and_debian_needs_no_selinux(ro
         ("No such command: needs-restarting.", 1, State.UNKNOWN, "dnf-plugins-core"),
     ],
 )
-def test_dnf_reports_a_pending_reboot(rocky: Told, text: str, code: int, state: State, reason: str) -> None:
+def test_dnf_reports_a_pending_reboot(
+    rocky: FakeHost, text: str, code: int, state: State, reason: str
+) -> None:
     rocky.prints("dnf", text, code)
     found = audit(system.reboot)["reboot-pending"]
     assert found[0] is state
@@ -106,7 +108,7 @@ def test_dnf_reports_a_pending_reboot(rocky: Told, text: str, code: int, state: 
     [("dnf-automatic", "no", State.FAIL), ("dnf-automatic", "yes", State.PASS), ("dnf-automatic-install", "no", State.PASS)],
 )  # fmt: skip
 def test_downloading_upgrades_is_not_installing_them(
-    rocky: Told, tmp_path: Path, timer: str, applies: str, state: State
+    rocky: FakeHost, tmp_path: Path, timer: str, applies: str, state: State
 ) -> None:
     (tmp_path / "usr/bin/dnf").mkdir(parents=True)
     rocky.unit(f"{timer}.timer")
@@ -114,7 +116,7 @@ def test_downloading_upgrades_is_not_installing_them(
     assert audit(system.upgrades)["upgrades"][0] is state
 
 
-def test_iptables_service_is_a_firewall(rocky: Told) -> None:
+def test_iptables_service_is_a_firewall(rocky: FakeHost) -> None:
     gatherers = (network.iptables, network.firewall_at_boot, network.firewall_files_open)
     rocky.unit("iptables.service")
     rocky.files["/etc/sysconfig/iptables"] = IPTABLES

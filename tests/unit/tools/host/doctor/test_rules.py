@@ -21,7 +21,7 @@ def test_every_rule_has_one_check_and_every_check_a_rule() -> None:
     assert len(BY_ID) == len(RULES) == len(checks)
 
 
-def test_every_rule_says_why_and_how_to_mend() -> None:
+def test_every_rule_has_a_rationale_and_a_remedy() -> None:
     assert all(rule.title and rule.why and rule.mend and rule.source for rule in RULES)
 
 

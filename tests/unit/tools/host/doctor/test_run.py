@@ -44,7 +44,7 @@ async def test_holders_are_counted_over_all_gateways(monkeypatch: pytest.MonkeyP
     assert await holders(monkeypatch, known) == [(State.PASS, "192.0.2.100: one holder")] * 2
 
 
-async def test_a_host_that_tells_nonsense_leaves_the_audit_of_the_others_whole(
+async def test_malformed_facts_from_one_host_do_not_break_the_audit_of_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     liar = {"keepalived": {"value": 5}, "addresses": {"value": [5]}, "ssh_listeners": {"value": [5]}}
@@ -57,7 +57,9 @@ async def test_a_host_that_tells_nonsense_leaves_the_audit_of_the_others_whole(
 @pytest.mark.parametrize(
     "known", [{"a": gateway("192.0.2.100")}, {"a": gateway(), "b": {"keepalived": {"value": None}}}]
 )
-async def test_one_gateway_alone_cannot_tell(monkeypatch: pytest.MonkeyPatch, known: dict[str, Any]) -> None:
+async def test_the_address_holder_is_unknown_when_only_one_gateway_is_audited(
+    monkeypatch: pytest.MonkeyPatch, known: dict[str, Any]
+) -> None:
     ((state, text),) = await holders(monkeypatch, known)
     assert state is State.UNKNOWN
     assert "audit all gateways together" in text
@@ -77,19 +79,19 @@ def test_a_clock_is_wrong_by_what_lies_outside_of_the_time_that_the_answer_took(
 
 
 async def test_this_machine_and_one_that_is_not_there_are_audited_beside_each_other() -> None:
-    told: list[tuple[str, str]] = []
+    updates: list[tuple[str, str]] = []
     gone = Host(name="192.0.2.1", options=("-o", "ProxyCommand=false"))
     first, second = await audit(
         [gone, Host()],
         Expect(kind="none"),
         now=Instant(1.8e9),
-        progress=lambda host, state: told.append((host, state)),
+        progress=lambda host, state: updates.append((host, state)),
     )
     assert isinstance(first.error, Unavailable)
     assert second.error is None
     found = {result.rule.id: result for result in second.results}
     assert found["memory"].state in {State.PASS, State.FAIL}
-    assert sorted(told) == [
+    assert sorted(updates) == [
         ("192.0.2.1", "asked"),
         ("192.0.2.1", "failed"),
         ("localhost", "answered"),
@@ -98,7 +100,7 @@ async def test_this_machine_and_one_that_is_not_there_are_audited_beside_each_ot
 
 
 class Evm(BaseHTTPRequestHandler):
-    """A node that lets strangers ask for its administration alone."""
+    """A node that exposes only its admin API to the public."""
 
     def do_POST(self) -> None:
         call = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -112,7 +114,9 @@ class Evm(BaseHTTPRequestHandler):
         """Nobody reads it."""
 
 
-async def test_a_stranger_meets_open_ports_and_commands(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_outside_check_finds_open_ports_and_exposed_commands(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def address(_host: Host) -> str:
         return "127.0.0.1"
 

@@ -124,7 +124,7 @@ def test_peers_are_added_and_removed_by_identity_and_the_rest_stays() -> None:
         ),
     ],
 )
-def test_only_the_list_of_peers_is_written_anew(name: str, before: str, after: str) -> None:
+def test_only_the_list_of_peers_is_rewritten(name: str, before: str, after: str) -> None:
     def filled(text: str) -> str:
         return text.replace("{N}", PEER).replace("{O}", OTHER)
 

@@ -126,7 +126,7 @@ async def test_a_refusal_by_hornet_says_where_the_token_goes(jwt: str | None) ->
         await there.close()
 
 
-async def test_iri_asked_as_hornet_is_told() -> None:
+async def test_querying_iri_as_hornet_raises_not_found() -> None:
     async with answering(lambda request: http(404, b"{}")) as url:
         there = Hornet(url)
         with pytest.raises(NotFound, match="/api/core/v2/peers"):

@@ -69,7 +69,7 @@ def test_only_the_newest_backups_are_kept(file: Path) -> None:
     assert kept[-1].read_text() == f"X={store.BACKUPS + 11}\n"
 
 
-def test_a_missing_file_and_a_folder_are_told_apart(tmp_path: Path) -> None:
+def test_a_missing_file_and_a_folder_raise_different_errors(tmp_path: Path) -> None:
     with pytest.raises(NotFound, match="no such file"):
         systemfile.read(tmp_path / "none")
     with pytest.raises(Unavailable, match="cannot be read"):

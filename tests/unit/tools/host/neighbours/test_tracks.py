@@ -112,7 +112,7 @@ def test_a_gap_without_readings_is_held_against_nobody() -> None:
     assert tracks[1].quiet == 10 + LONGEST
 
 
-def test_a_restarted_node_begins_everybodys_silence_anew() -> None:
+def test_a_node_restart_resets_every_neighbours_quiet_time() -> None:
     tracks = after(*[(at, {"a": 100 + at, "b": 70}) for at in range(0, 60, 10)])
     tracks = after((60, {"a": 3, "b": 0}), start=tracks)
     assert [row.quiet for row in tracks] == [0, 0]

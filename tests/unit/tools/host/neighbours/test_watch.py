@@ -21,7 +21,7 @@ from nodegate.tools.host.neighbours.watch import PollResult, Watch, WatchOptions
 from support import free_port
 
 
-class Told:
+class FakeNode:
     """A node by a table: neighbours and how many new transactions each has brought."""
 
     def __init__(self, **new: int) -> None:
@@ -61,7 +61,7 @@ class Told:
 class Scene:
     """A watch with a clock that the test moves."""
 
-    def __init__(self, node: Told, **options: Any) -> None:
+    def __init__(self, node: FakeNode, **options: Any) -> None:
         self.node = node
         self.time = 1000.0
         self.seen: list[PollResult] = []
@@ -83,8 +83,8 @@ class Scene:
         return self.seen[-1]
 
 
-async def test_a_death_is_told_once_and_the_dead_are_left_alone_unless_asked() -> None:
-    scene = Scene(Told(a=0, b=0))
+async def test_a_dead_neighbour_is_reported_once_and_not_removed_by_default() -> None:
+    scene = Scene(FakeNode(a=0, b=0))
     await scene.looks(8, "a")
     turned = [row.neighbour.name for seen in scene.seen for row in seen.turned]
     assert turned == ["b"]
@@ -95,7 +95,7 @@ async def test_a_death_is_told_once_and_the_dead_are_left_alone_unless_asked() -
 async def test_the_dead_are_removed_from_node_and_file(tmp_path: Path) -> None:
     file = tmp_path / "iri"
     file.write_text('IRI_NEIGHBORS="tcp://a:15600 tcp://b:15600 tcp://c:15600"\n')
-    scene = Scene(Told(a=0, b=0, c=0), remove_dead=True, file=file)
+    scene = Scene(FakeNode(a=0, b=0, c=0), remove_dead=True, file=file)
     seen = await scene.looks(4, "a", "c")
     assert seen.removed == ("tcp://b:15600",)
     assert set(scene.node.new) == {"a", "c"}
@@ -105,13 +105,13 @@ async def test_the_dead_are_removed_from_node_and_file(tmp_path: Path) -> None:
 
 
 async def test_some_are_kept_even_when_they_are_dead() -> None:
-    scene = Scene(Told(a=0, b=0), remove_dead=True, keep=2)
+    scene = Scene(FakeNode(a=0, b=0), remove_dead=True, keep=2)
     await scene.looks(9, "a")
     assert set(scene.node.new) == {"a", "b"}
 
 
-async def test_a_node_that_is_away_is_told_and_the_watch_goes_on() -> None:
-    scene = Scene(Told(a=0, b=0))
+async def test_an_unreachable_node_is_reported_and_the_watch_continues() -> None:
+    scene = Scene(FakeNode(a=0, b=0))
     await scene.looks(2, "a", "b")
     scene.node.error = Unavailable("no node answers")
     seen = await scene.looks(1)
@@ -126,8 +126,8 @@ async def test_a_node_that_is_away_is_told_and_the_watch_goes_on() -> None:
     assert {row.state for row in seen.rows} == {State.LIVE}
 
 
-async def test_a_node_that_keeps_its_dead_is_told() -> None:
-    scene = Scene(Told(a=0, b=0, c=0), remove_dead=True)
+async def test_a_node_that_refuses_to_remove_a_dead_neighbour_is_reported() -> None:
+    scene = Scene(FakeNode(a=0, b=0, c=0), remove_dead=True)
     scene.node.stubborn = True
     seen = await scene.looks(5, "a", "c")
     assert seen.removed == ()
@@ -135,21 +135,21 @@ async def test_a_node_that_keeps_its_dead_is_told() -> None:
 
 
 async def test_a_file_that_cannot_be_changed_keeps_the_node_as_it_is(tmp_path: Path) -> None:
-    scene = Scene(Told(a=0, b=0, c=0), remove_dead=True, file=tmp_path / "none")
+    scene = Scene(FakeNode(a=0, b=0, c=0), remove_dead=True, file=tmp_path / "none")
     seen = await scene.looks(5, "a", "c")
     assert "no such file" in seen.trouble
     assert set(scene.node.new) == {"a", "b", "c"}
 
 
 async def test_a_first_refusal_ends_the_watch() -> None:
-    scene = Scene(Told())
+    scene = Scene(FakeNode())
     scene.node.error = Refused("limited to localhost")
     with pytest.raises(Refused):
         await scene.watch.run(Instant(0.0))
 
 
 async def test_metrics_are_served_and_all_are_known_names() -> None:
-    scene = Scene(Told(a=0, b=0, c=0), remove_dead=True)
+    scene = Scene(FakeNode(a=0, b=0, c=0), remove_dead=True)
     await scene.looks(6, "a", "c")
     with serving(NeighbourCollector(scene.watch), f"*:{free_port()}") as url:
         async with httpx.AsyncClient(trust_env=False) as client:
@@ -162,18 +162,18 @@ async def test_metrics_are_served_and_all_are_known_names() -> None:
     assert good["nodegate_neighbours_removed"].samples[0].value == 1
     states = {sample.labels["state"]: sample.value for sample in good["nodegate_neighbours"].samples}
     assert states == {"live": 2, "quiet": 0, "dead": 0}
-    told = {
+    counters = {
         (s.labels["neighbour"], s.labels["what"]): s.value
         for s in good["nodegate_neighbour_transactions"].samples
     }
-    assert told == {("tcp://a:15600", "new"): 30, ("tcp://c:15600", "new"): 30}
+    assert counters == {("tcp://a:15600", "new"): 30, ("tcp://c:15600", "new"): 30}
     assert bad["nodegate_neighbours_up"].samples[0].value == 0
     assert bad["nodegate_neighbours_look_age_seconds"].samples[0].value == 10
     assert "nodegate_neighbour_dead" not in bad
 
 
 def test_an_address_that_is_taken_is_said() -> None:
-    collector = NeighbourCollector(Scene(Told()).watch)
+    collector = NeighbourCollector(Scene(FakeNode()).watch)
     address = f"127.0.0.1:{free_port()}"
     with (
         serving(collector, address),

@@ -43,7 +43,7 @@ def test_changes_are_counted_by_what_was_changed() -> None:
     assert (report.outcome, report.changes) == (HostOutcome.CHANGED, ["Do: /etc/x", "Load"])
 
 
-def test_a_refusal_is_told_as_it_stands() -> None:
+def test_a_refusal_is_reported_verbatim() -> None:
     report = after(line("failed", task=REFUSAL_TASK, message="no key"))
     assert (report.outcome, report.message) == (HostOutcome.REFUSED, "no key")
 
@@ -84,7 +84,7 @@ def test_a_known_cause_is_explained(said: str, words: str) -> None:
         assert words in after(line(event, message=said)).message
 
 
-def test_an_unknown_cause_is_told_in_its_own_last_words() -> None:
+def test_an_unknown_failure_is_reported_with_the_end_of_its_message() -> None:
     report = after(line("failed", task="Install packages", message="a\n" * 50 + "E: no space left"))
     assert report.message.startswith("Install packages: ")
     assert report.message.endswith("E: no space left")
@@ -116,7 +116,7 @@ def plugin() -> Any:
 
 
 def result(task: str, **facts: Any) -> SimpleNamespace:
-    """What Ansible tells the plugin of a task on the host `a`."""
+    """The result that Ansible passes to the plugin for a task on the host `a`."""
     named, host = (SimpleNamespace(get_name=lambda name=name: name) for name in (f"nodehost : {task}", "a"))
     return SimpleNamespace(result=facts, task=named, host=host)
 
@@ -125,7 +125,7 @@ def said(capsys: pytest.CaptureFixture[str]) -> list[dict[str, Any]]:
     return [json.loads(line) for line in capsys.readouterr().out.splitlines()]
 
 
-def test_a_failed_step_tells_the_lines_in_which_a_program_names_the_error(
+def test_a_failed_step_reports_the_output_lines_that_name_the_error(
     plugin: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """dpkg says on its standard output why a package cannot be set up; apt's own words only say that it failed."""
@@ -137,7 +137,7 @@ def test_a_failed_step_tells_the_lines_in_which_a_program_names_the_error(
     assert event["message"] == "apt-get failed\nupdate-alternatives: error: no directory /usr/share/man/man1"
 
 
-def test_a_failed_command_tells_what_it_did_before_and_its_own_words(
+def test_a_failed_command_reports_its_earlier_changes_and_its_own_message(
     plugin: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
     facts = {"msg": "non-zero return code", "stderr": "no room", "stdout": '{"item": "/etc/x"}'}
@@ -152,7 +152,7 @@ def test_a_failed_command_tells_what_it_did_before_and_its_own_words(
     assert said(capsys)[0]["message"] == "why"
 
 
-def test_each_thing_that_was_done_is_told_once(plugin: Any, capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_completed_action_emits_one_event(plugin: Any, capsys: pytest.CaptureFixture[str]) -> None:
     diff = {"before": "a\n", "after": "b\n", "before_header": "/etc/x", "after_header": "/etc/x"}
     plugin.v2_playbook_on_task_start(result("Write files").task, False)
     plugin.v2_runner_on_ok(result("Write files", stdout=json.dumps({"item": "/etc/x", "diff": diff})))
@@ -162,10 +162,10 @@ def test_each_thing_that_was_done_is_told_once(plugin: Any, capsys: pytest.Captu
     plugin.v2_runner_on_unreachable(result("Look", msg="no route"))
     plugin.v2_on_file_diff(result("Add keys", changed=False, diff=diff))
     plugin.v2_on_file_diff(result("Add keys", changed=True, diff=diff))
-    told = said(capsys)
-    assert [event["event"] for event in told] == ["task", "ok", "diff", "ok", "ok", "unreachable", "diff"]
-    assert [event.get("item") for event in told if event["event"] == "ok"] == ["/etc/x", "iri", ""]
-    assert "-a\n+b\n" in told[2]["text"]
-    assert (told[4]["changed"], told[4]["message"], told[5]["message"]) == (False, "", "no route")
+    events = said(capsys)
+    assert [event["event"] for event in events] == ["task", "ok", "diff", "ok", "ok", "unreachable", "diff"]
+    assert [event.get("item") for event in events if event["event"] == "ok"] == ["/etc/x", "iri", ""]
+    assert "-a\n+b\n" in events[2]["text"]
+    assert (events[4]["changed"], events[4]["message"], events[5]["message"]) == (False, "", "no route")
     plugin.v2_playbook_on_stats(SimpleNamespace(processed={"a": 1}, summarize=lambda host: {"ok": 2}))
     assert said(capsys) == [{"event": "stats", "hosts": {"a": {"ok": 2}}}]

@@ -65,7 +65,7 @@ def test_lines_that_are_no_address_and_private_keys_are_refused(tmp_path: Path) 
     assert found == [("ops.pub", 1), ("tor.txt", 2), ("tor.txt", 3)]
 
 
-def test_a_key_with_options_and_a_page_instead_of_a_jar_are_told(tmp_path: Path) -> None:
+def test_a_key_with_options_and_an_html_page_instead_of_a_jar_are_errors(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     (tmp_path / "ops.pub").write_text(f'# mine\nfrom="192.0.2.7" {(tmp_path / "id.pub").read_text()}')
     (tmp_path / "iri.jar").write_text("<!DOCTYPE html>")
@@ -83,7 +83,7 @@ def test_a_key_with_options_and_a_page_instead_of_a_jar_are_told(tmp_path: Path)
     ("text", "words"),
     [("\ufeff{}", "a byte-order mark, and HORNET reads none"), ('{\n"db": }', "line 2: not JSON")],
 )
-def test_settings_that_the_node_would_not_read_are_told(tmp_path: Path, text: str, words: str) -> None:
+def test_settings_that_the_node_could_not_read_are_errors(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "hornet").touch()
     (tmp_path / "config.json").write_text(text)
     with pytest.raises(BadDocument) as caught:
@@ -114,7 +114,7 @@ def test_inputs_are_read_however_they_were_saved(tmp_path: Path) -> None:
     assert read_inputs(write(tmp_path), tmp_path).tor4 == ("203.0.113.1",)
 
 
-def test_a_private_key_that_ssh_would_not_read_is_told(tmp_path: Path) -> None:
+def test_a_private_key_that_ssh_could_not_read_is_an_error(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id"], cwd=tmp_path, check=True)
     key = tmp_path / "id"
     private = (tmp_path / "id").read_bytes()
@@ -135,7 +135,7 @@ def test_a_key_with_a_passphrase_is_taken_as_ssh_takes_it(tmp_path: Path) -> Non
     assert (tmp_path / "id.pub").read_text().startswith(public)
 
 
-def test_an_authority_that_consul_would_not_see_is_told(tmp_path: Path) -> None:
+def test_a_ca_file_that_consul_could_not_fully_read_is_an_error(tmp_path: Path) -> None:
     text = '[ssh]\nuser = "ops"\n[[hosts]]\nname = "a"\naddress = "192.0.2.1"\n[consul]\njoin = ["192.0.2.1"]\ngossip_key = "k"\nca = "ca.pem"\n'
     (tmp_path / "k").write_text("short")
     (tmp_path / "ca.pem").write_text(Authority().pem, "utf-8-sig")

@@ -86,7 +86,7 @@ async def test_a_bare_host_is_entered_by_its_first_port() -> None:
         assert await found(free_port(), first) == SshLogin(user="root", port=first)
 
 
-async def test_what_does_not_answer_is_told_for_both_ports() -> None:
+async def test_an_unreachable_host_is_reported_with_the_failure_of_each_port() -> None:
     async with (
         listener(b"220 mail\r\n") as mail,
         listener(b"") as silent,

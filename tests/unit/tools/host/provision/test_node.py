@@ -76,7 +76,7 @@ SMALL = '[ssh]\nuser = "ops"\n[[hosts]]\nname = "a"\naddress = "{address}"\n{hos
 
 
 def variables(folder: Path, node: str, host: str = "", address: str = "192.0.2.1") -> dict[str, Any]:
-    """What the role is told of a host with this node."""
+    """The role's variables for a host with this node."""
     for name in ("iri.jar", "hornet", "iota-node", "geth", "genesis.blob", "migration.blob", "wasp"):
         (folder / name).write_text("x")
     unfilled_jar(folder / "iri.jar")
@@ -104,27 +104,27 @@ def variables(folder: Path, node: str, host: str = "", address: str = "192.0.2.1
 def test_each_kind_is_started_with_what_the_document_brings(
     tmp_path: Path, node: str, start: str, packages: set[str], paths: set[str]
 ) -> None:
-    told = variables(tmp_path, node)
-    assert told["nodehost_node"]["start"].startswith(start)
-    assert {name for name in told["nodehost_packages"] if "jre" in name} == packages
-    uploads = {item["path"]: item for item in told["nodehost_uploads"]}
+    role_vars = variables(tmp_path, node)
+    assert role_vars["nodehost_node"]["start"].startswith(start)
+    assert {name for name in role_vars["nodehost_packages"] if "jre" in name} == packages
+    uploads = {item["path"]: item for item in role_vars["nodehost_uploads"]}
     assert set(uploads) == paths
-    (unit,) = told["nodehost_part_units"]
+    (unit,) = role_vars["nodehost_part_units"]
     assert paths <= set(unit["restart_on"])
-    name = told["nodehost_node"]["name"]
+    name = role_vars["nodehost_node"]["name"]
     assert {uploads[path]["owner"] for path in paths if path.startswith("/opt/")} == {"root"}
     assert {uploads[path]["owner"] for path in paths if path.startswith("/var/")} <= {name}
-    assert f"/var/lib/{name}" in {item["path"] for item in told["nodehost_directories"]}
+    assert f"/var/lib/{name}" in {item["path"] for item in role_vars["nodehost_directories"]}
 
 
-def test_a_node_of_iota_rebased_tells_others_the_hosts_own_address(tmp_path: Path) -> None:
+def test_an_iota_rebased_node_advertises_the_hosts_own_address(tmp_path: Path) -> None:
     for address, place in (("192.0.2.1", "/ip4/192.0.2.1/"), ("a.example.org", "/dns/a.example.org/")):
-        told = variables(tmp_path, 'kind = "rebased"', address=address)
-        (file,) = told["nodehost_part_files"]
+        role_vars = variables(tmp_path, 'kind = "rebased"', address=address)
+        (file,) = role_vars["nodehost_part_files"]
         assert place in file["content"]
         assert (file["mode"], file["owner"]) == ("0600", "iota-node")
-    assert "/opt/iota" in {item["path"] for item in told["nodehost_directories"]}
-    assert (told["nodehost_node"]["stop"], told["nodehost_node"]["home"]) == (120, "/opt/iota")
+    assert "/opt/iota" in {item["path"] for item in role_vars["nodehost_directories"]}
+    assert (role_vars["nodehost_node"]["stop"], role_vars["nodehost_node"]["home"]) == (120, "/opt/iota")
 
 
 def test_a_hosts_own_neighbours_win_and_those_of_the_host_stay_where_none_are_named(tmp_path: Path) -> None:
@@ -133,18 +133,20 @@ def test_a_hosts_own_neighbours_win_and_those_of_the_host_stay_where_none_are_na
         ("", ["tcp://192.0.2.9:1"]),
         ('neighbours = ["tcp://192.0.2.8:1"]', ["tcp://192.0.2.8:1"]),
     ):
-        told = variables(tmp_path, node, host)["nodehost_node"]
-        assert (told["neighbours"], told["neighbours_kept"]) == (neighbours, False)
+        node_vars = variables(tmp_path, node, host)["nodehost_node"]
+        assert (node_vars["neighbours"], node_vars["neighbours_kept"]) == (neighbours, False)
     assert variables(tmp_path, 'jar = "iri.jar"')["nodehost_node"]["neighbours_kept"]
     peers = ["/dns/a.example.org/tcp/1/p2p/12D3", "/dns/b.example.org/tcp/1/p2p/12D3"]
-    told = variables(tmp_path, f'kind = "hornet"\nneighbours = {peers}')["nodehost_node"]
-    assert told["start"].endswith(f" --p2p.peers={','.join(peers)}")
-    assert told["neighbours_kept"]
+    node_vars = variables(tmp_path, f'kind = "hornet"\nneighbours = {peers}')["nodehost_node"]
+    assert node_vars["start"].endswith(f" --p2p.peers={','.join(peers)}")
+    assert node_vars["neighbours_kept"]
     assert "p2p" not in variables(tmp_path, 'kind = "hornet"')["nodehost_node"]["start"]
 
 
 def test_iri_gets_what_newer_javas_need_unless_the_document_says_otherwise(tmp_path: Path) -> None:
-    told = variables(tmp_path, 'jar = "iri.jar"\nmemory = "2G"\nenvironment = {A = "1"}')["nodehost_node"]
-    assert [line.partition("=")[0] for line in told["environment"]] == ["A", "JDK_JAVA_OPTIONS"]
-    assert (told["memory"], told["stop"]) == ("2G", 60)
+    node_vars = variables(tmp_path, 'jar = "iri.jar"\nmemory = "2G"\nenvironment = {A = "1"}')[
+        "nodehost_node"
+    ]
+    assert [line.partition("=")[0] for line in node_vars["environment"]] == ["A", "JDK_JAVA_OPTIONS"]
+    assert (node_vars["memory"], node_vars["stop"]) == ("2G", 60)
     assert variables(tmp_path, 'kind = "geth"')["nodehost_node"]["environment"] == []

@@ -1,4 +1,4 @@
-"""Files and directories as the role puts them: what differs, and nothing else, is written and told."""
+"""How the role installs files and directories: only differences are written and reported."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def item(path: Path, content: str | None = None, **values: Any) -> dict[str, Any
 
 
 def put(*items: dict[str, Any], code: int = 0, **how: Any) -> tuple[list[dict[str, Any]], str]:
-    """What is told, and the words of a failure."""
+    """The reported changes, and the error message of a failure."""
     wanted = {"items": items, "texts": {}, "notes": {}, "diff": True, **how}
     done = subprocess.run(
         [sys.executable, "-c", LOOK, "facts", FACTS, "put", PUT],
@@ -39,7 +39,7 @@ def put(*items: dict[str, Any], code: int = 0, **how: Any) -> tuple[list[dict[st
     return [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 
 
-def test_what_differs_is_put_and_told_once_and_secrets_are_not(tmp_path: Path) -> None:
+def test_differences_are_written_and_reported_once_without_revealing_secrets(tmp_path: Path) -> None:
     folder = tmp_path / "a"
     plain = tmp_path / "a/plain"
     secret = tmp_path / "a/secret"
@@ -47,9 +47,9 @@ def test_what_differs_is_put_and_told_once_and_secrets_are_not(tmp_path: Path) -
     assert put(item(tmp_path / "x", "new\n"), check=True)[0][0]["item"] == str(tmp_path / "x")
     assert not (tmp_path / "x").exists()
 
-    told, _ = put(*items, notes={str(secret): "1 line added"})
-    assert [one["item"] for one in told] == [str(folder), str(plain), f"{secret} (1 line added)"]
-    assert [one.get("diff", {}).get("after") for one in told] == [None, "new\n", None]
+    changes, _ = put(*items, notes={str(secret): "1 line added"})
+    assert [one["item"] for one in changes] == [str(folder), str(plain), f"{secret} (1 line added)"]
+    assert [one.get("diff", {}).get("after") for one in changes] == [None, "new\n", None]
     assert (plain.read_text(), secret.read_text(), secret.stat().st_mode & 0o777) == (
         "new\n",
         "pass\n",
@@ -64,8 +64,8 @@ def test_a_file_that_its_program_refuses_stays_as_it_was(tmp_path: Path) -> None
     file = tmp_path / "rules"
     after = tmp_path / "after"
     file.write_text("old\n")
-    told, words = put(item(file, "bad\n", validate="grep -q good %s"), item(after, "x"), code=1)
-    assert told == []
+    changes, words = put(item(file, "bad\n", validate="grep -q good %s"), item(after, "x"), code=1)
+    assert changes == []
     assert words.startswith(f"{file}: ")
     assert file.read_text() == "old\n"
     assert [path.name for path in tmp_path.iterdir()] == ["rules"]

@@ -194,7 +194,7 @@ def test_the_role_has_built_in_modules_only() -> None:
             assert all(module.startswith("ansible.builtin.") for module in modules), (path.name, modules)
 
 
-def test_a_host_that_does_not_answer_is_told_with_both_ports(
+def test_an_unreachable_host_is_reported_with_both_ports(
     source: FleetFile, tmp_path: Path, unused_ports: list[int]
 ) -> None:
     final, first = unused_ports

@@ -51,14 +51,14 @@ END: dict[str, Any] = {"event": "stats", "hosts": {}}
 
 
 class Greeting(socketserver.StreamRequestHandler):
-    """As much of SSH as tells that it is there."""
+    """Just enough of an SSH server to be detected."""
 
     def handle(self) -> None:
         self.wfile.write(b"SSH-2.0-x\r\n")
 
 
 class Stage:
-    """A document with the host `a`, whose SSH answers, and what was told to Ansible."""
+    """A document with the host `a`, whose SSH responds, and the recorded invocations of Ansible."""
 
     def __init__(self, folder: Path, port: int) -> None:
         self.folder = folder
@@ -80,7 +80,7 @@ class Stage:
         (self.folder / "fleet.toml").write_text(text)
         return read_fleet(self.folder / "fleet.toml")
 
-    def told(self) -> list[dict[str, Any]]:
+    def invocations(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in (self.folder / "said").read_text().splitlines()]
 
 
@@ -96,7 +96,7 @@ def stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
         thread.join()
 
 
-def test_a_host_is_as_ansible_tells_and_ansible_knows_what_was_asked(
+def test_the_report_follows_ansibles_events_and_ansible_gets_the_options(
     stage: Stage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ANSIBLE_FORKS", "1")
@@ -115,24 +115,24 @@ def test_a_host_is_as_ansible_tells_and_ansible_knows_what_was_asked(
     )
     assert report.login == f"ssh -p {stage.port} ops@127.0.0.1"
     assert seen == [("", 0), ("Write files", 0), ("Write files", 1), ("Write files", 1)]
-    (told,) = stage.told()
-    assert told["environment"] == ["ANSIBLE_CONFIG"]
-    assert {"--check", "--diff", "--become-password-file"} <= set(told["arguments"])
-    assert told["password"] == ["secret\n"]
-    assert "-o StrictHostKeyChecking=accept-new" in told["config"]
-    assert f'-o UserKnownHostsFile="{stage.folder}/known"' in told["config"]
-    assert "IdentityFile" not in told["config"]
-    host = yaml.safe_load(told["inventory"].replace("!unsafe", ""))["all"]["hosts"]["a"]
+    (invocation,) = stage.invocations()
+    assert invocation["environment"] == ["ANSIBLE_CONFIG"]
+    assert {"--check", "--diff", "--become-password-file"} <= set(invocation["arguments"])
+    assert invocation["password"] == ["secret\n"]
+    assert "-o StrictHostKeyChecking=accept-new" in invocation["config"]
+    assert f'-o UserKnownHostsFile="{stage.folder}/known"' in invocation["config"]
+    assert "IdentityFile" not in invocation["config"]
+    host = yaml.safe_load(invocation["inventory"].replace("!unsafe", ""))["all"]["hosts"]["a"]
     assert (host["ansible_user"], host["ansible_port"], host["ansible_become"]) == ("ops", stage.port, True)
 
 
-def test_nothing_more_is_told_than_was_asked(stage: Stage) -> None:
+def test_ansible_gets_no_options_that_were_not_requested(stage: Stage) -> None:
     stage.plays(ops=[END])
     (report,) = provision(stage.document('host_keys = "strict"'), Options())
     assert report.outcome is HostOutcome.SAME
-    (told,) = stage.told()
-    assert told["arguments"][2:] == [str(run.ROLE / "site.yml")]
-    assert "-o StrictHostKeyChecking=yes" in told["config"]
+    (invocation,) = stage.invocations()
+    assert invocation["arguments"][2:] == [str(run.ROLE / "site.yml")]
+    assert "-o StrictHostKeyChecking=yes" in invocation["config"]
 
 
 def test_a_bare_host_is_entered_by_the_first_user_and_is_going_to_move(stage: Stage) -> None:
@@ -140,7 +140,7 @@ def test_a_bare_host_is_entered_by_the_first_user_and_is_going_to_move(stage: St
     ssh = f'port = {free_port()}\nfirst_port = {stage.port}\nfirst_user = "root"'
     (report,) = provision(stage.document(ssh), Options())
     assert (report.outcome, report.moving) == (HostOutcome.SAME, True)
-    assert "ansible_become: false" in stage.told()[0]["inventory"]
+    assert "ansible_become: false" in stage.invocations()[0]["inventory"]
 
 
 def test_a_hardened_host_that_does_not_know_the_administrator_is_tried_by_the_first_user(
@@ -148,13 +148,13 @@ def test_a_hardened_host_that_does_not_know_the_administrator_is_tried_by_the_fi
 ) -> None:
     stage.plays(ops=[CLOSED, END], root=[CHANGED, END])
     (report,) = provision(stage.document('first_user = "root"'), Options())
-    assert (report.outcome, len(stage.told())) == (HostOutcome.CHANGED, 2)
+    assert (report.outcome, len(stage.invocations())) == (HostOutcome.CHANGED, 2)
     (stage.folder / "said").unlink()
     (report,) = provision(stage.document(), Options())
-    assert (report.outcome, len(stage.told())) == (HostOutcome.UNREACHABLE, 1)
+    assert (report.outcome, len(stage.invocations())) == (HostOutcome.UNREACHABLE, 1)
 
 
-def test_an_ansible_that_does_not_come_to_its_end_is_told_with_its_last_words(stage: Stage) -> None:
+def test_an_ansible_run_that_aborts_is_reported_with_its_last_output(stage: Stage) -> None:
     stage.plays(ops=[CHANGED])
     with pytest.raises(Unavailable, match=r"ansible-playbook ended with 1: it broke"):
         provision(stage.document(), Options())

@@ -38,11 +38,11 @@ def said_of_a_unit(folder: Path, journal: str) -> str:
     return done.stderr
 
 
-def test_what_it_says_at_each_start_is_told_once(tmp_path: Path) -> None:
+def test_output_repeated_at_each_start_is_reported_once(tmp_path: Path) -> None:
     assert said_of_a_unit(tmp_path, JAVA * 3) == "iri.service does not stay up:\n" + JAVA.partition("\n")[2]
 
 
-def test_of_many_words_the_last_ones_are_told(tmp_path: Path) -> None:
+def test_only_the_last_lines_of_a_long_journal_are_reported(tmp_path: Path) -> None:
     journal = "".join(f"line {number}\n" for number in range(20))
     assert said_of_a_unit(tmp_path, journal).splitlines() == [
         "iri.service does not stay up:",

@@ -353,7 +353,7 @@ def test_each_unit_gets_its_own_answer(state: SimpleNamespace, monkeypatch: pyte
     assert state.unit_steps(unit, facts["b.service"], set()) == (True, False)
 
 
-def test_a_unit_that_falls_again_and_again_is_started_anew_and_an_edited_list_restarts_nothing(
+def test_a_crash_looping_unit_is_restarted_and_an_edited_list_restarts_nothing(
     state: SimpleNamespace, tmp_path: Path
 ) -> None:
     unit = {"name": "iri.service", "restart_on": ["/etc/default/iri-neighbours"]}
@@ -479,7 +479,7 @@ def test_peers_that_left_the_fleet_file_are_removed_from_hornets_own_file(state,
     assert json.loads(file.read_text()) == {"peers": [{"multiAddress": a}, {"multiAddress": own}]}
 
 
-def test_a_private_files_difference_tells_names_and_counts_and_no_secret(
+def test_a_private_files_diff_shows_names_and_counts_but_no_secret(
     state: SimpleNamespace, tmp_path: Path
 ) -> None:
     put(tmp_path, "/etc/x", 'TOKEN="s3cret"\nMODE="a"\nMIIBsecret+base64=\n')

@@ -1,4 +1,4 @@
-"""The gauge, on real sockets of the loopback, and its judgement."""
+"""The gauge, on real loopback sockets, and its evaluation."""
 
 from __future__ import annotations
 

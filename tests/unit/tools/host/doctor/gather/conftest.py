@@ -6,14 +6,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import base, gateway, login, network, process, system
-from support.toldhost import Told
 
 
 @pytest.fixture
-def told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Told]:
-    host = Told(tmp_path)
+def fake_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeHost]:
+    host = FakeHost(tmp_path)
     monkeypatch.setattr(base, "_PATH", str(host.programs))
     for module in (gateway, login, network, process, system):
         monkeypatch.setattr(module, "read", host.read)

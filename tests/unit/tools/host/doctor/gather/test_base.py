@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 
 import pytest
+from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import base
 from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, pairs, run, show
-from support.toldhost import Told
 
 
-def test_a_command_says_something_or_why_it_does_not(told: Told, monkeypatch: pytest.MonkeyPatch) -> None:
-    told.prints("good", "a=1\nb = 2 = 3")
-    told.prints("bad", "first line\nsecond line", code=3)
-    told.program("slow", "#!/bin/sh\nexec /bin/sleep 60\n")
-    told.program("odd", "no program")
+def test_a_command_says_something_or_why_it_does_not(
+    fake_host: FakeHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_host.prints("good", "a=1\nb = 2 = 3")
+    fake_host.prints("bad", "first line\nsecond line", code=3)
+    fake_host.program("slow", "#!/bin/sh\nexec /bin/sleep 60\n")
+    fake_host.program("odd", "no program")
     assert pairs(run("good")) == {"a": "1", "b": "2 = 3"}
     assert run("bad", ok=(0, 3)) == "first line\nsecond line\n"
     root = "" if os.geteuid() == 0 else "needs root: "
@@ -37,14 +39,14 @@ def test_a_command_says_something_or_why_it_does_not(told: Told, monkeypatch: py
         run("bad", ok=(3,))
 
 
-def test_units_are_told_apart_by_their_states(told: Told) -> None:
-    told.unit("a.service", UnitFileState="static")
-    told.unit("b.service", ActiveState="inactive")
-    told.unit("c.service", UnitFileState="disabled")
+def test_units_are_filtered_by_their_states(fake_host: FakeHost) -> None:
+    fake_host.unit("a.service", UnitFileState="static")
+    fake_host.unit("b.service", ActiveState="inactive")
+    fake_host.unit("c.service", UnitFileState="disabled")
     names = ("a.service", "b.service", "c.service", "gone.service")
     assert active(names) == ["a.service", "c.service"]
     assert enabled(names) == ["a.service", "b.service"]
     assert show("gone.service", "LoadState") == {"LoadState": "not-found"}
-    told.prints("systemctl", "ActiveState=active")
+    fake_host.prints("systemctl", "ActiveState=active")
     with pytest.raises(Unknown, match="reported 1 units, expected 4"):
         active(names)

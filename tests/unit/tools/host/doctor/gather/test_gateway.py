@@ -8,11 +8,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import gateway
 from nodegate.tools.host.doctor.gather.base import Unknown
 from support.certificates import Authority
-from support.toldhost import Told
 
 KEEPALIVED = """\
 vrrp_instance shared {
@@ -31,31 +31,37 @@ vrrp_instance shared {
 """
 
 
-def test_keepaliveds_addresses_and_peers_are_those_of_its_blocks(told: Told) -> None:
+def test_keepaliveds_addresses_and_peers_are_those_of_its_blocks(fake_host: FakeHost) -> None:
     assert gateway.keepalived({}) is None
-    told.unit("keepalived.service", Restart="always")
+    fake_host.unit("keepalived.service", Restart="always")
     assert gateway.keepalived({}) == {"restart": "always", "addresses": [], "peers": []}
-    told.unit("keepalived.service", Restart="no", ActiveState="inactive")
+    fake_host.unit("keepalived.service", Restart="no", ActiveState="inactive")
     assert gateway.keepalived({}) is None, "installed, but without a configuration"
-    told.files["/etc/keepalived/keepalived.conf"] = KEEPALIVED
+    fake_host.files["/etc/keepalived/keepalived.conf"] = KEEPALIVED
     found = gateway.keepalived({})
     assert found is not None
     assert found["addresses"] == ["192.0.2.100", "2001:db8::100"]
     assert found["peers"] == ["192.0.2.2"]
 
 
-def test_versions_are_those_that_nodegate_tells_else_haproxys_own(told: Told) -> None:
+def test_versions_come_from_nodegate_or_else_from_haproxy_itself(fake_host: FakeHost) -> None:
     assert gateway.versions({}) == {"nodegate": None, "haproxy": None}
-    told.prints("haproxy", "HAProxy version 2.6.12-1+deb12u1 2023/12/16 - https://haproxy.org/\nStatus: old")
+    fake_host.prints(
+        "haproxy", "HAProxy version 2.6.12-1+deb12u1 2023/12/16 - https://haproxy.org/\nStatus: old"
+    )
     assert gateway.versions({}) == {"nodegate": None, "haproxy": "2.6.12-1+deb12u1"}
-    told.prints("nodegate", '{"nodegate": "0.3", "haproxy": "2.8.1", "haproxy_fault": null, "python": "3"}')
+    fake_host.prints(
+        "nodegate", '{"nodegate": "0.3", "haproxy": "2.8.1", "haproxy_fault": null, "python": "3"}'
+    )
     assert gateway.versions({}) == {"nodegate": "0.3", "haproxy": "2.8.1", "haproxy_fault": None}
-    told.prints("nodegate", "broken", code=1)
+    fake_host.prints("nodegate", "broken", code=1)
     with pytest.raises(Unknown, match="nodegate version --json ended with 1"):
         gateway.versions({})
 
 
-def test_a_socket_counts_once_and_is_shielded_by_a_closed_directory(told: Told, tmp_path: Path) -> None:
+def test_a_socket_counts_once_and_is_shielded_by_a_closed_directory(
+    fake_host: FakeHost, tmp_path: Path
+) -> None:
     places = []
     with ExitStack() as stack:
         for name, mode in (("open", 0o755), ("closed", 0o700)):
@@ -70,7 +76,7 @@ def test_a_socket_counts_once_and_is_shielded_by_a_closed_directory(told: Told, 
             folder.chmod(mode)
         others = ["/run/other.sock", "@haproxy", "/run/haproxy-that-is-gone.sock", f"{tmp_path}/state-of/x"]
         lines = ["Num RefCount Path", *(f"0: 2 {path}" for path in (*places, places[0], *others))]
-        told.files["/proc/net/unix"] = "\n".join(lines)
+        fake_host.files["/proc/net/unix"] = "\n".join(lines)
         found = gateway.sockets({"states": [str(tmp_path / "state")]})
     assert found == [
         {"path": str(place), "mode": 0o666, "shielded": shielded}
@@ -79,7 +85,7 @@ def test_a_socket_counts_once_and_is_shielded_by_a_closed_directory(told: Told, 
 
 
 def test_files_with_secrets_are_known_by_their_words_or_their_place(
-    told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    fake_host: FakeHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway, "_SECRETS", ())
     monkeypatch.setattr(gateway, "_STATES", ())
@@ -106,7 +112,7 @@ def test_files_with_secrets_are_known_by_their_words_or_their_place(
 
 
 def test_certificates_are_those_of_the_usual_places_and_those_that_are_named(
-    told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    fake_host: FakeHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway, "_CERTIFICATES", (f"{tmp_path}/*.pem",))
     pem = Authority().issue("gateway.example")
@@ -115,7 +121,7 @@ def test_certificates_are_those_of_the_usual_places_and_those_that_are_named(
     (tmp_path / "usual.pem").write_text(pem)
     (tmp_path / "key.pem").write_text("-----BEGIN PRIVATE KEY-----")
     mine.write_text(pem)
-    told.files["/etc/nodegate/nodegate.toml"] = f'[gateway]\ntls_certificate = "{mine}"\n'
+    fake_host.files["/etc/nodegate/nodegate.toml"] = f'[gateway]\ntls_certificate = "{mine}"\n'
     found = gateway.certificates({"certificates": [str(gone)]})
     assert [Path(item["path"]).name for item in found] == ["usual.pem", "mine.crt", "gone.crt"]
     assert all(item["chain"][0] in pem for item in found[:2])

@@ -1,4 +1,4 @@
-"""Sockets as the kernel's tables tell of them."""
+"""Sockets, as read from the kernel's tables."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import os
 import socket
 
 import pytest
+from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import network
 from nodegate.tools.host.doctor.gather.base import Unknown
 from nodegate.tools.host.doctor.gather.network import LISTEN
-from support.toldhost import Told
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,9 @@ def test_an_address_is_read_in_the_machines_byte_order(text: str, address: str) 
     assert network._address(text) == address
 
 
-def test_a_listener_is_told_with_its_process_and_unread_bytes_with_their_socket(told: Told) -> None:
+def test_a_listener_is_reported_with_its_process_and_a_socket_with_its_unread_bytes(
+    fake_host: FakeHost,
+) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         with socket.create_connection(server.getsockname()) as client, server.accept()[0]:
@@ -38,7 +40,7 @@ def test_a_listener_is_told_with_its_process_and_unread_bytes_with_their_socket(
         assert found["pid"] == os.getpid()
 
 
-def test_a_socket_of_several_processes_is_the_oldest_ones(told: Told) -> None:
+def test_a_socket_of_several_processes_is_the_oldest_ones(fake_host: FakeHost) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         child = os.fork()
         if not child:
@@ -51,17 +53,17 @@ def test_a_socket_of_several_processes_is_the_oldest_ones(told: Told) -> None:
             os.waitpid(child, 0)
 
 
-def test_addresses_of_this_host_alone_are_left_out_and_firewalls_are_told_apart(told: Told) -> None:
-    told.prints(
+def test_host_scoped_addresses_are_omitted_and_each_firewall_is_detected(fake_host: FakeHost) -> None:
+    fake_host.prints(
         "ip",
         '[{"ifname": "lo", "addr_info": [{"local": "127.0.0.1", "scope": "host"}]}, {"ifname": "wg0"},'
         ' {"ifname": "eth0", "addr_info": [{"local": "192.0.2.1", "scope": "global"}]}]',
     )
     assert network.addresses({}) == [{"interface": "eth0", "address": "192.0.2.1"}]
-    told.unit("ufw.service")
-    told.files["/etc/ufw/ufw.conf"] = "ENABLED=no\n"
+    fake_host.unit("ufw.service")
+    fake_host.files["/etc/ufw/ufw.conf"] = "ENABLED=no\n"
     assert not network.firewall_at_boot({})["ufw"]
-    told.files["/etc/ufw/ufw.conf"] = "ENABLED=yes\n"
+    fake_host.files["/etc/ufw/ufw.conf"] = "ENABLED=yes\n"
     assert network.firewall_at_boot({}) == {
         "nftables": False,
         "ufw": True,
@@ -70,7 +72,7 @@ def test_addresses_of_this_host_alone_are_left_out_and_firewalls_are_told_apart(
     }
     with pytest.raises(Unknown, match="firewalld does not run"):
         network.firewalld({})
-    told.unit("firewalld.service")
-    told.prints("firewall-cmd", "public")
+    fake_host.unit("firewalld.service")
+    fake_host.prints("firewall-cmd", "public")
     if os.geteuid() == 0:
         assert network.firewalld({}) == {"default": "public", "active": "public\n", "zones": "public\n"}

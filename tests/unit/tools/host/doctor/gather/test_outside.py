@@ -1,4 +1,4 @@
-"""What a stranger meets at ports that are open, closed, silent, or for TLS alone."""
+"""What an outside client sees at ports that are open, closed, silent, or TLS only."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ class Echo(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"])).decode()
-        told = f"{self.path} {self.headers['X-Asked']} {body}".encode()
+        echo = f"{self.path} {self.headers['X-Asked']} {body}".encode()
         self.send_response(418)
-        self.send_header("Content-Length", str(len(told)))
+        self.send_header("Content-Length", str(len(echo)))
         self.end_headers()
-        self.wfile.write(told)
+        self.wfile.write(echo)
 
     def log_message(self, *_: object) -> None:
         """Nobody reads it."""
@@ -42,7 +42,7 @@ def port() -> Iterator[int]:
     server.server_close()
 
 
-def test_ports_are_told_apart_and_an_answer_is_given_as_it_came(port: int) -> None:
+def test_open_and_refused_ports_are_distinguished_and_a_response_is_returned_unchanged(port: int) -> None:
     closed = free_port()
     found = probe_target(
         {"target": "127.0.0.1", "ports": [port, closed], "port": port, "questions": [QUESTION]}
@@ -53,7 +53,7 @@ def test_ports_are_told_apart_and_an_answer_is_given_as_it_came(port: int) -> No
     assert probe_target({"target": "127.0.0.1"}) == {"ports": {}, "answers": []}
 
 
-def test_who_says_nothing_is_waited_for_once_and_the_first_trouble_is_told() -> None:
+def test_a_silent_port_reports_its_timeout_and_a_closed_one_its_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         said = send_request("127.0.0.1", silent.getsockname()[1], QUESTION, timeout=0.2)
     assert said == "no response within 0.2 s"

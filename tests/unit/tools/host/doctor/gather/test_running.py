@@ -1,4 +1,4 @@
-"""What the audited host's own nodegate.toml tells of its ports."""
+"""The ports that are read from the audited host's own nodegate.toml."""
 
 from __future__ import annotations
 

@@ -7,10 +7,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import system
 from nodegate.tools.host.doctor.gather.base import Unknown
-from support.toldhost import Told
 
 APT = """\
 APT::Periodic::Unattended-Upgrade "{on}";
@@ -20,9 +20,9 @@ Unattended-Upgrade::Mail "security@example.org";"""
 
 
 def test_each_disk_counts_once_and_what_cannot_be_written_never(
-    told: Told, monkeypatch: pytest.MonkeyPatch
+    fake_host: FakeHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told.files["/proc/self/mounts"] = "\n".join(
+    fake_host.files["/proc/self/mounts"] = "\n".join(
         f"dev {mount} {kind} {options} 0 0"
         for mount, kind, options in (
             ("/", "ext4", "rw"),
@@ -49,17 +49,17 @@ def test_each_disk_counts_once_and_what_cannot_be_written_never(
         {"mount": "/", "free": 0.25, "free_inodes": 0.2},
         {"mount": "/with blank", "free": 0.25, "free_inodes": None},
     ]
-    told.files["/proc/self/mounts"] = "proc /proc proc rw 0 0"
+    fake_host.files["/proc/self/mounts"] = "proc /proc proc rw 0 0"
     with pytest.raises(Unknown, match="no file system on a disk"):
         system.disks({})
 
 
 @pytest.mark.skipif(not Path("/usr/bin/apt-config").exists(), reason="needs apt")
-def test_upgrades_need_a_switch_timers_lists_origins_and_a_source(told: Told) -> None:
-    told.prints("apt-config", APT.format(on=1))
-    told.prints("apt-get", "bookworm\nbookworm-security")
+def test_upgrades_need_a_switch_timers_lists_origins_and_a_source(fake_host: FakeHost) -> None:
+    fake_host.prints("apt-config", APT.format(on=1))
+    fake_host.prints("apt-get", "bookworm\nbookworm-security")
     for timer in ("apt-daily.timer", "apt-daily-upgrade.timer"):
-        told.unit(timer)
+        fake_host.unit(timer)
     found = system.upgrades({})
     assert {name for name, value in found.items() if value is True} >= {
         "on",
@@ -68,37 +68,37 @@ def test_upgrades_need_a_switch_timers_lists_origins_and_a_source(told: Told) ->
         "origins",
         "source",
     }
-    told.prints("apt-config", APT.format(on=0).replace("Debian-Security", "Debian"))
-    told.prints("apt-get", "bookworm")
-    told.unit("apt-daily.timer", ActiveState="inactive")
+    fake_host.prints("apt-config", APT.format(on=0).replace("Debian-Security", "Debian"))
+    fake_host.prints("apt-get", "bookworm")
+    fake_host.unit("apt-daily.timer", ActiveState="inactive")
     found = system.upgrades({})
     assert {name for name, value in found.items() if value is False} >= {"on", "timer", "origins", "source"}
     assert found["lists"]
 
 
-def test_memory_is_told_in_bytes_and_the_journals_bound_as_it_is_set(told: Told) -> None:
-    told.files["/proc/meminfo"] = "MemTotal:       2048 kB\nMemFree: 1 kB\nMemAvailable:    1024 kB\n"
+def test_memory_is_reported_in_bytes_and_the_journals_limit_as_configured(fake_host: FakeHost) -> None:
+    fake_host.files["/proc/meminfo"] = "MemTotal:       2048 kB\nMemFree: 1 kB\nMemAvailable:    1024 kB\n"
     assert system.memory({}) == {"total": 2 << 20, "available": 1 << 20}
-    told.prints("systemd-analyze", "[Journal]\nSystemMaxUse=500M")
+    fake_host.prints("systemd-analyze", "[Journal]\nSystemMaxUse=500M")
     assert system.journal({}) == "500M"
-    told.prints("systemd-analyze", "[Journal]\nSystemMaxUse=")
+    fake_host.prints("systemd-analyze", "[Journal]\nSystemMaxUse=")
     assert system.journal({}) is None
 
 
-def test_a_container_is_named_and_a_machine_is_none(told: Told) -> None:
+def test_a_container_is_named_and_a_machine_is_none(fake_host: FakeHost) -> None:
     assert system.identity({})["container"] is None
-    told.prints("systemd-detect-virt", "none", code=1)
+    fake_host.prints("systemd-detect-virt", "none", code=1)
     assert system.identity({})["container"] is None
-    told.prints("systemd-detect-virt", "lxc")
+    fake_host.prints("systemd-detect-virt", "lxc")
     assert system.identity({})["container"] == "lxc"
     assert system.identity({})["root"] == (os.geteuid() == 0)
 
 
-def test_the_kernel_tells_of_its_clock_and_of_each_interface(told: Told) -> None:
+def test_clock_and_interface_settings_are_read_from_the_kernel(fake_host: FakeHost) -> None:
     assert set(system.time_synchronized({})) == {"synchronized", "max_error"}
     assert system.time_synchronized({})["max_error"] >= 0
     found = system.kernel({})
     assert found["net.ipv4.conf.all.accept_redirects"] in {"0", "1"}
     assert system.time_service({}) == []
-    told.unit("chrony.service")
+    fake_host.unit("chrony.service")
     assert system.time_service({}) == ["chrony.service"]

@@ -1,4 +1,4 @@
-"""A host as a test wants it: what its commands print, its units, and its files."""
+"""A fake host for the doctor's gatherers: its commands' output, its units, and its files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ done
 """
 
 
-class Told:
+class FakeHost:
     """Commands are real programs in a folder of their own, which is all of the PATH."""
 
     def __init__(self, folder: Path) -> None:
