@@ -25,7 +25,7 @@ class AccessLine:
     `client` is the originating address behind trusted proxies, `peer` the other end of the connection, `key` the API
     key's name. `websocket` identifies the WebSocket that carried the call. `http` is the HTTP method, `method` the API
     method. `reason` is the message sent to the client, `cache` is `hit` for a cache hit, and `moved` means that a retry
-    went to another node.
+    went to another node. `trace` is the trace id of the request's W3C `traceparent` header.
     """
 
     at: Instant
@@ -36,6 +36,7 @@ class AccessLine:
     peer: str | None = None
     key: str | None = None
     websocket: str | None = None
+    trace: str | None = None
     pool: str | None = None
     kind: str | None = None
     http: str | None = None

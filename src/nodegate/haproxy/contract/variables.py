@@ -26,6 +26,7 @@ class Var(StrEnum):
     ARRIVAL = "txn.arrival"  # the arrival time, in ms
     BODY = "txn.body"  # the start of the body
     PATH = "txn.path"  # the original path
+    TRACE = "txn.trace"  # the W3C trace id, in pools without a policy
 
     # `proxy_headers`.
     REQUEST_ID = "txn.request_id"

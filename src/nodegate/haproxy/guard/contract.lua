@@ -48,6 +48,7 @@ local Var = {
   ARRIVAL = "txn.arrival",
   BODY = "txn.body",
   PATH = "txn.path",
+  TRACE = "txn.trace",
   REQUEST_ID = "txn.request_id",
   TRUSTED = "txn.trusted",
   PROTO = "txn.proto",

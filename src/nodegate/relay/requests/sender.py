@@ -54,6 +54,9 @@ _CLIENT_ONLY_HEADERS = _HOP_HEADERS | {"accept-encoding", "te", "upgrade"}
 _CLIENT_ONLY_PREFIXES = ("sec-websocket-", "x-forwarded-", "x-nodegate-")
 """Client headers that are not copied to its calls."""
 
+_TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
+"""W3C Trace Context. Repeated lines are combined: `tracestate` is a list, and a repeated `traceparent` stays invalid."""
+
 _INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
 """Headers with which HAProxy identifies the client."""
 
@@ -120,10 +123,12 @@ def decision_header(decision: Decision | None) -> dict[str, str]:
 
 def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """The headers, in lower case, for calls made on behalf of a client's request with these `headers`."""
-    kept = {}
+    kept: dict[str, str] = {}
     for name, text in headers.items():
         lower = name.lower()
-        if not lower.startswith(_CLIENT_ONLY_PREFIXES) and lower not in _CLIENT_ONLY_HEADERS:
+        if lower in kept and lower in _TRACE_HEADERS:
+            kept[lower] += f",{text}"
+        elif not lower.startswith(_CLIENT_ONLY_PREFIXES) and lower not in _CLIENT_ONLY_HEADERS:
             kept[lower] = text
     return {**kept, **identity_headers(headers), "content-type": "application/json"}
 

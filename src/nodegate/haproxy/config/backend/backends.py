@@ -26,6 +26,7 @@ from nodegate.haproxy.config.backend.affinity import (
 from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
+from nodegate.haproxy.config.backend.trace import trace_line
 from nodegate.haproxy.config.backend.writers import writer_lines
 from nodegate.haproxy.config.firewall import api_keys, failover, history, rules, tokens, transactions
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
@@ -119,6 +120,7 @@ def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
         *([words("default-server", "proto", "h2")] if traffic.http2 else []),
         *(rules.sanitize_headers(forwarded=gateway.services is not None) if policy is None else ()),
         *([] if pool.websocket else [_no_websocket(traffic)]),
+        *([trace_line()] if policy is None and options.access_log else []),
         *_request_id(options, lane),
         *_forwarding(gateway, pool, traffic),
         _protect_cookies(),

@@ -10,6 +10,7 @@ local DROPPED_HEADERS = {
   ["accept-encoding"] = true, ["connection"] = true, ["content-length"] = true, ["expect"] = true,
   ["host"] = true, ["keep-alive"] = true, ["te"] = true, ["transfer-encoding"] = true, ["x-forwarded-for"] = true,
 }
+local TRACE_HEADERS = { traceparent = true, tracestate = true } -- repeated lines are combined
 local READ_TIMEOUT_MS = 60 * 1000 -- the pool's timeouts expire first
 local MAX_ATTEMPTS = 4 -- nodes to try for an IRI transaction, since IRI does not report its history
 local TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
@@ -17,6 +18,7 @@ local TOO_LARGE = "the response from a node with longer history is too large, re
 local function retry_headers(txn, pool)
   local headers = {}
   for name, value in string.gmatch(txn:get_var(Var.HEADERS), "([^\r\n:]+): ?([^\r\n]*)") do
+    if TRACE_HEADERS[name] and headers[name] then value = headers[name][1] .. "," .. value end
     if not DROPPED_HEADERS[name] then headers[name] = { value } end
   end
   headers[Header.ROUTE] = { pool }

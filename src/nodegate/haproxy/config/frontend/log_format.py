@@ -79,7 +79,11 @@ _FORGED_PROXY_HEADER = {
 }
 """HAProxy's parser cannot distinguish the two, and its response is fixed."""
 
-_UNVALIDATED = UNKNOWN_CALL.replace('"method":"-"', f'"method":{_unescaped(f"var({Var.METHOD},-)")}')
+_UNVALIDATED = UNKNOWN_CALL.replace(
+    '"method":"-"',
+    f'"method":{_unescaped(f"var({Var.METHOD},-)")},"trace":{_unescaped(f"var({Var.TRACE},-)")}',
+)
+"""The fields for a call in a pool without a policy."""
 
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
@@ -134,6 +138,7 @@ def _call(gateway: GatewaySpec) -> dict[str, str]:
         unknown = UNKNOWN_CALL.replace('"', '\\"')
         fields[""] = f'%[var({Var.DECISION},"{unknown}"),{from_guard("call").partition(",")[2]}]'
     else:
+        fields["kind"] = '"-"'
         fields[""] = _UNVALIDATED
     return fields
 

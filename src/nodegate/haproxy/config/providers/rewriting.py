@@ -41,8 +41,8 @@ BY_HEADER = "by-header"
 DEFAULT_HEADERS = ("authorization", "x-api-key")
 """Headers that any node can get without a reload."""
 
-_PRIVATE_HEADERS = ("Authorization", "Cookie", "X-API-Key", "Forwarded")
-"""Headers meant only for this gateway."""
+_PRIVATE_HEADERS = "^(authorization|cookie|forwarded|traceparent|tracestate|x-api-key)$"
+"""Headers meant only for this gateway and its own nodes."""
 
 _ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded-for)$"
 """Headers in which proxies report the client's address, such as `True-Client-IP`. Cloudflare's also reveal its country."""
@@ -104,9 +104,16 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             set_var(Var.TLS_NAME, name, "!", *cond(name, "-m", "str", NO_NAME)),
             *_path(),
             *_query(),
-            *(words("http-request", "del-header", header, "if", *external) for header in _PRIVATE_HEADERS),
             words("http-request", "del-header", "X-Forwarded-", "-m", "beg", "if", *external),
-            words("http-request", "del-header", _ADDRESS_HEADERS, "-m", "reg", "if", *external),
+            words(
+                "http-request",
+                "del-header",
+                f"{_PRIVATE_HEADERS}|{_ADDRESS_HEADERS}",
+                "-m",
+                "reg",
+                "if",
+                *external,
+            ),
             *map(_header, headers),
             words("use_backend", backend + key_mask.MASKED, "if", *if_found(Var.KEY_FORMS)),
             words("use_backend", backend),
