@@ -226,14 +226,14 @@ class Refusal:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallSummary:
     """The call as the access log records it; `-` stands for unknown. `calls` is what an API key is charged: `METHOD CALLS UNITS`
-    for each method of a mixed batch, `-` for nothing, and otherwise empty. `trace` is the trace id of a valid
-    `traceparent` header."""
+    for each method of a mixed batch, `-` for nothing, and otherwise empty. `traceparent` is that header, if it is
+    valid; the log field `trace` is its trace id."""
 
     method: str = "-"
     class_: str = "-"
     lane: str = "-"
     calls: str = ""
-    trace: str = ""
+    traceparent: str = ""
     cost: int = 0
 
 
@@ -354,7 +354,7 @@ def _parse_log_fields(text: str) -> tuple[str, CallSummary]:
         class_=fields["class"],
         lane=fields["lane"],
         calls=fields.get("calls", ""),
-        trace=fields.get("trace", ""),
+        traceparent=fields.get("traceparent", ""),
         cost=fields["cost"],
     )
     return fields["key"], call
@@ -370,8 +370,9 @@ def _log_fields(key: str, call: CallSummary, cost: int) -> str:
     }
     if call.calls:
         fields["calls"] = call.calls
-    if call.trace:
-        fields["trace"] = call.trace
+    if call.traceparent:
+        fields["trace"] = call.traceparent.split("-")[1]
+        fields["traceparent"] = call.traceparent
     fields["cost"] = cost
     return json.dumps(fields, ensure_ascii=False, separators=(",", ":"))[1:-1]
 

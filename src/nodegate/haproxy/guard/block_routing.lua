@@ -35,8 +35,8 @@ local function is_unindexed(txn, server)
   return string.find(txn:get_var(Var.UNINDEXED) or "", " " .. server .. " ", 1, true) ~= nil
 end
 
--- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept`.
--- Returns the node's response, or nil if it has not responded or has failed.
+-- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept` and
+-- `traceparent`. Returns the node's response, or nil if it has not responded or has failed.
 local function call_node(socket, pool, node, request, timeout_ms)
   local client = core.httpclient()
   local response = client[request.body and "post" or "get"](client, {
@@ -45,6 +45,7 @@ local function call_node(socket, pool, node, request, timeout_ms)
       ["content-type"] = { "application/json" }, ["accept"] = { request.accept or "application/json" },
       ["x-iota-api-version"] = guard.form(pool) == "command" and { "1" } or nil, [Header.POOL] = { pool },
       [Header.CLIENT] = { "127.0.0.1" }, [Header.SERVER] = { node.server },
+      ["traceparent"] = request.traceparent and { request.traceparent },
       ["content-length"] = request.body and { tostring(#request.body) }, -- not every server accepts a chunked body
     },
   })

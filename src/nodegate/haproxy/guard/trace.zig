@@ -1,4 +1,4 @@
-//! W3C Trace Context: the trace id of a request's `traceparent` header, for the access log.
+//! W3C Trace Context: a request's `traceparent` header and its trace id, as fields of the access log.
 
 const std = @import("std");
 const Headers = @import("headers.zig").Headers;
@@ -7,8 +7,8 @@ const Output = @import("decision.zig").Output;
 /// `VERSION-TRACE_ID-PARENT_ID-FLAGS`, where each `x` is a lower-case hexadecimal digit.
 const layout = "xx-xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx-xxxxxxxxxxxxxxxx-xx";
 
-/// Write the log field `trace`, if the request has exactly one `traceparent` and that is valid. The previous field's
-/// value must still lack its closing quote.
+/// Write the log fields `trace` and `traceparent`, if the request has exactly one such header and that is valid. The
+/// previous field's value must still lack its closing quote.
 pub inline fn writeField(out: *Output, headers: *const Headers) void {
     if (headers.has("traceparent")) writeIfValid(out, headers);
 }
@@ -20,6 +20,8 @@ noinline fn writeIfValid(out: *Output, headers: *const Headers) void {
     const id = traceId(value) orelse return;
     out.put("\",\"trace\":\"");
     out.put(id);
+    out.put("\",\"traceparent\":\"");
+    out.put(value[0..layout.len]);
 }
 
 fn traceId(value: []const u8) ?[]const u8 {
