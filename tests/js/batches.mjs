@@ -1,9 +1,9 @@
 // What wallets ask again and again, in batches: `node batches.mjs URL` prints which answers came to each round, as JSON.
 import { ethers } from 'ethers5'
 import { createPublicClient, http } from 'viem'
-import { addresses, tell } from './chain.mjs'
+import { addresses, runAndPrint } from './chain.mjs'
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const ordered = new ethers.providers.JsonRpcBatchProvider(url) // takes answers by their place
   const viem = createPublicClient({ transport: http(url, { batch: true, retryCount: 0 }) })
   const rounds = []

@@ -2,9 +2,9 @@
 // reads 300 balances in batches of 50. It prints how many of each there were, as JSON.
 import { JsonRpcProvider } from 'ethers'
 import { ethers } from 'ethers5'
-import { KEY, RECEIVER, tell, unused, VALUE } from './chain.mjs'
+import { KEY, RECEIVER, runAndPrint, unused, VALUE } from './chain.mjs'
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const single = new ethers.providers.JsonRpcProvider(url)
   const sent = await new ethers.Wallet(KEY, single).sendTransaction({ to: RECEIVER, value: VALUE })
   await sent.wait()

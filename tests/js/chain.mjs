@@ -1,4 +1,4 @@
-// What the Ethereum clients beside this file share. Each goes through the same story with its library's own
+// What the Ethereum clients beside this file share. Each goes through the same program with its library's own
 // defaults: `node ethers6.mjs URL` prints what came of it as JSON.
 import { readFileSync } from 'node:fs'
 import { setTimeout } from 'node:timers/promises'
@@ -33,10 +33,10 @@ export async function receiptOf(web3, hash) {
   }
 }
 
-export async function tell(story) {
+export async function runAndPrint(program) {
   try {
-    const told = await story(process.argv[2])
-    console.log(JSON.stringify(told, (_, value) => (typeof value === 'bigint' ? Number(value) : value)))
+    const output = await program(process.argv[2])
+    console.log(JSON.stringify(output, (_, value) => (typeof value === 'bigint' ? Number(value) : value)))
     process.exit(0)
   } catch (error) {
     console.error(error)

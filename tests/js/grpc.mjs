@@ -43,7 +43,7 @@ async function grpcJs() {
   return { server: info.toString('latin1').includes('iota-node'), stream: first.length > 0, unknown: unknown.code }
 }
 
-const told = {
+const output = {
   'connect-node': await connected(createGrpcTransport({ baseUrl })),
   'connect-node, gRPC-Web': await connected(createNodeWebTransport({ baseUrl, httpVersion: '1.1' })),
   'connect-web': await connected(createGrpcWebTransport({ baseUrl })),
@@ -51,5 +51,5 @@ const told = {
   'protobuf-ts, text': await protobufTs('text'),
   'grpc-js': await grpcJs(),
 }
-console.log(JSON.stringify(told))
+console.log(JSON.stringify(output))
 process.exit(0)

@@ -1,9 +1,9 @@
 // Queries with the GraphQL client of @iota/iota-sdk, for what is new, what is old, and what the schema does not have:
 // `node iota-graphql.mjs URL`.
 import { IotaGraphQLClient } from '@iota/iota-sdk/graphql'
-import { tell } from './chain.mjs'
+import { runAndPrint } from './chain.mjs'
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const client = new IotaGraphQLClient({ url })
   const { data } = await client.query({ query: '{ chainIdentifier checkpoint { sequenceNumber } }' })
   const old = []

@@ -3,7 +3,7 @@
 import { IotaClient } from '@iota/iota-sdk/client'
 import { Ed25519Keypair } from '@iota/iota-sdk/keypairs/ed25519'
 import { Transaction } from '@iota/iota-sdk/transactions'
-import { tell } from './chain.mjs'
+import { runAndPrint } from './chain.mjs'
 
 const VALUE = 1_000_000_000
 const PAYERS = 10
@@ -28,7 +28,7 @@ async function pay(client) {
   }
 }
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const client = new IotaClient({ url })
   const owner = new Ed25519Keypair().toIotaAddress()
   const latest = await client.getLatestCheckpointSequenceNumber()

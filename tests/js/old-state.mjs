@@ -3,21 +3,21 @@ import { inspect } from 'node:util'
 import { JsonRpcProvider } from 'ethers'
 import { createPublicClient, http } from 'viem'
 import { anvil } from 'viem/chains'
-import { RECEIVER, tell } from './chain.mjs'
+import { RECEIVER, runAndPrint } from './chain.mjs'
 
 const OLD = 5
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const ethers = new JsonRpcProvider(url)
   const viem = createPublicClient({ chain: anvil, transport: http(url, { batch: true }) })
   const reads = {
     ethers: [(block) => ethers.getBalance(RECEIVER, block), 'latest'],
     viem: [(block) => viem.getBalance({ address: RECEIVER, blockNumber: block && BigInt(block) }), undefined],
   }
-  const told = {}
+  const output = {}
   for (const [library, [balance, latest]] of Object.entries(reads)) {
     const asked = await Promise.allSettled([OLD, latest, OLD, latest, OLD].map(balance))
-    told[library] = asked.map(({ value, reason }) => (reason ? inspect(reason, { depth: 8 }) : Number(value)))
+    output[library] = asked.map(({ value, reason }) => (reason ? inspect(reason, { depth: 8 }) : Number(value)))
   }
-  return told
+  return output
 })

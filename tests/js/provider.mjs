@@ -1,9 +1,9 @@
 // What a program asks, of which some nodes take only a part: `node provider.mjs URL` prints how much came back, as JSON.
 import { JsonRpcProvider, Wallet } from 'ethers'
 import { createPublicClient, http } from 'viem'
-import { addresses, KEY, RECEIVER, tell, VALUE } from './chain.mjs'
+import { addresses, KEY, RECEIVER, runAndPrint, VALUE } from './chain.mjs'
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const ethers = new JsonRpcProvider(url, undefined, { batchMaxCount: 1 })
   const sent = await new Wallet(KEY, ethers).sendTransaction({ to: RECEIVER, value: VALUE })
   const single = await Promise.all(addresses.slice(0, 10).map((address) => ethers.getBalance(address)))

@@ -6,7 +6,7 @@ import { ethers } from 'ethers5'
 import { createPublicClient, http } from 'viem'
 import { anvil } from 'viem/chains'
 import { Web3 } from 'web3'
-import { tell } from './chain.mjs'
+import { runAndPrint } from './chain.mjs'
 
 const viem = (transport) => {
   const client = createPublicClient({ chain: anvil, transport })
@@ -40,8 +40,8 @@ async function asked(ask) {
   return { closed: words(closed), wrong: words(wrong), good: good.value }
 }
 
-await tell(async (url) => {
-  const told = {}
-  for (const [library, connect] of Object.entries(LIBRARIES)) told[library] = await asked(connect(url))
-  return told
+await runAndPrint(async (url) => {
+  const output = {}
+  for (const [library, connect] of Object.entries(LIBRARIES)) output[library] = await asked(connect(url))
+  return output
 })

@@ -2,33 +2,33 @@
 import { createPublicClient, createWalletClient, http } from 'viem'
 import { privateKeyToAccount } from 'viem/accounts'
 import { anvil } from 'viem/chains'
-import { addresses, KEY, PINGED, pingUntil, RECEIVER, tell, VALUE } from './chain.mjs'
+import { addresses, KEY, PINGED, pingUntil, RECEIVER, runAndPrint, VALUE } from './chain.mjs'
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const transport = process.argv[3] === 'batch' ? http(url, { batch: true }) : http(url)
   const client = createPublicClient({ chain: anvil, transport })
   const wallet = createWalletClient({ account: privateKeyToAccount(KEY), chain: anvil, transport })
   const receipt = (hash) => client.waitForTransactionReceipt({ hash })
-  const told = { chain: await client.getChainId(), block: await client.getBlockNumber() }
-  told.balances = await Promise.all(addresses.map((address) => client.getBalance({ address })))
+  const output = { chain: await client.getChainId(), block: await client.getBlockNumber() }
+  output.balances = await Promise.all(addresses.map((address) => client.getBalance({ address })))
 
   const payment = { to: RECEIVER, value: VALUE }
-  told.gas = await client.estimateGas({ account: wallet.account, ...payment })
-  told.paid = (await receipt(await wallet.sendTransaction(payment))).status === 'success' ? 1 : 0
-  told.balance = await client.getBalance({ address: RECEIVER })
+  output.gas = await client.estimateGas({ account: wallet.account, ...payment })
+  output.paid = (await receipt(await wallet.sendTransaction(payment))).status === 'success' ? 1 : 0
+  output.balance = await client.getBalance({ address: RECEIVER })
 
   const { contractAddress } = await receipt(await wallet.deployContract(PINGED))
   const contract = { address: contractAddress, abi: PINGED.abi }
   const call = { ...contract, functionName: 'ping' }
-  told.returned = (await client.simulateContract(call)).result
-  told.events = []
+  output.returned = (await client.simulateContract(call)).result
+  output.events = []
   client.watchContractEvent({
     ...contract,
     eventName: 'Pinged',
     onLogs: (logs) =>
-      told.events.push(...logs.map((log) => ({ value: log.args.value, transaction: log.transactionHash }))),
+      output.events.push(...logs.map((log) => ({ value: log.args.value, transaction: log.transactionHash }))),
   })
-  told.pings = await pingUntil(told.events, async () => (await receipt(await wallet.writeContract(call))).transactionHash)
+  output.pings = await pingUntil(output.events, async () => (await receipt(await wallet.writeContract(call))).transactionHash)
 
   const serializedTransaction = await wallet.signTransaction(await wallet.prepareTransactionRequest(payment))
   const [sent, ...reads] = await Promise.all([
@@ -36,6 +36,6 @@ await tell(async (url) => {
     ...addresses.slice(0, 50).map((address) => client.getTransactionCount({ address })),
   ])
   const receipts = [await receipt(sent), await wallet.sendTransactionSync(payment)]
-  told.batch = { paid: receipts.every(({ status }) => status === 'success') ? 1 : 0, reads: reads.length }
-  return told
+  output.batch = { paid: receipts.every(({ status }) => status === 'success') ? 1 : 0, reads: reads.length }
+  return output
 })

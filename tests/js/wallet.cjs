@@ -26,43 +26,43 @@ const words = (promise) => promise.then(() => null, (error) => String(error))
 
 async function story(url) {
   const iota = composeAPI({ provider: url, attachToTangle: attach })
-  const told = {}
-  told.info = await iota.getNodeInfo()
-  told.address = await iota.getNewAddress(SEED, { index: 0, total: 2 })
-  told.account = await iota.getAccountData(SEED, { start: 0, end: 2 })
-  told.balances = await iota.getBalances([ADDRESS])
+  const output = {}
+  output.info = await iota.getNodeInfo()
+  output.address = await iota.getNewAddress(SEED, { index: 0, total: 2 })
+  output.account = await iota.getAccountData(SEED, { start: 0, end: 2 })
+  output.balances = await iota.getBalances([ADDRESS])
   const many = Array.from({ length: 1000 }, (_, i) => String(i).replace(/\d/g, (digit) => 'ABCDEFGHIJ'[digit]).padEnd(81, '9'))
-  told.many = (await iota.getBalances(many)).balances.length // as many as the library puts into one request
-  told.spent = await iota.wereAddressesSpentFrom([ADDRESS])
+  output.many = (await iota.getBalances(many)).balances.length // as many as the library puts into one request
+  output.spent = await iota.wereAddressesSpentFrom([ADDRESS])
   const transfers = [0, 1].map(() => ({ address: ADDRESS, value: 0, tag: TAG, message: 'HELLO' }))
   const prepared = await iota.prepareTransfers(SEED, transfers)
   const sent = await iota.sendTrytes(prepared, DEPTH, WEIGHT)
-  told.sent = sent.map((each) => each.hash)
-  told.found = {
+  output.sent = sent.map((each) => each.hash)
+  output.found = {
     tags: await iota.findTransactions({ tags: [TAG] }),
     addresses: await iota.findTransactions({ addresses: [ADDRESS] }),
     bundles: await iota.findTransactions({ bundles: [sent[0].bundle] }),
     approvees: await iota.findTransactions({ approvees: [sent[1].hash] }),
   }
-  told.trytes = await iota.getTrytes(told.sent)
-  told.bundle = (await iota.getBundle(told.sent[0])).length
-  told.objects = (await iota.findTransactionObjects({ addresses: [ADDRESS] })).length
-  told.states = await iota.getInclusionStates(told.sent)
-  told.consistent = await iota.checkConsistency([told.sent[0]])
-  told.referenced = await iota.getTransactionsToApprove(DEPTH, told.sent[0])
-  told.promoted = (await iota.promoteTransaction(told.sent[0], DEPTH, WEIGHT)).length
-  await iota.storeAndBroadcast(told.trytes)
+  output.trytes = await iota.getTrytes(output.sent)
+  output.bundle = (await iota.getBundle(output.sent[0])).length
+  output.objects = (await iota.findTransactionObjects({ addresses: [ADDRESS] })).length
+  output.states = await iota.getInclusionStates(output.sent)
+  output.consistent = await iota.checkConsistency([output.sent[0]])
+  output.referenced = await iota.getTransactionsToApprove(DEPTH, output.sent[0])
+  output.promoted = (await iota.promoteTransaction(output.sent[0], DEPTH, WEIGHT)).length
+  await iota.storeAndBroadcast(output.trytes)
   const node = composeAPI({ provider: url })
-  told.refused = {
-    pow: await words(node.attachToTangle(told.sent[0], told.sent[0], WEIGHT, prepared)),
+  output.refused = {
+    pow: await words(node.attachToTangle(output.sent[0], output.sent[0], WEIGHT, prepared)),
     interrupt: await words(node.interruptAttachingToTangle()),
     neighbours: await words(node.getNeighbors()),
   }
-  return told
+  return output
 }
 
 story(process.argv[2]).then(
-  (told) => console.log(JSON.stringify(told)),
+  (output) => console.log(JSON.stringify(output)),
   (error) => {
     console.error(error)
     process.exitCode = 1

@@ -1,33 +1,33 @@
 // web3.js 1, which knows no filters over HTTP: events are asked for.
 import Web3 from 'web3-1'
-import { addresses, KEY, PINGED, pingUntil, receiptOf, RECEIVER, SENDER, tell, VALUE } from './chain.mjs'
+import { addresses, KEY, PINGED, pingUntil, receiptOf, RECEIVER, SENDER, runAndPrint, VALUE } from './chain.mjs'
 
-await tell(async (url) => {
+await runAndPrint(async (url) => {
   const web3 = new Web3(url)
   web3.eth.accounts.wallet.add(KEY)
-  const told = { chain: await web3.eth.getChainId(), block: await web3.eth.getBlockNumber() }
-  told.balances = (await Promise.all(addresses.map((address) => web3.eth.getBalance(address)))).map(Number)
+  const output = { chain: await web3.eth.getChainId(), block: await web3.eth.getBlockNumber() }
+  output.balances = (await Promise.all(addresses.map((address) => web3.eth.getBalance(address)))).map(Number)
 
   const payment = { from: SENDER, to: RECEIVER, value: String(VALUE) }
-  told.gas = await web3.eth.estimateGas(payment)
-  told.paid = Number((await web3.eth.sendTransaction({ ...payment, gas: told.gas })).status)
-  told.balance = Number(await web3.eth.getBalance(RECEIVER))
+  output.gas = await web3.eth.estimateGas(payment)
+  output.paid = Number((await web3.eth.sendTransaction({ ...payment, gas: output.gas })).status)
+  output.balance = Number(await web3.eth.getBalance(RECEIVER))
 
   const deployment = new web3.eth.Contract(PINGED.abi).deploy({ data: PINGED.bytecode })
   const contract = await deployment.send({ from: SENDER, gas: await deployment.estimateGas({ from: SENDER }) })
-  told.returned = Number(await contract.methods.ping().call())
-  told.events = []
-  told.pings = await pingUntil(told.events, async () => {
+  output.returned = Number(await contract.methods.ping().call())
+  output.events = []
+  output.pings = await pingUntil(output.events, async () => {
     const gas = await contract.methods.ping().estimateGas({ from: SENDER })
     const { transactionHash, blockNumber } = await contract.methods.ping().send({ from: SENDER, gas })
     const events = await contract.getPastEvents('Pinged', { fromBlock: blockNumber })
-    told.events.push(
+    output.events.push(
       ...events.map((each) => ({ value: Number(each.returnValues.value), transaction: each.transactionHash })),
     )
     return transactionHash
   })
 
-  const { rawTransaction } = await web3.eth.accounts.signTransaction({ ...payment, gas: told.gas }, KEY)
+  const { rawTransaction } = await web3.eth.accounts.signTransaction({ ...payment, gas: output.gas }, KEY)
   const batch = new web3.BatchRequest()
   const ask = (method, ...values) =>
     new Promise((resolve, reject) =>
@@ -36,6 +36,6 @@ await tell(async (url) => {
   const sent = ask(web3.eth.sendSignedTransaction, rawTransaction)
   const reads = addresses.slice(0, 50).map((address) => ask(web3.eth.getCode, address, 'latest'))
   batch.execute()
-  told.batch = { reads: (await Promise.all(reads)).length, paid: Number((await receiptOf(web3, await sent)).status) }
-  return told
+  output.batch = { reads: (await Promise.all(reads)).length, paid: Number((await receiptOf(web3, await sent)).status) }
+  return output
 })

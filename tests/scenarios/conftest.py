@@ -76,7 +76,7 @@ def _certificate(common_name: str) -> bytes:
 
 @pytest.fixture
 def trusting() -> Callable[..., ssl.SSLContext]:
-    """Makes a client's context that believes these certificates and no others."""
+    """Returns a factory for client contexts that trust only the given certificates."""
 
     def trust(*files: Path) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

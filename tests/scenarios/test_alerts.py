@@ -67,7 +67,7 @@ async def listening(hook: Hook) -> AsyncIterator[Hook]:
         body = await request.read()
         if hook.status == 200:
             hook.calls.append((dict(request.headers), body))
-        return web.Response(status=hook.status, text="as told")
+        return web.Response(status=hook.status, text="as configured")
 
     app = web.Application()
     app.router.add_post("/hook", take)
@@ -110,14 +110,14 @@ def webhook(port: int, secret: Path | None = None) -> str:
     return f'\n[alerts.channels.hook]\nkind = "webhook"\nurl = "http://127.0.0.1:{port}/hook"\n{signed}'
 
 
-async def test_a_dead_node_is_told_once_by_mail_webhook_and_command_and_so_is_its_return(
+async def test_a_node_going_down_and_recovering_notifies_once_each_by_mail_webhook_and_command(
     tmp_path: Path,
 ) -> None:
     secret = tmp_path / "secret"
-    told = tmp_path / "told"
+    alert_log = tmp_path / "alerts"
     secret.write_text(KEY + "\n")
-    script = tmp_path / "tell"
-    script.write_text(f'#!/bin/sh\ncat >> "{told}"\necho " $NODEGATE_ALERT_STATUS" >> "{told}"\n')
+    script = tmp_path / "notify"
+    script.write_text(f'#!/bin/sh\ncat >> "{alert_log}"\necho " $NODEGATE_ALERT_STATUS" >> "{alert_log}"\n')
     script.chmod(0o755)
     hook = Hook(free_port())
     with mail_server() as (inbox, smtp):
@@ -137,7 +137,8 @@ async def test_a_dead_node_is_told_once_by_mail_webhook_and_command_and_so_is_it
                 await until(lambda: hook.of("resolved"), what="the webhook hears of the end")
                 await until(lambda: len(inbox.mails) == 2, what="the second mail comes")
                 await until(
-                    lambda: told.exists() and "resolved" in told.read_text(), what="the command hears of it"
+                    lambda: alert_log.exists() and "resolved" in alert_log.read_text(),
+                    what="the command gets the resolution",
                 )
 
                 async def end_is_stored() -> list[object]:
@@ -166,7 +167,7 @@ async def test_a_dead_node_is_told_once_by_mail_webhook_and_command_and_so_is_it
     assert first["To"] == "ops@example.org"
     assert second["Subject"].startswith("Over after ")
     assert second["Subject"].endswith(f": {sick} down; now 3 of 3 serve, clients unharmed")
-    assert told.read_text().count(" firing\n") == told.read_text().count(" resolved\n") == 1
+    assert alert_log.read_text().count(" firing\n") == alert_log.read_text().count(" resolved\n") == 1
     assert [row["state"] for row in listed["alerts"]] == ["firing"]
     kinds = [event["kind"] for event in events["events"]]
     assert kinds == ["node-down", "alert-firing", "node-up", "alert-resolved"]
@@ -182,7 +183,7 @@ async def test_what_a_receiver_could_not_take_waits_over_a_restart_and_arrives_o
 
             async def failing() -> bool:
                 [row] = (await gateway.api("GET", "/api/v1/alerts"))["channels"]
-                return row["waiting"] == 1 and "responded with status 500: as told" in row["error"]
+                return row["waiting"] == 1 and "responded with status 500: as configured" in row["error"]
 
             async def reported() -> bool:
                 found = (await gateway.api("GET", "/api/v1/events"))["events"]
@@ -191,7 +192,7 @@ async def test_what_a_receiver_could_not_take_waits_over_a_restart_and_arrives_o
             await until(failing, what="the channel is known to fail")
             await until(reported, what="that is an event")
             await gateway.terminate()
-            hook.status = 200  # before another try fails, which would be told again
+            hook.status = 200  # before another attempt fails, which would be reported again
             await gateway.start()
             await until(lambda: hook.calls, what="the alert arrives after all")
             listed = await gateway.api("GET", "/api/v1/alerts")
@@ -203,7 +204,7 @@ async def test_what_a_receiver_could_not_take_waits_over_a_restart_and_arrives_o
     assert kinds.count("started") == 2
 
 
-async def test_a_restart_says_nothing_twice_and_tells_what_happened_meanwhile() -> None:
+async def test_a_restart_repeats_no_event_and_reports_the_changes_made_meanwhile() -> None:
     async with quick_lab() as lab:
         await lab.start(5)
         async with Gateway(lab.nodes, toml=PATIENT) as gateway:
@@ -217,12 +218,12 @@ async def test_a_restart_says_nothing_twice_and_tells_what_happened_meanwhile() 
             await gateway.start()
             await gateway.until_out(names[1])
 
-            async def told() -> list[str]:
+            async def node_events() -> list[str]:
                 events = (await gateway.api("GET", "/api/v1/events?kind=node-down&kind=node-up"))["events"]
                 return [f"{event['kind']} {event['subject']}" for event in events]
 
-            await until(lambda: _holds(told, 2), what="the second node's fall is told")
-            said = await told()
+            await until(lambda: _holds(node_events, 2), what="an event reports the second node as down")
+            said = await node_events()
             assert {node: await since(gateway, node) for node in before} == pytest.approx(before, abs=1.5)
             followed = await gateway.cli("events", "--json", "--kind", "node-down")
     assert said == [f"node-down node/{names[0]}", f"node-down node/{names[1]}"]
@@ -235,8 +236,8 @@ async def since(gateway: Gateway, node: str) -> float:
     return datetime.fromisoformat(next(row["since"] for row in rows if row["id"] == node)).timestamp()
 
 
-async def _holds(told: Any, count: int) -> bool:
-    return len(await told()) >= count
+async def _holds(node_events: Any, count: int) -> bool:
+    return len(await node_events()) >= count
 
 
 async def test_follow_prints_what_happens_and_survives_a_restart_of_the_gateway() -> None:

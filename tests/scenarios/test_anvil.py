@@ -126,7 +126,7 @@ async def test_a_killed_anvil_costs_no_read_and_is_back_when_it_is_started_again
 
 
 async def test_a_frozen_anvil_costs_no_client_a_request() -> None:
-    # The usual probes, which need longer than clients' requests to tell; a chain that stood still will never catch up.
+    # Default probes, which detect a failure later than clients' requests do; a stalled chain will never catch up.
     toml = "[pools.main]\nmax_lag = 1000\n"
     async with anvils(*[CHAIN_ID] * 3) as nodes, Gateway(nodes, toml=toml) as gateway:
         await gateway.until_serving(*ids(nodes))
@@ -142,7 +142,7 @@ async def test_a_frozen_anvil_costs_no_client_a_request() -> None:
         unharmed(stream.report())
 
 
-async def test_an_anvil_on_another_chain_never_serves_and_the_reason_is_told() -> None:
+async def test_an_anvil_on_another_chain_never_serves_and_the_reason_is_shown() -> None:
     async with anvils(CHAIN_ID, CHAIN_ID, CHAIN_ID, 999) as nodes, Gateway(nodes[:3]) as gateway:
         await gateway.until_serving(*ids(nodes[:3]))
         async with reads(gateway) as stream:

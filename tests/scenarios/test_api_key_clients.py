@@ -15,7 +15,7 @@ from support.anvil import CHAIN_ID, Anvil, SharedChain, ask, cast, needs_anvil
 from support.browser import chromium, is_live, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, quick_lab
 from support.keys import add_key, calls_by_method, outcome
-from support.programs import needs_npm, told_by
+from support.programs import needs_npm, output_of
 from support.rpc_nodes import NONCE, rpc
 
 pytestmark = pytest.mark.scenario
@@ -43,7 +43,7 @@ async def test_ethers_viem_web3_and_cast_need_only_a_url() -> None:
         for url in (in_path, f"{gateway.url}/?apikey={secret}", f"http://acme:{secret}@{gateway.listen}"):
             ws = url.replace("http", "ws")
             if "@" not in url:  # viem leaves a WebSocket's credentials to the platform
-                assert await told_by("keyed.mjs", url) == [CHAIN_ID] * 4
+                assert await output_of("keyed.mjs", url) == [CHAIN_ID] * 4
             for each in (url, ws):
                 assert int(await cast("rpc", "eth_chainId", "--rpc-url", each), 16) == CHAIN_ID
             client = web3.Web3(web3.HTTPProvider(url))

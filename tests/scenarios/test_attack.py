@@ -41,7 +41,7 @@ def ids(nodes: tuple[LabNode, ...]) -> list[str]:
     return [node.id for node in nodes]
 
 
-def told(report: AttackReport) -> str:
+def describe(report: AttackReport) -> str:
     """What to print when an assertion fails."""
     return json.dumps(report.document(), indent=1)
 
@@ -118,7 +118,7 @@ async def test_five_nodes_behind_the_gateway_bear_slow_clients_and_floods() -> N
         await ready(gateway, lab)
         campaign = await attack(options(gateway.url, *FLOODS, seconds=0.8))
         for report in campaign.reports:
-            assert not report.got_through, told(report)
+            assert not report.got_through, describe(report)
             honest_clients_are_served(report.document())
         assert await most_open(lab) <= FEW_CONNECTIONS
 
@@ -130,6 +130,6 @@ async def test_a_stall_that_no_list_knows_reaches_nodes_only_as_often_as_the_pol
         assert report.sent.sent > 100
         assert 0 < await stalls(lab) <= 10  # per client in ten seconds
         reads = report.document()["honest"]["reads"]
-        assert reads["failed"] == 0, told(report)
-        assert reads["p99_ms"] < MAX_P99_MS, told(report)
+        assert reads["failed"] == 0, describe(report)
+        assert reads["p99_ms"] < MAX_P99_MS, describe(report)
         assert await most_open(lab) <= FEW_CONNECTIONS

@@ -82,17 +82,17 @@ def test_a_wrong_line_in_the_file_is_named_with_its_key(
     file.write_text(toml)
     for command in (["up", "--config", str(file), "--state", str(state)], ["config", "check", str(file)]):
         assert cli.run(command) == 3
-        told = capsys.readouterr().err
-        assert told.startswith(f"nodegate: {file}:{line}: ")
-        assert words in told
+        message = capsys.readouterr().err
+        assert message.startswith(f"nodegate: {file}:{line}: ")
+        assert words in message
     assert not state.exists()  # it was not even begun
 
 
-async def test_all_faults_are_told_at_once() -> None:
+async def test_all_errors_are_reported_at_once() -> None:
     toml = "[probe]\nintervall = 3\n[gateway]\nadmin = 7\n" + NODE + 'url = "nothing"\n'
     async with Gateway(toml=toml, start=False) as gateway:
-        told = await refused(gateway, code=3)
-        assert len(told.splitlines()) == 3
+        message = await refused(gateway, code=3)
+        assert len(message.splitlines()) == 3
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_a_wrong_variable_is_named(
 
 
 @pytest.mark.parametrize("kind", ["no key", "other key", "nonsense", "a directory"])
-async def test_a_certificate_that_cannot_be_used_is_told_before_anything_starts(
+async def test_an_unusable_certificate_is_reported_before_anything_starts(
     kind: str, new_certificate: NewCertificate, tmp_path: Path
 ) -> None:
     file = tmp_path / "gateway.pem"
@@ -144,9 +144,9 @@ async def test_a_certificate_that_cannot_be_used_is_told_before_anything_starts(
         }[kind]
         file.write_bytes(content)
     async with Gateway(toml=f'[gateway]\ntls_certificate = "{file}"\n', start=False) as gateway:
-        told = await refused(gateway, code=3)
-        assert f"{gateway.config}:2: gateway.tls_certificate: {file}" in told
-        assert len(told.splitlines()) == 1
+        message = await refused(gateway, code=3)
+        assert f"{gateway.config}:2: gateway.tls_certificate: {file}" in message
+        assert len(message.splitlines()) == 1
 
 
 async def test_a_clients_port_in_use_is_named_and_nothing_starts() -> None:
@@ -154,10 +154,10 @@ async def test_a_clients_port_in_use_is_named_and_nothing_starts() -> None:
         await lab.start(1)
         async with Gateway(lab.nodes, start=False) as gateway:
             with listening(gateway.listen):
-                told = await refused(gateway, code=7)
-            assert gateway.listen in told
-            assert "in use" in told
-            free = told.splitlines()[1].partition("add: --listen 127.0.0.1:")[2]
+                message = await refused(gateway, code=7)
+            assert gateway.listen in message
+            assert "in use" in message
+            free = message.splitlines()[1].partition("add: --listen 127.0.0.1:")[2]
             assert free.isdigit()
             assert not gateway.admin.endswith(f":{free}")
             await gateway.start()  # once the port is free, all is well
@@ -167,17 +167,17 @@ async def test_a_clients_port_in_use_is_named_and_nothing_starts() -> None:
 async def test_the_port_of_another_gateway_is_in_use_too() -> None:
     async with Gateway() as first, Gateway(start=False) as second:
         second.listen = first.listen
-        told = await refused(second, code=7)
-        assert first.listen in told
+        message = await refused(second, code=7)
+        assert first.listen in message
         assert len(first.haproxies()) == 2
 
 
 async def test_an_admin_port_in_use_is_named_and_nothing_starts() -> None:
     async with Gateway(start=False) as gateway:
         with listening(gateway.admin):
-            told = await refused(gateway, code=7)
-        assert gateway.admin in told
-        assert told.splitlines()[1].partition("add: --admin 127.0.0.1:")[2].isdigit()
+            message = await refused(gateway, code=7)
+        assert gateway.admin in message
+        assert message.splitlines()[1].partition("add: --admin 127.0.0.1:")[2].isdigit()
 
 
 async def test_a_haproxy_that_runs_already_is_left_alone_when_the_admin_port_is_in_use() -> None:
@@ -212,30 +212,30 @@ async def test_a_haproxy_that_will_not_do_is_refused_with_its_version(
     binary.write_text(f"#!/bin/sh\ncat <<'END'\n{output}\nEND\n")
     binary.chmod(0o755)
     async with Gateway(toml=f'[gateway]\nhaproxy = "{binary}"\n', start=False) as gateway:
-        told = await refused(gateway, code=9)
-        assert str(binary) in told
-        assert words in told
-        assert "gateway.haproxy" in told
-        assert len(told.splitlines()) == 1
+        message = await refused(gateway, code=9)
+        assert str(binary) in message
+        assert words in message
+        assert "gateway.haproxy" in message
+        assert len(message.splitlines()) == 1
 
 
-async def test_a_state_directory_that_is_a_file_is_told() -> None:
+async def test_a_state_directory_that_is_a_file_is_an_error() -> None:
     async with Gateway(start=False) as gateway:
         gateway.state.write_text("not a directory")
         await gateway.start(ready=False)
         assert await gateway.ended() == 4
-        (told,) = gateway.log.splitlines()
-        assert str(gateway.state) in told
+        (message,) = gateway.log.splitlines()
+        assert str(gateway.state) in message
         assert gateway.state.read_text() == "not a directory"
 
 
-async def test_a_state_directory_with_too_long_a_name_is_told() -> None:
+async def test_a_state_directory_with_too_long_a_path_is_an_error() -> None:
     async with Gateway(start=False) as gateway:
         gateway.state = gateway.home / ("long" * 30)
-        told = await refused(gateway, code=9)
-        assert "too long" in told
-        assert "--state" in told
-        assert len(told.splitlines()) == 1
+        message = await refused(gateway, code=9)
+        assert "too long" in message
+        assert "--state" in message
+        assert len(message.splitlines()) == 1
 
 
 @pytest.mark.parametrize(
@@ -248,7 +248,7 @@ async def test_a_state_directory_with_too_long_a_name_is_told() -> None:
     ],
     ids=" ".join,
 )
-async def test_files_that_nodegate_can_make_anew_are_made_anew(names: tuple[str, ...]) -> None:
+async def test_damaged_files_that_nodegate_can_regenerate_are_regenerated(names: tuple[str, ...]) -> None:
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes[:1]) as gateway:
@@ -266,13 +266,13 @@ async def test_files_that_nodegate_can_make_anew_are_made_anew(names: tuple[str,
             unharmed(stream.report())
 
 
-async def test_a_damaged_token_is_told_and_kept() -> None:
+async def test_a_damaged_token_is_reported_and_not_overwritten() -> None:
     async with Gateway() as gateway:
         assert await gateway.interrupt() == 0
         token = gateway.state / "token"
         token.write_bytes(b"\xff\xfe\x80")
-        told = await refused(gateway, code=4)
-        assert str(token) in told
+        message = await refused(gateway, code=4)
+        assert str(token) in message
         assert token.read_bytes() == b"\xff\xfe\x80"
 
 
@@ -327,19 +327,19 @@ async def test_commands_explain_what_they_refuse() -> None:
                 (("nodes", "add", "nonsense", "--kind", "iri"), 3, "url"),
             ]
             for arguments, code, words in cases:
-                told = await gateway.cli(*arguments)
-                assert told.code == code, told
-                assert words in told.err
-                assert "Traceback" not in told.err
-            stranger = await run("status", "--admin", url, "--token", "x")
-            assert stranger.code == 8
-            assert url in stranger.err
+                done = await gateway.cli(*arguments)
+                assert done.code == code, done
+                assert words in done.err
+                assert "Traceback" not in done.err
+            not_nodegate = await run("status", "--admin", url, "--token", "x")
+            assert not_nodegate.code == 8
+            assert url in not_nodegate.err
             assert set(await gateway.nodes()) == {"iri-1"}
 
 
-async def test_a_token_that_is_wrong_is_told() -> None:
+async def test_a_wrong_token_is_reported() -> None:
     async with Gateway() as gateway:
-        told = await run("status", "--admin", f"http://{gateway.admin}", environ={"NODEGATE_TOKEN": "wrong"})
-        assert told.code == 5
-        assert "token" in told.err
+        done = await run("status", "--admin", f"http://{gateway.admin}", environ={"NODEGATE_TOKEN": "wrong"})
+        assert done.code == 5
+        assert "token" in done.err
         assert oct(os.stat(gateway.state / "token").st_mode & 0o777) == "0o600"

@@ -1,4 +1,4 @@
-"""The registry's file is locked, damaged or gone: the last inventory stays in force, and it is said."""
+"""The registry's file is locked, damaged or gone: the last inventory stays active, and the problem is reported."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def test_while_another_program_writes_orders_are_refused_in_words_and_noth
     ("damage", "words"),
     [(overwrite, "damaged"), (cut, "damaged"), (replace_by_text, "damaged"), (Path.unlink, "is gone")],
 )
-async def test_a_registry_damaged_at_run_time_is_told_and_harms_nobody_until_it_is_healed(
+async def test_a_registry_damaged_at_run_time_is_reported_and_clients_are_unaffected(
     damage: Callable[[Path], object], words: str
 ) -> None:
     async with quick_lab() as lab:

@@ -308,7 +308,7 @@ async def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_node
                 response = await rig.ask(number, client)
                 seen.setdefault(client, set()).add(response.json["result"])
         assert {len(each) for each in seen.values()} == {1}
-        # The head that a client was told of is the newest for all, so the node that is late is asked each time.
+        # The newest head that any client has seen applies to all, so the lagging node is queried each time.
         assert len(ahead.requests) < 15
         await see(rig, 7)
         asked = len(ahead.requests) + len(late.requests)
@@ -317,7 +317,7 @@ async def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_node
         assert len(ahead.requests) + len(late.requests) < asked + 10
 
 
-async def test_nobody_gets_an_older_head_than_the_newest_that_anybody_was_told() -> None:
+async def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen() -> None:
     async with PolicyRig(BEHIND + kept("eth_blockNumber"), kind="evm") as rig:
         height = 6
         node = await rig.serve(answer=result(lambda _: hex(height)))

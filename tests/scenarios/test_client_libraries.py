@@ -7,7 +7,7 @@ import pytest
 
 from support.anvil import CHAIN_ID, KEY, Anvil, ask, cast, needs_anvil
 from support.gateway import AFFINE, Gateway, ids
-from support.programs import told_by
+from support.programs import output_of
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
@@ -42,18 +42,18 @@ async def test_a_library_with_its_own_defaults_works_under_the_shipped_policy(li
     async with Anvil("one") as node, Gateway([node], strict=True) as gateway:
         await gateway.until_serving(node.id)
         await wake(gateway)
-        told = await told_by(program, gateway.url, *options)
-    assert told["chain"] == CHAIN_ID
-    assert told["balances"] == [0] * 100
-    assert told["gas"] == 21000
-    assert told["paid"] == 1
-    assert told["balance"] == VALUE
-    assert told["returned"] == 42
-    assert told["events"]
-    for event in told["events"]:
+        output = await output_of(program, gateway.url, *options)
+    assert output["chain"] == CHAIN_ID
+    assert output["balances"] == [0] * 100
+    assert output["gas"] == 21000
+    assert output["paid"] == 1
+    assert output["balance"] == VALUE
+    assert output["returned"] == 42
+    assert output["events"]
+    for event in output["events"]:
         assert event["value"] == 42
-        assert event["transaction"] in told["pings"]
-    assert told["batch"] == {"paid": 1, "reads": 50}
+        assert event["transaction"] in output["pings"]
+    assert output["batch"] == {"paid": 1, "reads": 50}
 
 
 BLOCKS = 300
@@ -66,16 +66,16 @@ async def test_an_indexer_finds_among_hundreds_of_blocks_what_cast_has_deployed(
         await gateway.until_serving(node.id)
         made = await cast("send", "--rpc-url", gateway.url, "--private-key", KEY, "--create", LOGS)
         await ask(node, [("anvil_mine", hex(BLOCKS))])
-        logs = await told_by("indexer.mjs", gateway.url, made["contractAddress"], str(BLOCKS))
+        logs = await output_of("indexer.mjs", gateway.url, made["contractAddress"], str(BLOCKS))
     assert logs == [[int(made["blockNumber"], 16), made["transactionHash"]]]
 
 
-async def test_libraries_are_told_what_was_refused_and_get_the_rest() -> None:
+async def test_libraries_get_errors_for_refused_calls_and_results_for_the_others() -> None:
     async with Anvil("one") as node, Gateway([node], strict=True) as gateway:
         await gateway.until_serving(node.id)
-        told = await told_by("refused.mjs", gateway.url)
-    assert len(told) == 5
-    for library, answers in told.items():
+        output = await output_of("refused.mjs", gateway.url)
+    assert len(output) == 5
+    for library, answers in output.items():
         assert "the method eth_sign does not exist/is not available" in answers["closed"], library
         assert "rule arg-value" in answers["wrong"], library
         assert answers["good"] == hex(CHAIN_ID), library
@@ -88,13 +88,13 @@ async def test_a_client_finds_its_receipt_however_much_it_asks_at_once() -> None
         Gateway([one, two], toml=APART, strict=True) as gateway,
     ):
         await gateway.until_serving(*ids([one, two]))
-        told = await told_by("burst.mjs", gateway.url)
-    assert told["receipts"] == 100
+        output = await output_of("burst.mjs", gateway.url)
+    assert output["receipts"] == 100
 
 
 async def test_ethers_waits_when_its_budget_is_spent() -> None:
     small = 'kind = "evm"\n[budget]\nper_10s = 400\nban_after = 0\n'
     async with Anvil("one") as node, Gateway([node], strict=True, policy=small) as gateway:
         await gateway.until_serving(node.id)
-        told = await told_by("burst.mjs", gateway.url)
-    assert told["balances"] == 300
+        output = await output_of("burst.mjs", gateway.url)
+    assert output["balances"] == 300

@@ -70,7 +70,7 @@ async def cluster(running: Cluster) -> AsyncIterator[Cluster]:
     """The cluster, whole before and after."""
     await running.whole()
     yield running
-    await running.mend()
+    await running.heal()
 
 
 async def test_the_high_availability_guide_verifies_and_consul_dns_drops_a_stopped_gateway(
@@ -322,7 +322,7 @@ async def test_a_thousand_services_registered_at_once_reach_all_gateways(cluster
             await until(_has(gateway, BULK), within=CLUSTER_TIMEOUT, what="all are known", every=0.5)
         await all_flow(streams)
         await asyncio.to_thread(_bulk, cluster, where, "deregister")
-        # So many that vanish together are held for `vanish_hold` seconds before they are believed to be gone.
+        # When so many vanish together, they count as gone only after `vanish_hold` seconds.
         for gateway in cluster.gateways:
             await until(_has(gateway, 0), within=CLUSTER_TIMEOUT, what="all are gone", every=0.5)
         unharmed(cluster, streams)

@@ -211,7 +211,7 @@ async def test_consul_dies_and_returns_while_gateways_restart_and_no_request_is_
                 await gateway.restart()  # with Consul dead: from what it knew
                 before = impaired["registry"]["age_seconds"]
                 again = await gateway.until_status(
-                    lambda status: status["registry"]["nodes"] == 2, "the kept inventory is in force"
+                    lambda status: status["registry"]["nodes"] == 2, "the stored inventory is active"
                 )
                 assert again["registry"]["ok"] is False
                 assert again["registry"]["age_seconds"] > before

@@ -157,13 +157,13 @@ async def test_a_busy_client_leaves_the_backups_once_usual_servers_are_back_howe
         assert not stream.failed
 
 
-async def test_draining_lets_the_request_under_way_finish_and_takes_no_new_one(rig: Rig) -> None:
+async def test_draining_lets_the_request_in_flight_finish_and_takes_no_new_one(rig: Rig) -> None:
     old = await rig.node("old")
     new = await rig.node("new")
     await rig.add(server(old))
     old.gate.clear()
     async with rig.client() as slow, rig.client() as client:
-        under_way = asyncio.create_task(slow.send())
+        in_flight = asyncio.create_task(slow.send())
         await until(lambda: old.requests, what="the request reaches the node")
         await rig.add(server(new))
         await rig.do(ChangeKind.SET_STATE, drained(server(old)))
@@ -174,7 +174,7 @@ async def test_draining_lets_the_request_under_way_finish_and_takes_no_new_one(r
         assert refusal.startswith("delete pool_main/old: ")
         assert "still has connections" in refusal
         old.gate.set()
-        assert (await under_way).headers["x-nodegate-node"] == "old"
+        assert (await in_flight).headers["x-nodegate-node"] == "old"
 
     async def deleted() -> bool:
         return await rig.do(ChangeKind.DELETE, server(old)) == ()
@@ -375,11 +375,11 @@ async def test_a_full_node_makes_requests_wait_and_then_fail_in_words() -> None:
         await rig.add(server(node, maxconn=1))
         node.gate.clear()
         async with rig.client() as first, rig.client() as second:
-            under_way = asyncio.create_task(first.send())
+            in_flight = asyncio.create_task(first.send())
             await until(lambda: node.requests)
             assert (await second.send()).status == 503
             node.gate.set()
-            assert (await under_way).status == 200
+            assert (await in_flight).status == 200
 
 
 # ---- what clients may and may not do -------------------------------------------------------------------
@@ -948,13 +948,13 @@ async def test_stop_lets_requests_finish_and_ends_every_process() -> None:
         node.gate.clear()
         pids = [await _master(rig), (await rig.driver.running()).pid]
         async with rig.client() as client, rig.client() as idle, rig.client() as kept:
-            under_way = asyncio.create_task(client.send())
+            in_flight = asyncio.create_task(client.send())
             await until(lambda: node.requests)
             stopping = asyncio.create_task(rig.driver.stop(grace=10))
             await until(lambda: _refuses(rig.port), what="no new connections")
-            assert not under_way.done()
+            assert not in_flight.done()
             node.gate.set()
-            assert (await under_way).status == 200
+            assert (await in_flight).status == 200
             assert (await kept.send()).status == 200  # it could not know
             async with asyncio.timeout(TEST_TIMEOUT):  # the idle client does not hold it up
                 await stopping
@@ -1039,7 +1039,7 @@ async def test_files_and_sockets_are_private(rig: Rig) -> None:
         assert path.stat().st_mode & 0o077 == 0, path
 
 
-# ---- HAProxy as the judge of what we write ---------------------------------------------------------------
+# ---- HAProxy validates the generated config --------------------------------------------------------------
 
 
 @given(

@@ -1,4 +1,4 @@
-"""The demo tells its whole story without a lost request, and leaves nothing behind."""
+"""The demo runs all its chapters without a lost request, and leaves nothing behind."""
 
 from __future__ import annotations
 

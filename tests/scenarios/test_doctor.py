@@ -57,7 +57,7 @@ table inet filter {
   }
 }
 """
-TO_MEND = {
+FIXED_BY_HARDENING = {
     "ssh-root-login", "ssh-passwords", "ssh-port", "ssh-tries", "ssh-x11", "firewall-default-drop", "firewall-persistent",
     "firewall-node-closed", "api-exposed", "node-user", "node-privileges", "node-sandbox", "node-restart", "node-fd-limit",
 }  # fmt: skip
@@ -129,15 +129,15 @@ def _failed(results: dict[str, dict[str, Any]], state: str = "fail") -> set[str]
     return {rule for rule, item in results.items() if item["state"] == state}
 
 
-def test_a_bare_host_is_told_all_that_hardening_would_mend_and_passes_once_it_is(pair: Pair) -> None:
+def test_a_bare_host_fails_the_rules_that_hardening_fixes_and_passes_them_afterwards(pair: Pair) -> None:
     before = pair.results("--sudo")
-    assert _failed(before) >= TO_MEND
+    assert _failed(before) >= FIXED_BY_HARDENING
     assert "addNeighbors" in before["api-exposed"]["reason"]
     assert before["ssh-passwords"]["reason"] == "the daemon offers password"
     bare = pair.bare
 
     bare.put("/etc/ssh/sshd_config.d/50-hardened.conf", SSHD)
-    forgotten = pair.results("--sudo")  # written, and the daemon not told
+    forgotten = pair.results("--sudo")  # written, but sshd was not reloaded
     assert forgotten["ssh-root-login"]["state"] == "pass"
     assert forgotten["ssh-daemon"]["state"] == "fail"
     assert forgotten["ssh-passwords"]["reason"] == "the daemon offers password"
@@ -149,7 +149,9 @@ def test_a_bare_host_is_told_all_that_hardening_would_mend_and_passes_once_it_is
     bare.must("systemctl", "enable", "--now", "nftables")
     until_sync(lambda: bare.answers(19522), what="the daemon on its new port")
     after = pair.results("--sudo", port=19522)
-    assert not _failed(after) & (TO_MEND | {"ssh-daemon", "firewall-ssh-open", "node-fd-use"}), after
+    assert not _failed(after) & (FIXED_BY_HARDENING | {"ssh-daemon", "firewall-ssh-open", "node-fd-use"}), (
+        after
+    )
     assert not bare.answers(NODE)
     assert after["firewall-node-closed"]["reason"] == f"the firewall drops public traffic on {NODE}"
 
@@ -180,9 +182,9 @@ def test_an_ordinary_user_learns_what_can_be_seen_and_why_the_rest_cannot(pair: 
 
 
 def test_another_host_looks_from_outside(pair: Pair) -> None:
-    stranger = f"ops@{pair.other.address}"
-    results = pair.results("--sudo", "--from", stranger)
-    assert results["firewall-node-closed"]["reason"] == f"{stranger} reached port {NODE}"
+    outsider = f"ops@{pair.other.address}"
+    results = pair.results("--sudo", "--from", outsider)
+    assert results["firewall-node-closed"]["reason"] == f"{outsider} reached port {NODE}"
     assert "removeNeighbors" in results["api-exposed"]["reason"]
 
 

@@ -32,7 +32,7 @@ async def test_a_node_is_up_whatever_its_habit_also_alone_in_its_pool() -> None:
                 )
                 passes = (await gateway.status())["passes"]
                 await gateway.until_status(
-                    lambda status, least=passes: status["passes"] > least, "has judged that"
+                    lambda status, least=passes: status["passes"] > least, "has evaluated that"
                 )
             rows = await gateway.nodes()
             assert {name: row["reasons"] for name, row in rows.items() if row["status"] != "up"} == {}

@@ -44,7 +44,7 @@ def agent() -> Iterator[ConsulAgent]:
 
 
 class Services:
-    """Services on the loopback that tell what reached them, registered with a TTL check that passes."""
+    """Services on the loopback that echo their requests, registered with a TTL check that passes."""
 
     def __init__(self, agent: ConsulAgent) -> None:
         self.agent = agent
@@ -53,7 +53,7 @@ class Services:
     async def register(self, name: str, *tags: str, status: str = "passing", **more: Any) -> Node:
         """Instance `SERVICE-NUMBER`; registering it again changes its tags."""
         if name not in self.nodes:
-            self.nodes[name] = await Node(name=name, answer=_told(name)).start()
+            self.nodes[name] = await Node(name=name, answer=_echo(name)).start()
         node = self.nodes[name]
         check = {"CheckID": f"ttl-{name}", "Name": "alive", "TTL": "10m", "Status": status}
         fields = {"Address": "127.0.0.1", "Port": node.port, "Tags": list(tags), "Check": check} | more
@@ -61,10 +61,10 @@ class Services:
         return node
 
 
-def _told(name: str) -> Any:
+def _echo(name: str) -> Any:
     def answer(request: Request) -> bytes:
-        told = {"node": name, "path": request.path, "headers": request.headers}
-        return http(json.dumps(told).encode())
+        echoed = {"node": name, "path": request.path, "headers": request.headers}
+        return http(json.dumps(echoed).encode())
 
     return answer
 
@@ -99,8 +99,8 @@ async def until_served(gateway: Gateway, path: str, by: str, host: str = "gatewa
     await until(served, what=f"{host}{path} is served by {by}")
 
 
-async def read_anew(gateway: Gateway) -> int:
-    """HAProxy's process id, as a pass that begins from now on reads it: a reload may just be over."""
+async def current_pid(gateway: Gateway) -> int:
+    """HAProxy's process id, as read by a reconciliation that starts after this call: a reload may just have ended."""
     passes = (await gateway.status())["passes"] + 2
     status = await gateway.until_status(lambda status: status["passes"] >= passes, "two passes more")
     return int(status["haproxy"]["pid"])
@@ -158,10 +158,10 @@ async def test_services_are_found_checked_and_routed_as_their_tags_say(
         await services.register("shop-1", "urlprefix-other.example/")
         await until_served(gateway, "/", "shop-1", "other.example")
         # A tag changes: maps alone, and HAProxy is not reloaded. (The new pool above was worth a reload.)
-        pid = await read_anew(gateway)
+        pid = await current_pid(gateway)
         await services.register("shop-1", "urlprefix-new.example/")
         await until_served(gateway, "/", "shop-1", "new.example")
-        assert await read_anew(gateway) == pid
+        assert await current_pid(gateway) == pid
         # The check fails: the other one serves, alone.
         agent.say("ttl-web-1", "critical", "gone")
         await gateway.until_out("web-1", "Consul check 'alive' is critical")

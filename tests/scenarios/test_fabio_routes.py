@@ -239,10 +239,10 @@ async def test_basic_authentication_by_the_named_scheme(tmp_path: Path) -> None:
 
 def hashed(password: str) -> str:
     """As `htpasswd` writes it by default."""
-    told = subprocess.run(
+    done = subprocess.run(
         ["openssl", "passwd", "-apr1", "-stdin"], input=password, capture_output=True, text=True, check=True
     )
-    return told.stdout.strip()
+    return done.stdout.strip()
 
 
 async def test_passwords_as_htpasswd_writes_them_by_default_are_checked(tmp_path: Path) -> None:
@@ -508,9 +508,9 @@ async def test_a_websocket_goes_through_and_says_so(rig: FabioRig) -> None:
         assert response.status == 101
         client.writer.write(b"hello")
         assert await client.reader.readexactly(5) == b"hello"
-    told = rig.running["web-1"].requests[-1].headers
-    assert told["x-forwarded-proto"] == "http"
-    assert "proto=ws;" in told["forwarded"]
+    headers = rig.running["web-1"].requests[-1].headers
+    assert headers["x-forwarded-proto"] == "http"
+    assert "proto=ws;" in headers["forwarded"]
 
 
 async def test_pools_of_the_file_come_first_and_the_catch_all_last() -> None:
@@ -531,7 +531,7 @@ async def test_the_pool_main_takes_the_rest_once_it_is_declared() -> None:
         assert (await rig.get("/nothing")).status == 503  # it has no node
 
 
-async def test_a_service_is_told_who_asks_also_where_another_pool_has_a_policy(rig: FabioRig) -> None:
+async def test_a_service_gets_the_client_address_even_if_another_pool_has_a_policy(rig: FabioRig) -> None:
     policies = {"iri": compile_policy(load_policy("iri").policy)}
     rig.guarded = GuardedPools(names={"main": "iri"}, policies=policies)
     await rig.serve({"web-1": ["urlprefix-/web"]})

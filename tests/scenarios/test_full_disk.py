@@ -54,13 +54,11 @@ async def metric(gateway: Gateway, name: str) -> float:
 async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_so(
     tmp_path: Path, *, restart: bool
 ) -> None:
-    told = tmp_path / "told"
-    channel = (
-        f'[alerts]\ngroup = 0\n[alerts.channels.ops]\nkind = "command"\ncommand = ["tee", "-a", "{told}"]\n'
-    )
+    alert_log = tmp_path / "alerts"
+    channel = f'[alerts]\ngroup = 0\n[alerts.channels.ops]\nkind = "command"\ncommand = ["tee", "-a", "{alert_log}"]\n'
 
     def alerted(words: str) -> bool:
-        return told.exists() and words in told.read_text()
+        return alert_log.exists() and words in alert_log.read_text()
 
     async with quick_lab() as lab:
         await lab.start(1)
@@ -78,12 +76,12 @@ async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_
                     fill(stuffing)
                     await gateway.until_fault("access.log are lost")
                     assert await metric(gateway, "nodegate_access_log_lost_total") > 0
-                    await until(lambda: alerted("access.log are lost"), what="an alert tells of it")
+                    await until(lambda: alerted("access.log are lost"), what="an alert reports it")
                     if restart:
                         await gateway.restart()
                     assert [*await gateway.nodes()] == ["iri-1"]
                     await gateway.until_fault("no events are stored")
-                    await until(lambda: alerted("no events are stored"), what="an alert tells of it, too")
+                    await until(lambda: alerted("no events are stored"), what="an alert reports it, too")
                     stuffing.unlink()
                     size = log.stat().st_size
                     await until(lambda: log.stat().st_size > size + 10_000, what="lines are written again")
@@ -96,4 +94,4 @@ async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_
                     events = (await gateway.api("GET", "/api/v1/events"))["events"]
                     return any(event["kind"] == "storage-fault" for event in events)
 
-                await until(happened, what="an event tells of it")
+                await until(happened, what="an event reports it")

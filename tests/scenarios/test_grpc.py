@@ -24,7 +24,7 @@ from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
 from support.browser import chromium, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, ids, quick_lab
-from support.programs import JS, needs_npm, told_by
+from support.programs import JS, needs_npm, output_of
 
 grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
 pytestmark = pytest.mark.scenario
@@ -235,20 +235,20 @@ async def test_the_usual_clients_and_a_page_get_answers_streams_and_refusals(sit
             await gateway.until_serving(*ids(nodes))
             for _ in range(10):
                 stack.enter_context(await asyncio.to_thread(unread, gateway.listen))
-            told = await told_by("grpc.mjs", gateway.url)
-            connect = told["connect-web"]
+            output = await output_of("grpc.mjs", gateway.url)
+            connect = output["connect-web"]
             assert connect["server"].startswith("iota-node/")
             assert (connect["stream"], connect["unknown"]) == (5, UNIMPLEMENTED.value[0])
             assert connect["refused"][0] == grpc.StatusCode.NOT_FOUND.value[0]
             assert "not found" in connect["refused"][1]
-            assert connect == told["connect-node"] == told["connect-node, gRPC-Web"]
-            assert told["protobuf-ts, binary"] == told["protobuf-ts, text"]
-            assert told["protobuf-ts, text"] == {"server": connect["server"], "unknown": "UNIMPLEMENTED"}
-            assert told["grpc-js"] == {"server": True, "stream": True, "unknown": UNIMPLEMENTED.value[0]}
+            assert connect == output["connect-node"] == output["connect-node, gRPC-Web"]
+            assert output["protobuf-ts, binary"] == output["protobuf-ts, text"]
+            assert output["protobuf-ts, text"] == {"server": connect["server"], "unknown": "UNIMPLEMENTED"}
+            assert output["grpc-js"] == {"server": True, "stream": True, "unknown": UNIMPLEMENTED.value[0]}
             assert await statuses(gateway.url) == ["3"] * 8
             async with chromium() as browser, tab(browser) as found:
                 await found.page.goto(f"{site.url}/grpc-page.html?gateway={gateway.url}")
-                await expect(found.page.locator("#told")).to_contain_text('"stream":5')
+                await expect(found.page.locator("#output")).to_contain_text('"stream":5')
                 await expect(found.page.locator("li").nth(3)).to_contain_text("testnet")
 
                 for node in nodes:

@@ -1,4 +1,4 @@
-"""Two real HAProxies as peers, with certificates: what one counts the other knows, and strangers are shut out."""
+"""Two real HAProxies as peers, with certificates: they share their counters, and reject untrusted peers."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ async def test_bans_go_over_tls_to_the_peer_and_outlive_reloads(tmp_path: Path) 
         await one.until_banned("192.0.2.2")
 
 
-async def test_a_stranger_with_another_authoritys_certificate_changes_nothing(tmp_path: Path) -> None:
+async def test_a_peer_with_a_certificate_from_another_ca_shares_nothing(tmp_path: Path) -> None:
     async with proxies(*pair(tmp_path, Authority(), Authority())) as (one, two):
         await one.driver.firewall.ban("192.0.2.1", 600)
         await two.driver.firewall.ban("192.0.2.2", 600)

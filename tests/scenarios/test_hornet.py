@@ -1,5 +1,5 @@
-"""HORNET nodes behind a gateway as it ships: a wallet's library gets on, strangers do not reach what manages a node, and
-nodes that stand still or call themselves ill lose their clients."""
+"""HORNET nodes behind a gateway with the default policy: a wallet library works, the admin routes are closed, and
+stalled or unhealthy nodes lose their clients."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.stardust import issued_by, peer_id_of
 from support import until
 from support.gateway import AFFINE, Gateway, calm_lab, declared, ids, quick_lab
-from support.programs import needs_iota_sdk, needs_npm, running, told_by
+from support.programs import needs_iota_sdk, needs_npm, output_of, running
 
 pytestmark = pytest.mark.scenario
 
@@ -25,13 +25,13 @@ async def test_iota_sdk_reads_and_sends_under_the_shipped_policy() -> None:
         nodes = await lab.start(3, "hornet")
         async with Gateway(nodes, strict=True) as gateway:
             await gateway.until_serving(*ids(nodes))
-            told = await told_by("wallet_iota_sdk.py", gateway.url)
-    assert told["info"]["name"] == "HORNET"
-    assert told["info"]["protocol"]["networkName"] == "nodegate-lab"
-    assert told["milestone"] == told["info"]["status"]["confirmedMilestone"]["index"]
-    assert (told["healthy"], told["same"], told["solid"], told["data"]) == (True, True, True, "Hello")
-    assert told["sent"] in told["tips"]
-    assert told["outputs"] == []
+            output = await output_of("wallet_iota_sdk.py", gateway.url)
+    assert output["info"]["name"] == "HORNET"
+    assert output["info"]["protocol"]["networkName"] == "nodegate-lab"
+    assert output["milestone"] == output["info"]["status"]["confirmedMilestone"]["index"]
+    assert (output["healthy"], output["same"], output["solid"], output["data"]) == (True, True, True, "Hello")
+    assert output["sent"] in output["tips"]
+    assert output["outputs"] == []
     assert [sum(node.requests[name] for node in nodes) for name in ("submit", "outputs")] == [1, 1]
 
 
@@ -61,7 +61,7 @@ async def test_plug_ins_are_reached_on_the_nodes_that_have_them() -> None:
 
             async def message() -> object:
                 with suppress(JSONDecodeError):  # it hears nothing where the node has no broker
-                    return await told_by("listener.mjs", f"{gateway.url.replace('http', 'ws')}/api/mqtt/v1")
+                    return await output_of("listener.mjs", f"{gateway.url.replace('http', 'ws')}/api/mqtt/v1")
 
             for able, bare in (nodes, reversed(nodes)):
                 await lab.heal(able.id)

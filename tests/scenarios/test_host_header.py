@@ -128,7 +128,7 @@ async def test_the_clients_name_or_one_for_all_when_the_pool_says_so(
         assert (request.headers["host"], request.headers.get("x-forwarded-host")) == expected
 
 
-async def test_a_node_is_called_anew_without_a_reload_or_a_lost_request() -> None:
+async def test_a_nodes_host_header_changes_without_a_reload_or_a_lost_request() -> None:
     async with Rig() as rig:
         node = await rig.node("n")
         before = server(node, host="old.example.org")
@@ -216,7 +216,7 @@ async def add(gateway: Gateway, id_: str, url: str) -> None:
     await gateway.api("POST", "/api/v1/nodes", document)
 
 
-async def test_nodes_behind_one_name_based_proxy_are_told_apart_by_name() -> None:
+async def test_nodes_behind_one_name_based_proxy_are_distinguished_by_name() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         nodes = {f"{node.id}.example.org": node.url for node in lab.nodes}

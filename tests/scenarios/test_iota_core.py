@@ -8,7 +8,7 @@ from aiohttp import ClientSession
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, with_fields
 from support.gateway import Gateway, calm_lab, ids
-from support.programs import needs_npm, told_by
+from support.programs import needs_npm, output_of
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_npm("@iota/core")]
 
@@ -21,22 +21,22 @@ deny = false
 
 
 async def check_story(lab: Lab, gateway: Gateway) -> None:
-    told = await told_by("iota.cjs", gateway.url)
-    assert told["info"]["appName"] == "IRI"
-    assert told["balances"]["balances"] == [0]
-    assert told["spent"] == [False]
-    assert told["before"] == []
-    assert len(told["attached"]) == len(told["prepared"]) == len(told["after"]) == 1
-    assert told["trytes"] == told["attached"]
-    (transaction,) = told["objects"]
-    assert transaction["hash"] == told["after"][0]
-    assert transaction["trunkTransaction"] == told["tips"]["trunkTransaction"]
-    assert transaction["branchTransaction"] == told["tips"]["branchTransaction"]
-    assert told["consistent"] is True
-    assert len(told["states"]) == 1
-    assert "getNeighbors" in told["refused"]
+    output = await output_of("iota.cjs", gateway.url)
+    assert output["info"]["appName"] == "IRI"
+    assert output["balances"]["balances"] == [0]
+    assert output["spent"] == [False]
+    assert output["before"] == []
+    assert len(output["attached"]) == len(output["prepared"]) == len(output["after"]) == 1
+    assert output["trytes"] == output["attached"]
+    (transaction,) = output["objects"]
+    assert transaction["hash"] == output["after"][0]
+    assert transaction["trunkTransaction"] == output["tips"]["trunkTransaction"]
+    assert transaction["branchTransaction"] == output["tips"]["branchTransaction"]
+    assert output["consistent"] is True
+    assert len(output["states"]) == 1
+    assert "getNeighbors" in output["refused"]
     assert lab.tangle is not None
-    assert lab.tangle.get(told["after"][0]) is not None
+    assert lab.tangle.get(output["after"][0]) is not None
 
 
 async def check_unsent(lab: Lab, gateway: Gateway) -> None:

@@ -13,7 +13,7 @@ from aiohttp import web
 from support import free_port
 from support.anvil import CHAIN_ID, Anvil, needs_anvil
 from support.gateway import AFFINE, QUICK, Gateway
-from support.programs import told_by
+from support.programs import output_of
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
@@ -88,13 +88,13 @@ async def test_a_library_finds_common_nodes_at_the_path_of_iota_evm(program: str
         two = Named("two", one.url.replace("127.0.0.1", "localhost"))  # the same chain
         async with Gateway([one, two], toml=AFFINE, strict=True) as gateway:
             await gateway.until_serving(one.id, two.id)
-            told = await told_by(program, gateway.url + API)
-    assert (told["chain"], told["paid"], told["returned"]) == (CHAIN_ID, 1, 42)
-    assert told["events"]
-    assert told["batch"] == {"paid": 1, "reads": 50}
+            output = await output_of(program, gateway.url + API)
+    assert (output["chain"], output["paid"], output["returned"]) == (CHAIN_ID, 1, 42)
+    assert output["events"]
+    assert output["batch"] == {"paid": 1, "reads": 50}
 
 
-async def test_a_node_is_added_by_the_address_that_its_users_know_and_judged_by_its_own_health() -> None:
+async def test_a_node_is_added_by_its_public_url_and_evaluated_by_its_own_health_route() -> None:
     async with Wasp("wasp") as node, Gateway(toml=QUICK, policy=OPEN) as gateway:
         # The address for WebSockets means the same node.
         added = await gateway.cli("nodes", "add", f"{node.url}/ws", "--kind", "evm", "--id", node.id)

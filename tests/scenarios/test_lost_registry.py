@@ -27,7 +27,7 @@ async def test_no_request_is_lost_with_the_registry_and_one_command_restores_it(
                 for _ in range(2):
                     await gateway.start()
                     status = await gateway.until_status(
-                        lambda status: status["registry"]["lost"] == ids(lab.nodes), "the loss is told"
+                        lambda status: status["registry"]["lost"] == ids(lab.nodes), "the loss is reported"
                     )
                     assert status["state"] == "impaired"
                     assert any("`nodegate registry restore`" in fault for fault in status["faults"])

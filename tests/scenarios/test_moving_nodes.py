@@ -12,10 +12,10 @@ from support.gateway import (
     ONE_REQUEST,
     UNPROBED,
     Gateway,
-    counted_anew,
     flowing,
     ids,
     quick_lab,
+    restart_counts,
     served_by,
     unharmed,
 )
@@ -42,7 +42,7 @@ async def test_a_node_is_added_drained_and_removed_under_traffic_without_a_faile
 
                 await gateway.intend("new", "drain")
                 await gateway.until_node("new", lambda row: row["serving"] is False, "gets nothing new")
-                async with gateway.load() as later:  # what is under way at the node is still answered
+                async with gateway.load() as later:  # requests in flight at the node still complete
                     await flowing(later)
                 unharmed(later.report())
                 assert "new" not in later.report().by_node
@@ -53,7 +53,7 @@ async def test_a_node_is_added_drained_and_removed_under_traffic_without_a_faile
                 removed = await gateway.cli("nodes", "remove", "new", "--wait")
                 assert removed.code == 0, removed
                 assert set(await gateway.nodes()) == {"iri-1", "iri-2"}
-                unharmed(await counted_anew(stream))
+                unharmed(await restart_counts(stream))
                 await flowing(stream)
                 assert set(stream.report().by_node) == {"iri-1", "iri-2"}
             unharmed(stream.report())

@@ -54,14 +54,14 @@ async def by_http(session: ClientSession, url: str, call: object, client: Mappin
 
 
 async def by_websocket(socket: ClientWebSocketResponse, calls: list[dict[str, Any]]) -> list[Any]:
-    """The answers, once the connection has told of a block."""
+    """The responses, once the connection has announced a block."""
     assert (await socket.receive_json())["method"] == "eth_subscription"
     for call in calls:
         await socket.send_json(call)
     return [await socket.receive_json() for _ in calls]
 
 
-async def test_all_that_is_asked_about_a_block_just_told_is_answered_whoever_asks() -> None:
+async def test_every_call_about_a_just_announced_block_is_answered_for_every_client() -> None:
     wrong: Counter[str] = Counter()
     async with (
         SharedChain("early", "late") as chain,
@@ -80,7 +80,7 @@ async def test_all_that_is_asked_about_a_block_just_told_is_answered_whoever_ask
             await chain.mine(without=late)
             (latest,) = documents({"latest": NEWEST["latest"]})
             calls = about((await by_http(session, early.url, latest, {}))["result"])
-            told = {
+            expected = {
                 answer["id"]: answer["result"]
                 for answer in await by_http(session, early.url, documents(calls | NEWEST), {})
             }
@@ -98,6 +98,8 @@ async def test_all_that_is_asked_about_a_block_just_told_is_answered_whoever_ask
                 "websocket": [each for some in heard for each in some],
                 "http": read,
             }.items():
-                wrong.update(f"{way}: {each}" for each in answers if each.get("result") != told[each["id"]])
+                wrong.update(
+                    f"{way}: {each}" for each in answers if each.get("result") != expected[each["id"]]
+                )
             await chain.catch_up(late, chain.height - 1)
     assert not wrong

@@ -52,7 +52,7 @@ async def test_a_neighbour_that_falls_silent_is_shown_dead_removed_and_stays_rem
     )
 
 
-async def test_the_exporter_outlives_the_node_and_tells_of_the_dead() -> None:
+async def test_the_exporter_outlives_the_node_and_reports_dead_neighbours() -> None:
     address = f"127.0.0.1:{free_port()}"
     async with HornetNode(3) as node:
         process = await asyncio.create_subprocess_exec(
@@ -84,7 +84,7 @@ async def test_the_exporter_outlives_the_node_and_tells_of_the_dead() -> None:
             await process.wait()
 
 
-async def test_the_gateway_is_told_who_dies_and_comes_back_also_when_it_was_away() -> None:
+async def test_dead_and_returning_neighbours_are_reported_to_the_gateway_even_after_its_restart() -> None:
     async with lab() as running:
         (node,) = await running.start(1)
         async with Gateway([node]) as gateway:
@@ -101,19 +101,19 @@ async def test_the_gateway_is_told_who_dies_and_comes_back_also_when_it_was_away
                 stderr=asyncio.subprocess.DEVNULL,
             )
 
-            async def told(kind: str) -> list[dict[str, Any]]:
+            async def events_of(kind: str) -> list[dict[str, Any]]:
                 found = await gateway.api("GET", f"/api/v1/events?kind={kind}&node={node.id}")
                 return list(found["events"])
 
             try:
                 await running.fault(node.id, "silent", neighbours=1)
-                await until(lambda: told("neighbour-dead"), what="the event")
-                (dead,) = await told("neighbour-dead")
+                await until(lambda: events_of("neighbour-dead"), what="the event")
+                (dead,) = await events_of("neighbour-dead")
                 assert dead["data"]["neighbour"] == "tcp://192.0.2.4:15600"
                 await gateway.kill()
                 await running.heal(node.id)
                 await gateway.start()
-                await until(lambda: told("neighbour-back"), what="its return")
+                await until(lambda: events_of("neighbour-back"), what="its return")
             finally:
                 process.send_signal(signal.SIGTERM)
                 await process.wait()

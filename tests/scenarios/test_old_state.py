@@ -8,7 +8,7 @@ import pytest
 from support import until
 from support.anvil import Peer, ask, needs_anvil
 from support.gateway import QUICK, Gateway, ids
-from support.programs import told_by
+from support.programs import output_of
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
@@ -62,7 +62,7 @@ async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_wh
             async with aiohttp.ClientSession() as session, session.post(archive.url, json=fifth) as response:
                 by_hash = {"blockHash": (await response.json())["result"]["hash"]}
             assert ['"0x1"' in (await asked(by_hash))[1] for _ in range(4)] == [True] * 4
-            assert await told_by("old-state.mjs", gateway.url) == {
+            assert await output_of("old-state.mjs", gateway.url) == {
                 "ethers": [OLD, NEW, OLD, NEW, OLD],
                 "viem": [OLD, NEW, OLD, NEW, OLD],
             }
@@ -88,7 +88,7 @@ async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_wh
                 return "old-state" in (await asked("0x5"))[1]
 
             await until(is_refused, what="no node has old state")
-            told = await told_by("old-state.mjs", gateway.url)
-            for library, (old, new, *_) in told.items():
+            output = await output_of("old-state.mjs", gateway.url)
+            for library, (old, new, *_) in output.items():
                 assert "no node here has the state of blocks before 101" in old, library
                 assert new == NEW, library

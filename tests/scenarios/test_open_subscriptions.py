@@ -62,7 +62,7 @@ async def test_websockets_subscriptions_and_filters_are_shown_everywhere() -> No
                     lambda status: (
                         "newHeads 1, logs 1, filters 1; main at" in status["subscriptions"]["text"]
                     ),
-                    "tells what is open",
+                    "lists the open subscriptions",
                 )
 
             def logged() -> str | None:

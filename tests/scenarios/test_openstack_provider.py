@@ -28,8 +28,8 @@ class Provider:
             self.network = str(network.name)
 
     def call(self, action: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        told = {"NODEGATE_ACTION": action, "NODEGATE_NODE": self.node, "NODEGATE_POOL": "main"}
-        return ended("provider", action, *arguments, rc=self.rc | told)
+        variables = {"NODEGATE_ACTION": action, "NODEGATE_NODE": self.node, "NODEGATE_POOL": "main"}
+        return ended("provider", action, *arguments, rc=self.rc | variables)
 
     def servers(self) -> list[str]:
         with cloud_of(self.rc) as connection:

@@ -13,10 +13,10 @@ from support.gateway import (
     ONE_REQUEST,
     UNPROBED,
     Gateway,
-    counted_anew,
     flowing,
     ids,
     quick_lab,
+    restart_counts,
     served_by,
     unharmed,
 )
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.scenario
 
 
 async def haproxy_is_back(gateway: Gateway, before: list[int]) -> None:
-    """HAProxy runs anew and answers clients."""
+    """HAProxy has been restarted and serves clients."""
     await until(
         lambda: gateway.haproxy_pids and not set(gateway.haproxy_pids) & set(before), what="HAProxy is back"
     )
@@ -69,8 +69,8 @@ async def test_an_ipv6_admin_address_is_found_by_commands() -> None:
                 gateway.admin = f"{host}:{free_port()}"
                 await gateway.start(ready=False)
                 await until(lambda: gateway.log.count("  state ") and (gateway.state / "admin").exists())
-                told = await gateway.cli("status", "--json")
-                assert told.json["version"], told.err
+                done = await gateway.cli("status", "--json")
+                assert done.json["version"], done.err
                 assert gateway.admin.replace("[::]", "[::1]") in (gateway.state / "admin").read_text()
                 await gateway.terminate()
 
@@ -156,7 +156,7 @@ async def test_nodegate_killed_at_any_moment_of_its_start_harms_nobody() -> None
             moments = {
                 "it holds the lock": lambda: (gateway.state / "lock").read_text().strip(),
                 "it has adopted HAProxy": lambda: gateway.log.count("adopted") >= 1,
-                "it judges": lambda: gateway.log.count("iri-1 is up") >= 2,
+                "it evaluates": lambda: gateway.log.count("iri-1 is up") >= 2,
             }
             async with gateway.load() as stream:
                 await gateway.kill()
@@ -263,7 +263,7 @@ async def test_a_node_that_fell_ill_while_nodegate_was_dead_is_taken_out_after_t
             async with gateway.load() as stream:
                 await gateway.start()
                 await gateway.until_out("iri-3", "behind")
-                unharmed(await counted_anew(stream))
+                unharmed(await restart_counts(stream))
                 await flowing(stream)
             unharmed(stream.report())
             assert "iri-3" not in stream.report().by_node
@@ -287,7 +287,7 @@ async def test_sigterm_stops_nodegate_alone_and_says_that_haproxy_serves_on() ->
             assert "Traceback" not in gateway.log
 
 
-async def test_ctrl_c_stops_both_and_requests_under_way_are_answered() -> None:
+async def test_ctrl_c_stops_both_and_requests_in_flight_complete() -> None:
     async with quick_lab() as lab:
         await lab.start(1)
         async with Gateway(lab.nodes) as gateway:

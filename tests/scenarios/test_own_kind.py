@@ -85,7 +85,7 @@ async def counter(heights: list[int], branch: str = "a") -> tuple[web.AppRunner,
     return runner, f"http://127.0.0.1:{port}"
 
 
-async def test_ones_own_kind_is_checked_served_and_guarded_with_a_source_that_lists_nodes_and_a_channel_that_tells(
+async def test_a_plug_in_kind_is_probed_served_and_guarded_with_a_plug_in_source_and_alert_channel(
     installed: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", installed)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from support.gateway import Gateway, counted_anew, flowing, ids, quick_lab, unharmed
+from support.gateway import Gateway, flowing, ids, quick_lab, restart_counts, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -61,7 +61,7 @@ async def test_the_last_ready_server_stays_although_it_is_ill_and_leaves_when_an
                 await gateway.until_status(lambda status: status["withheld"] == 1, "that is withheld")
                 (withheld,) = (await gateway.plan())["withheld"]
                 assert withheld["change"]["node"] == "iri-2"
-                unharmed(await counted_anew(stream))
+                unharmed(await restart_counts(stream))
                 await flowing(stream)
                 assert set(stream.report().by_node) == {"iri-2"}
                 await lab.heal("iri-1")
@@ -91,10 +91,10 @@ async def test_panic_never_brings_back_a_node_of_another_network() -> None:
         await lab.start(5)
         async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            strangers = ["iri-1", "iri-2"]
+            wrong_chain = ["iri-1", "iri-2"]
             laggards = ["iri-3", "iri-4"]
             async with gateway.load() as stream:
-                for node in strangers:
+                for node in wrong_chain:
                     await lab.fault(node, "wrong-chain")
                     await gateway.until_out(node, "chain")
                 for node in laggards:
@@ -103,10 +103,10 @@ async def test_panic_never_brings_back_a_node_of_another_network() -> None:
                 await gateway.until_status(lambda status: status["withheld"] == 2, "two changes are withheld")
                 rows = await gateway.nodes()
                 assert [name for name, row in rows.items() if row["serving"]] == ["iri-3", "iri-4", "iri-5"]
-                unharmed(await counted_anew(stream))
+                unharmed(await restart_counts(stream))
                 await flowing(stream)
             unharmed(stream.report())
-            assert not set(strangers) & set(stream.report().by_node)
+            assert not set(wrong_chain) & set(stream.report().by_node)
 
 
 async def test_the_operators_drain_of_everything_is_obeyed() -> None:

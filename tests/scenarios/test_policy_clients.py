@@ -15,7 +15,7 @@ from web3 import AsyncHTTPProvider, AsyncWeb3
 from support import TEST_TIMEOUT
 from support.anvil import CHAIN_ID, Anvil, needs_anvil
 from support.gateway import Gateway, calm_lab, ids, quick_lab
-from support.programs import needs_npm, told_by
+from support.programs import needs_npm, output_of
 
 IRI = {"X-IOTA-API-Version": "1", "Content-Type": "application/json"}
 BROWSER = {"Origin": "https://wallet.example", "Access-Control-Request-Method": "POST"}
@@ -35,31 +35,31 @@ async def test_a_wallet_that_does_its_own_proof_of_work_meets_no_refusal() -> No
         await lab.start(3)
         async with Gateway(lab.nodes, strict=True) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            told = await told_by("wallet.cjs", gateway.url)
-    assert told["info"]["appName"] == "IRI"
-    assert len(told["address"]) == 2
-    assert told["account"]["balance"] == 0
-    assert told["balances"]["balances"] == [0]
-    assert told["many"] == 1000
-    assert told["spent"] == [False]
-    assert len(told["sent"]) == told["bundle"] == told["objects"] == len(told["trytes"]) == 2
+            output = await output_of("wallet.cjs", gateway.url)
+    assert output["info"]["appName"] == "IRI"
+    assert len(output["address"]) == 2
+    assert output["account"]["balance"] == 0
+    assert output["balances"]["balances"] == [0]
+    assert output["many"] == 1000
+    assert output["spent"] == [False]
+    assert len(output["sent"]) == output["bundle"] == output["objects"] == len(output["trytes"]) == 2
     for field in ("tags", "addresses", "bundles"):
-        assert sorted(told["found"][field]) == sorted(told["sent"]), field
-    assert told["found"]["approvees"] == told["sent"][:1]
-    assert len(told["states"]) == 2
-    assert told["consistent"] is True
-    assert told["sent"][0] in told["referenced"].values()
-    assert told["promoted"] == 1
+        assert sorted(output["found"][field]) == sorted(output["sent"]), field
+    assert output["found"]["approvees"] == output["sent"][:1]
+    assert len(output["states"]) == 2
+    assert output["consistent"] is True
+    assert output["sent"][0] in output["referenced"].values()
+    assert output["promoted"] == 1
     for name, command in (
         ("pow", "attachToTangle"),
         ("interrupt", "interruptAttachingToTangle"),
         ("neighbours", "getNeighbors"),
     ):
-        assert f"the method {command} does not exist" in told["refused"][name]
+        assert f"the method {command} does not exist" in output["refused"][name]
 
 
 async def preflight(url: str, headers: str) -> tuple[int, Mapping[str, str]]:
-    """What a browser is told that wants to send these headers."""
+    """The response to a browser's preflight request for these headers."""
     async with (
         aiohttp.ClientSession() as session,
         session.options(url, headers={**BROWSER, "Access-Control-Request-Headers": headers}) as response,
@@ -72,11 +72,11 @@ async def test_a_wallet_in_a_browser_may_ask() -> None:
         await lab.start(2)
         async with Gateway(lab.nodes, strict=True) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            status, told = await preflight(gateway.url, "content-type,x-iota-api-version")
+            status, granted = await preflight(gateway.url, "content-type,x-iota-api-version")
             assert status in {200, 204}
-            assert told["access-control-allow-origin"] in {"*", BROWSER["Origin"]}
+            assert granted["access-control-allow-origin"] in {"*", BROWSER["Origin"]}
             assert {"content-type", "x-iota-api-version"} <= {
-                name.strip() for name in told["access-control-allow-headers"].split(",")
+                name.strip() for name in granted["access-control-allow-headers"].split(",")
             }
             async with (
                 aiohttp.ClientSession(headers={**IRI, "Origin": BROWSER["Origin"]}) as session,
@@ -156,7 +156,7 @@ async def test_web3_pays_deploys_calls_and_reads_events_through_the_shipped_poli
 
 
 @needs_anvil
-async def test_web3_sends_batches_and_is_told_what_is_refused() -> None:
+async def test_web3_sends_batches_and_gets_errors_for_refused_calls() -> None:
     async with anvils(2) as nodes, Gateway(nodes, strict=True) as gateway:
         await gateway.until_serving(*ids(nodes))
         async with web3(gateway.url) as client:

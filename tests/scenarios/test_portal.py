@@ -91,7 +91,7 @@ async def test_the_whole_way_from_the_form_to_traffic_and_out_again(
         assert (row["state"], row["email"], row["url"]) == ("active", OWNER, node.url)
         await gateway.until_serving(name)
         assert f"joins as {name} with weight 10\n" in gateway.log
-        alias = (await gateway.nodes())[name]["alias"]  # the id tells the node's address
+        alias = (await gateway.nodes())[name]["alias"]  # the id reveals the node's address
         assert (await gateway.cli("nodes", "show", alias, "--json")).json["id"] == name
         async with gateway.load(connections=2, rate=50.0) as stream:
             await until(
@@ -175,8 +175,8 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
 
         before = len(mails.mails)
         assert (await gateway.cli("registrations", "ban", "@example.org", "--reason", "spam")).code == 0
-        told = await mails.mail(OWNER, "was not accepted", after=before)
-        assert "spam" in told.text
+        rejection = await mails.mail(OWNER, "was not accepted", after=before)
+        assert "spam" in rejection.text
 
         async def gone() -> bool:
             return name not in await gateway.nodes()
@@ -291,13 +291,15 @@ async def test_registrations_outlive_a_mail_server_that_is_away_and_owners_hear_
         assert "1 mails wait to be sent: mail server 127.0.0.1" in listed.err
         assert gateway.log.count("registrations wait, and mails go out later") == 1
 
-        async def told() -> list[str]:
+        async def event_texts() -> list[str]:
             events = (await gateway.api("GET", "/api/v1/events?kind=channel-failed&kind=channel-back"))[
                 "events"
             ]
             return [event["text"] for event in events]
 
-        await until(lambda: _says(told, "mail server 127.0.0.1"), what="an event says what mails wait for")
+        await until(
+            lambda: _says(event_texts, "mail server 127.0.0.1"), what="an event says what mails wait for"
+        )
         mails.refuse = lambda address: "554 5.7.1 Relay access denied"
         mails.start()
         await gateway.restart()
@@ -312,7 +314,7 @@ async def test_registrations_outlive_a_mail_server_that_is_away_and_owners_hear_
         await page.goto(mail.link)
         await press(page, "Confirm and join")
         await mails.mail(OWNER, "is in")
-        await until(lambda: _says(told, "works again"), what="an event says that mails go out")
+        await until(lambda: _says(event_texts, "works again"), what="an event says that mails go out")
         [name] = await until(gateway.nodes, what="the gateway has the node")
         await gateway.until_serving(name)
         await lab.fault(node.id, "refuse")
@@ -361,6 +363,6 @@ async def test_pages_have_no_accessibility_faults_that_axe_finds(
     assert {name: faults for name, faults in found.items() if faults} == {}
 
 
-async def _says(told: Callable[[], Awaitable[list[str]]], words: str) -> bool:
-    texts = await told()
+async def _says(event_texts: Callable[[], Awaitable[list[str]]], words: str) -> bool:
+    texts = await event_texts()
     return bool(texts) and words in texts[-1]

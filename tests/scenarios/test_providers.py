@@ -14,7 +14,7 @@ from support import until
 from support.anvil import Anvil, needs_anvil
 from support.certificates import Authority
 from support.gateway import QUICK, Gateway, flowing, served_by, unharmed
-from support.programs import told_by
+from support.programs import output_of
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
@@ -65,7 +65,7 @@ async def test_providers_serve_like_other_nodes_and_their_keys_are_seen_nowhere(
         pids = gateway.haproxy_pids
 
         # A library with its defaults.
-        assert (await told_by("burst.mjs", gateway.url))["balances"] == 300
+        assert (await output_of("burst.mjs", gateway.url))["balances"] == 300
 
         # The provider takes nothing but its next key.
         file.write_text(NEXT)

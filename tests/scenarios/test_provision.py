@@ -37,7 +37,7 @@ def test_the_guide_makes_a_bare_host_a_public_node_and_another_one_its_partner(t
     pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
     consul = consul_binary()
     with bare_host(tmp_path) as bed:
-        _is_told_why_nothing_was_changed(bed)
+        _a_refusal_explains_why_nothing_was_changed(bed)
         _the_guide_is_true(bed)
         ssh_has_moved_and_root_is_refused(bed)
         node_and_gateway_run_unprivileged(bed)
@@ -61,7 +61,7 @@ def test_the_guide_makes_a_bare_host_a_public_node_and_another_one_its_partner(t
         _partners_share_an_address(pair)
 
 
-def _is_told_why_nothing_was_changed(bed: Bed) -> None:
+def _a_refusal_explains_why_nothing_was_changed(bed: Bed) -> None:
     """Of two hosts in one run: one would lock its operator out, the other one does not let him become root."""
     document = bed.document(
         "lockout.toml",
@@ -171,8 +171,8 @@ def _the_next_certificate_needs_no_reload(bed: Bed) -> None:
 
 
 def _a_removed_key_lets_nobody_in_and_a_cut_connection_is_put_back(bed: Bed) -> None:
-    """Together with drift that is mended, and a mistake in the document. On the other host something on the way lets the
-    new port not through: it goes back by itself."""
+    """Also repairs drift, and handles a mistake in the document. On the other host the network blocks the
+    new port, and SSH rolls back by itself."""
     host = bed.host
     bob = bed.folder / "bob"
     assert host.ssh("sudo", "whoami", user="admin", port=SSH_PORT, key=bob).stdout == "root\n"
@@ -225,5 +225,5 @@ def _a_removed_administrator_is_gone_and_the_node_healed(bed: Bed) -> None:
 
 def _partners_share_an_address(pair: Pair) -> None:
     pair.runs_as_provisioned()
-    pair.tells_two_holders_with_the_firewall_that_split_them()
+    pair.reports_split_brain_and_the_firewall_that_caused_it()
     pair.outlives_a_killed_keepalived()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from support.gateway import Gateway, calm_lab, ids
-from support.programs import needs_pyota, told_by
+from support.programs import needs_pyota, output_of
 
 pytestmark = [pytest.mark.scenario, needs_pyota]
 
@@ -16,20 +16,20 @@ deny = false
 """
 
 
-async def test_pyota_reads_under_the_shipped_policy_and_is_told_that_nodes_do_no_proof_of_work() -> None:
+async def test_pyota_reads_under_the_default_policy_and_is_refused_remote_proof_of_work() -> None:
     async with calm_lab(pow=True) as lab:
         await lab.start(3)
         async with Gateway(lab.nodes, strict=True) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            told = await told_by("wallet_pyota.py", gateway.url)
-    assert told["info"]["appName"] == "IRI"
-    assert len(told["addresses"]) == 2
-    assert told["account"]["balance"] == 0
-    assert told["balances"] == [0]
-    assert told["spent"] == [False]
-    assert told["before"] == []
-    assert "attachToTangle" in told["refused"]
-    assert "is not available" in told["refused"]
+            output = await output_of("wallet_pyota.py", gateway.url)
+    assert output["info"]["appName"] == "IRI"
+    assert len(output["addresses"]) == 2
+    assert output["account"]["balance"] == 0
+    assert output["balances"] == [0]
+    assert output["spent"] == [False]
+    assert output["before"] == []
+    assert "attachToTangle" in output["refused"]
+    assert "is not available" in output["refused"]
 
 
 async def test_pyota_sends_through_nodes_that_do_proof_of_work() -> None:
@@ -37,8 +37,8 @@ async def test_pyota_sends_through_nodes_that_do_proof_of_work() -> None:
         await lab.start(3)
         async with Gateway(lab.nodes, strict=True, policy=WITH_POW) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
-            told = await told_by("wallet_pyota.py", gateway.url)
-    assert told["found"] == told["objects"] == [told["sent"]]
-    assert len(told["trytes"]) == len(told["states"]) == 1
-    assert told["consistent"] is True
-    assert told["promoted"] == 1
+            output = await output_of("wallet_pyota.py", gateway.url)
+    assert output["found"] == output["objects"] == [output["sent"]]
+    assert len(output["trytes"]) == len(output["states"]) == 1
+    assert output["consistent"] is True
+    assert output["promoted"] == 1

@@ -13,7 +13,7 @@ from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import until
 from support.anvil import CHAIN_ID, SENDER, Anvil, needs_anvil
 from support.gateway import QUICK, Gateway, flowing, unharmed
-from support.programs import needs_npm, told_by
+from support.programs import needs_npm, output_of
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil, needs_npm("ethers"), needs_npm("viem")]
 
@@ -47,8 +47,8 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
         assert said.code == 0, said.err
         await gateway.until_serving("own", "paid")
 
-        told = await told_by("provider.mjs", gateway.url)
-        assert told == {"sent": 1, "single": 10, "batched": 20, "logs": 0}
+        output = await output_of("provider.mjs", gateway.url)
+        assert output == {"sent": 1, "single": 10, "batched": 20, "logs": 0}
         assert provider.calls["eth_getBalance"] > 0
         assert provider.refused == {}
 
@@ -77,7 +77,7 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
 
         await own.kill()
 
-        async def clients_are_told() -> bool:
+        async def clients_are_refused() -> bool:
             try:
                 async with (
                     aiohttp.ClientSession() as session,
@@ -88,7 +88,7 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
                 return False
             return str(message).startswith("pool main: no node can take")
 
-        await until(clients_are_told, what="clients are told that no node can take requests")
+        await until(clients_are_refused, what="clients get the error that no node can take requests")
 
 
 async def test_a_provider_is_not_paid_for_the_calls_of_a_batch_that_are_cached() -> None:
@@ -100,7 +100,7 @@ async def test_a_provider_is_not_paid_for_the_calls_of_a_batch_that_are_cached()
         said = await gateway.cli("nodes", "add", provider.url, "--id", "paid", "--requests-per-day", "100000")
         assert said.code == 0, said.err
         await gateway.until_serving("paid")
-        told = await told_by("batches.mjs", gateway.url)
-    assert told["rounds"] == [[0, CHAIN_ID, 0, CHAIN_ID, 0, 0, CHAIN_ID]] * 10
+        output = await output_of("batches.mjs", gateway.url)
+    assert output["rounds"] == [[0, CHAIN_ID, 0, CHAIN_ID, 0, 0, CHAIN_ID]] * 10
     assert provider.calls["eth_getTransactionCount"] == 20
     assert provider.calls["eth_chainId"] < 10  # of 20, and those of the gateway itself

@@ -1,5 +1,5 @@
-"""Full nodes of IOTA Rebased behind a gateway as it ships: the official library gets on with its own defaults, a client
-finds what it has just done, and nodes that are behind, pruned or on another network are told apart."""
+"""Full nodes of IOTA Rebased behind a gateway with the default policy: the official library works with its defaults, a client
+reads its own writes, and nodes that lag, are pruned or are on another network are detected."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from aiohttp import ClientSession
 from support import TEST_TIMEOUT
 from support.gateway import AFFINE, QUICK, Gateway, calm_lab, declared, ids, quick_lab
 from support.grpcnode import EXECUTION, MESSAGES, SERVICE, GrpcNode, grpc
-from support.programs import needs_npm, running, told_by
+from support.programs import needs_npm, output_of, running
 
 pytestmark = pytest.mark.scenario
 
@@ -31,16 +31,16 @@ async def test_the_library_pays_and_finds_its_payments_at_once_under_the_shipped
         nodes = await lab.start(3, "rebased")
         async with Gateway(nodes, toml=AFFINE, strict=True) as gateway:
             await gateway.until_serving(*ids(nodes))
-            told = await told_by("iota-sdk.mjs", gateway.url)
-    assert told["payments"] == [{"same": True, "status": "success", "received": 10**9}] * 11
+            output = await output_of("iota-sdk.mjs", gateway.url)
+    assert output["payments"] == [{"same": True, "status": "success", "received": 10**9}] * 11
     assert sum(node.requests["iota_executeTransactionBlock"] for node in nodes) == 12
-    assert (told["dry"], told["waited"]) == ("success", "success")
-    assert (told["checkpoint"], told["page"]) == (True, 3)
-    assert told["objects"] == told["coins"]
-    assert [answer["result"] for answer in told["batch"][:2]] == [told["chain"], "1000"]
-    assert told["batch"][2]["error"]["code"] == -32601
-    assert "Unexpected status code: 404" in told["astray"]
-    assert "the method unsafe_payIota does not exist" in told["closed"]
+    assert (output["dry"], output["waited"]) == ("success", "success")
+    assert (output["checkpoint"], output["page"]) == (True, 3)
+    assert output["objects"] == output["coins"]
+    assert [answer["result"] for answer in output["batch"][:2]] == [output["chain"], "1000"]
+    assert output["batch"][2]["error"]["code"] == -32601
+    assert "Unexpected status code: 404" in output["astray"]
+    assert "the method unsafe_payIota does not exist" in output["closed"]
     assert sum(node.requests["batch"] for node in nodes) == 0
 
 
@@ -110,12 +110,12 @@ async def test_graphql_and_grpc_have_pools_with_health_of_their_own(new_certific
                     await gateway.until_serving(*ids(services[:2]))
                     await gateway.until_out(services[2].id, "behind the pool")
                 await gateway.until_history(graphqls[0].id, pool="graphql")
-                told = await told_by("iota-graphql.mjs", f"{gateway.url}/graphql")
+                output = await output_of("iota-graphql.mjs", f"{gateway.url}/graphql")
                 began = time.time()
                 answers = await asyncio.to_thread(called, gateway.listen)
-    assert told["chainIdentifier"] == "6364aad5"
-    assert told["old"] == [2000] * 4
-    assert told["errors"] == ['Cannot query field "everything" on type "Query".']
+    assert output["chainIdentifier"] == "6364aad5"
+    assert output["old"] == [2000] * 4
+    assert output["errors"] == ['Cannot query field "everything" on type "Query".']
     assert min(answers["heights"]) > began * 5 - 100
     assert answers["nodes"] == {"grpc-0", "grpc-1"}
     assert answers["stream"] == [b"one", b"two", b"three"]

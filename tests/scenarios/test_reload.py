@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.tools.lab.load import Load, LoadOptions
 from support import free_port, until
-from support.gateway import Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
+from support.gateway import Gateway, flowing, ids, quick_lab, restart_counts, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -34,8 +34,8 @@ async def test_the_first_node_of_a_new_pool_reloads_haproxy_with_the_reason_and_
             assert set(answered.by_node) == {"other"}
             await until(lambda: worker not in gateway.haproxy_pids, what="the old worker is gone")
             assert gateway.haproxy_pids[0] == master
-            (told,) = [line for line in gateway.log.splitlines() if "reloading HAProxy: " in line]
-            assert "the static configuration changed" in told
+            (logged,) = [line for line in gateway.log.splitlines() if "reloading HAProxy: " in line]
+            assert "the static configuration changed" in logged
 
 
 async def test_changed_settings_are_taken_over_at_a_restart_and_nobody_notices() -> None:
@@ -54,7 +54,7 @@ async def test_changed_settings_are_taken_over_at_a_restart_and_nobody_notices()
                 await gateway.until_serving(*ids(lab.nodes))
 
                 async def uses_first_node() -> bool:  # on a busy machine, a retry may reach another
-                    unharmed(await counted_anew(stream))
+                    unharmed(await restart_counts(stream))
                     await flowing(stream)
                     return set(stream.report().by_node) == {"iri-1"}
 
@@ -79,8 +79,8 @@ async def test_a_pool_is_renamed_and_nobody_notices() -> None:
             unharmed(stream.report())
 
 
-async def test_an_address_that_is_taken_is_told_and_the_old_one_serves_on() -> None:
-    async with quick_lab() as lab, Gateway() as stranger:
+async def test_a_listen_address_in_use_is_reported_and_the_old_one_keeps_serving() -> None:
+    async with quick_lab() as lab, Gateway() as occupant:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
@@ -88,15 +88,15 @@ async def test_an_address_that_is_taken_is_told_and_the_old_one_serves_on() -> N
             async with gateway.load() as stream:
                 await gateway.terminate()
                 old = gateway.listen
-                gateway.listen = stranger.listen
+                gateway.listen = occupant.listen
                 await gateway.start()
                 status = await gateway.until_fault(
-                    f"{stranger.listen} is in use", "the last good configuration stays active"
+                    f"{occupant.listen} is in use", "the last good configuration stays active"
                 )
                 assert status["state"] == "impaired"
                 await lab.fault("iri-1", "refuse")  # all else goes on
                 await gateway.until_out("iri-1")
-                unharmed(await counted_anew(stream))
+                unharmed(await restart_counts(stream))
                 await flowing(stream)
                 assert set(stream.report().by_node) == {"iri-2"}
                 await lab.heal("iri-1")

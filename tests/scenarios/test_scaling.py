@@ -37,14 +37,14 @@ class Scene:
         pool: dict[str, Any] = document["pools"][0]
         return pool
 
-    async def until_told(self, kind: str, count: int) -> list[dict[str, Any]]:
+    async def until_events(self, kind: str, count: int) -> list[dict[str, Any]]:
         """The events of the kind, the oldest first, once there are so many."""
 
-        async def told() -> list[dict[str, Any]]:
+        async def enough_events() -> list[dict[str, Any]]:
             document = await self.gateway.api("GET", f"/api/v1/events?kind={kind}")
             return document["events"] if len(document["events"]) >= count else []
 
-        events: list[dict[str, Any]] = await until(told, what=f"{count} events {kind}")
+        events: list[dict[str, Any]] = await until(enough_events, what=f"{count} events {kind}")
         return events
 
     async def until_started(self, count: int = 1) -> list[str]:
@@ -93,15 +93,17 @@ async def test_a_dead_node_is_replaced_and_the_replacement_goes_when_it_is_back(
         said = await stage.gateway.cli("scale", "status")
         assert said.code == 0
         assert "3 healthy, 3 wanted" in said.out
-        told = await stage.until_told("scaled", 3)
-        assert [(row["data"]["action"], row["data"]["node"]) for row in told] == [
+        logged = await stage.until_events("scaled", 3)
+        assert [(row["data"]["action"], row["data"]["node"]) for row in logged] == [
             ("start", name),
             ("drain", name),
             ("stop", name),
         ]
-        assert {row["subject"] for row in told} == {"pool/main"}
+        assert {row["subject"] for row in logged} == {"pool/main"}
         # Two, unless the machine was so busy that the first probes of the others took too long.
-        assert re.fullmatch(f"pool main: {name} was started: [012] healthy nodes?, 3 wanted", told[0]["text"])
+        assert re.fullmatch(
+            f"pool main: {name} was started: [012] healthy nodes?, 3 wanted", logged[0]["text"]
+        )
 
 
 def stage_is_settled(stage: Scene) -> Any:
@@ -123,7 +125,7 @@ async def test_a_node_that_was_started_is_not_forgotten_over_a_restart_and_goes_
         assert other != name
 
 
-async def test_a_provider_that_fails_is_told_in_its_own_words_and_asked_again_for_the_same_node(
+async def test_a_failing_provider_is_reported_with_its_message_and_retried_for_the_same_node(
     tmp_path: Path,
 ) -> None:
     calls = tmp_path / "calls"
@@ -139,15 +141,15 @@ async def test_a_provider_that_fails_is_told_in_its_own_words_and_asked_again_fo
         (pool,) = said.json["pools"]
         assert "ended with exit code 4: no quota left" in pool["failure"]
         assert [own["phase"] for own in pool["own"]] == ["starting"]
-        told = await stage.until_told("scaling-failed", 2)
-        assert told[0]["text"].endswith("ended with exit code 4: no quota left")
-        assert told[0]["severity"] == "warning"
+        logged = await stage.until_events("scaling-failed", 2)
+        assert logged[0]["text"].endswith("ended with exit code 4: no quota left")
+        assert logged[0]["severity"] == "warning"
 
         async def fires() -> bool:
             alerts = await stage.gateway.api("GET", "/api/v1/alerts")
             return any(row["rule"] == "scaling-failed" for row in alerts["alerts"])
 
-        await until(fires, what="somebody is told of it")
+        await until(fires, what="the alert fires")
 
 
 async def test_a_dry_run_shows_the_very_call_and_makes_none() -> None:

@@ -160,7 +160,7 @@ async def test_a_node_that_has_enough_of_one_client_or_sender_serves_all_others(
                 refused = await client.send(path="/often")
                 assert (refused.status, refused.headers["retry-after"]) == (429, "60")
                 assert (await client.send()).status == 200
-            # Now it is a provider's, who cannot tell clients apart, but senders of transactions.
+            # Now it is a provider's node, which cannot distinguish clients, only senders of transactions.
             said = await gateway.cli("nodes", "set", "own", "--requests-per-second", "100")
             assert said.code == 0, said.err
 
@@ -169,12 +169,12 @@ async def test_a_node_that_has_enough_of_one_client_or_sender_serves_all_others(
                     answered = await client.send(path=path)
                     return answered.status, answered.body
 
-            async def is_a_stranger() -> bool:
+            async def hides_the_client() -> bool:
                 await answer("/client")
                 request = next(each for each in reversed(node.requests) if each.path == "/client")
                 return "x-forwarded-for" not in request.headers
 
-            await until(is_a_stranger, what="the node is not told who asks")
+            await until(hides_the_client, what="the node does not get the client's address")
             assert await answer("/often") == (429, OVER)
             assert (await answer("/"))[0] == 200
     finally:

@@ -107,7 +107,7 @@ async def gateways(
 
 
 async def start(gateway: Gateway) -> None:
-    """`nodegate up`, with the patience that several of them need on two cores."""
+    """`nodegate up`, with timeouts that suit several gateways on two cores."""
     await gateway.start(ready=False)
 
     async def ready() -> bool:
@@ -197,7 +197,7 @@ async def test_consul_dns_names_the_living_gateways_only(consul: ConsulAgent) ->
         await until_gateways(two, {"a", "b"})
 
 
-async def test_a_policy_applied_on_one_gateway_is_in_force_on_all_and_outlives_consul(
+async def test_a_policy_applied_on_one_gateway_is_active_on_all_and_outlives_consul(
     consul: ConsulAgent, tmp_path: Path
 ) -> None:
     policy = tmp_path / "iri.toml"
@@ -210,7 +210,7 @@ async def test_a_policy_applied_on_one_gateway_is_in_force_on_all_and_outlives_c
         assert await ask(one, UNPROBED) == 403
         await until(lambda: _is(two, UNPROBED, 403), what="the other gateway has the policy")
         rows = await until_gateways(one, {"a", "b"})
-        await until(lambda: _agree(one), what="both tell the same version")
+        await until(lambda: _agree(one), what="both report the same version")
         # HAProxy obeys a moment before the gateway is sure of it; one that is stopped in between takes it back.
         await until(lambda: "from gateway a is active" in two.log, what="it is sure")
         assert rows["a"]["fault"] is None
@@ -290,7 +290,7 @@ async def test_without_consul_too_what_is_said_on_one_counts_on_all_and_on_one_t
         await until_gateways(one, {"a", "b", "c"})
         for gateway in (one, three):
             await until_in_step(gateway, {drained: False, other: True})
-            await until(lambda g=gateway: _is(g, UNPROBED, 403), what="the policy is in force")
+            await until(lambda g=gateway: _is(g, UNPROBED, 403), what="the policy is active")
         assert (await three.cli("policy", "reset", "iri")).code == 0
         assert (await three.cli("clients", "ban", "127.0.0.1", "--for", "1h")).code == 0
         for gateway in (one, two, three):
@@ -319,11 +319,11 @@ async def test_a_gateway_that_cannot_take_a_policy_over_says_so_everywhere(consu
             await gateway.until_fault("nonsense")
         rows: dict[str, Any] = {}
 
-        async def told() -> bool:
+        async def is_shared() -> bool:
             rows.update({row["name"]: row for row in (await cluster_of(one))["gateways"]})
             return all("nonsense" in (row["fault"] or "") for row in rows.values())
 
-        await until(told, what=f"each tells the others: {rows}")
+        await until(is_shared, what=f"each gateway publishes to the others: {rows}")
         assert (await until_done(two, "policy", "reset", "iri")).code == 0
         await one.until_status(lambda s: not s["faults"], "is well again", TEST_TIMEOUT)
 
@@ -375,7 +375,7 @@ async def test_a_budget_counts_what_a_client_asks_of_all_gateways_together(
         admitted = answers.count(200)
         cost = (await one.api("GET", "/api/v1/clients"))["clients"][0]["cost_1m"]
         assert set(answers) <= {200, 429}
-        # One of the other gateway's requests may be under way each time.
+        # One of the other gateway's requests may be in flight each time.
         per_call = max(1, round(cost / admitted))
         assert units / per_call * 0.9 <= admitted <= units / per_call * 1.1, (admitted, cost)
         rows = {}

@@ -30,13 +30,13 @@ group = 0
 hold = 0
 clear = 1
 
-[alerts.channels.told]
+[alerts.channels.file]
 kind = "command"
-command = ["/bin/sh", "-c", "cat >> {told}; echo >> {told}"]
+command = ["/bin/sh", "-c", "cat >> {alert_log}; echo >> {alert_log}"]
 """
 
 
-def told(file: Path) -> list[tuple[str, str]]:
+def notifications(file: Path) -> list[tuple[str, str]]:
     """What the channel was given about nodes that are down: status and subject."""
     documents: list[dict[str, Any]] = [
         json.loads(line) for line in (file.read_text() if file.exists() else "").split("\n") if line
@@ -46,7 +46,7 @@ def told(file: Path) -> list[tuple[str, str]]:
 
 async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -> None:
     consul_binary()
-    file = tmp_path / "told"
+    file = tmp_path / "alerts"
     service = f"gw{free_port()}"
     async with AsyncExitStack() as stack:
         consul = stack.enter_context(ConsulAgent())
@@ -54,7 +54,7 @@ async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -
         await lab.start(3)
         gateways = []
         for name in ("east", "west"):
-            toml = TOML.format(consul=consul.url, name=name, service=service, told=file) + AFFINE
+            toml = TOML.format(consul=consul.url, name=name, service=service, alert_log=file) + AFFINE
             gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
         east, west = gateways
         for node in lab.nodes:
@@ -70,7 +70,7 @@ async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -
         await until(two_live, what="each gateway knows the other one")
 
         await lab.fault(sick, "refuse")
-        await until(lambda: told(file) == [("firing", f"node/{sick}")], what="somebody is told")
+        await until(lambda: notifications(file) == [("firing", f"node/{sick}")], what="one gateway notifies")
 
         async def known_to_both() -> bool:
             rows = [
@@ -81,10 +81,10 @@ async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -
             ]
             return len(rows) == 2 and sorted(bool(row["told_by"]) for row in rows) == [False, True]
 
-        await until(known_to_both, what="the other gateway knows that it was told")
+        await until(known_to_both, what="the other gateway knows that it was sent")
         await lab.heal(sick)
         both = [("firing", f"node/{sick}"), ("resolved", f"node/{sick}")]
-        await until(lambda: told(file) == both, what="its return is told")
+        await until(lambda: notifications(file) == both, what="the resolution is sent")
 
         # What is silenced on one gateway is silent on the other.
         silence = {"rule": "node-down", "subject": f"node/{sick}", "seconds": 600}
@@ -101,4 +101,4 @@ async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -
             "silence 1 was made on gateway east: end it there"
             in (await west.cli("alerts", "unsilence", "1")).err
         )
-    assert told(file) == both
+    assert notifications(file) == both

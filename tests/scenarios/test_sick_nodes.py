@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from nodegate.tools.lab.lab import Lab
-from support.gateway import QUICK, Gateway, counted_anew, flowing, ids, quick_lab, served_by, unharmed
+from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, restart_counts, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -41,7 +41,7 @@ async def test_a_sick_node_is_out_with_the_reason_and_back_when_healed_and_no_cl
             async with gateway.load() as stream:
                 await served_by(stream, "iri-2")
                 await fall_ill(lab, gateway, fault, words, **parameters)
-                unharmed(await counted_anew(stream))
+                unharmed(await restart_counts(stream))
                 await flowing(stream)
                 assert "iri-2" not in stream.report().by_node
                 await lab.heal("iri-2")
@@ -68,7 +68,7 @@ async def test_clients_may_meet_a_fault_that_looks_like_an_answer_but_not_for_lo
             async with gateway.load() as stream:
                 await served_by(stream, "iri-2")
                 await fall_ill(lab, gateway, fault, words, **parameters)
-                await counted_anew(stream)
+                await restart_counts(stream)
                 await flowing(stream)
                 assert "iri-2" not in stream.report().by_node
                 await lab.heal("iri-2")
@@ -77,7 +77,7 @@ async def test_clients_may_meet_a_fault_that_looks_like_an_answer_but_not_for_lo
             unharmed(stream.report())
 
 
-async def test_a_node_that_hangs_is_out_before_its_probes_would_tell_and_its_requests_are_answered() -> None:
+async def test_a_hung_node_is_ejected_before_its_probes_fail_and_its_requests_are_answered() -> None:
     async with quick_lab() as lab:
         await lab.start(5)
         async with Gateway(lab.nodes, toml="[pools.main]\naffinity = false\n") as gateway:
@@ -109,7 +109,7 @@ async def test_a_node_that_is_slow_under_load_is_degraded_and_gets_a_small_share
 
                 row = await gateway.until_node("iri-2", is_degraded, "is degraded by at least 0.5 s")
                 assert row["serving"]
-                await counted_anew(stream)
+                await restart_counts(stream)
                 await flowing(stream, 100)
                 shares = stream.report().by_node
                 assert shares.get("iri-2", 0) < 0.15 * sum(shares.values())
@@ -127,8 +127,8 @@ async def test_two_of_five_nodes_that_die_at_once_cost_no_request_and_are_out() 
                 await lab.fault("iri-4", "refuse")
                 for node in ("iri-1", "iri-4"):
                     await gateway.until_node(node, lambda row: row["serving"] is False, "is out")
-                await flowing(stream, 60)  # answers that were under way
-                unharmed(await counted_anew(stream))
+                await flowing(stream, 60)  # responses that were in flight
+                unharmed(await restart_counts(stream))
                 await flowing(stream, 200)
                 assert set(stream.report().by_node) == {"iri-2", "iri-3", "iri-5"}
             unharmed(stream.report())

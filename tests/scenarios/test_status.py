@@ -1,4 +1,4 @@
-"""`nodegate status` tells the truth, in its words and its exit code, and so do all who speak of the same."""
+"""The output and exit code of `nodegate status` are accurate, and agree with every other view of the same state."""
 
 from __future__ import annotations
 

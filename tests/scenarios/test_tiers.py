@@ -51,7 +51,7 @@ async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request
                 gateway.config.write_text(text.replace("tier_recovery = 3600", "tier_recovery = 2"))
                 await gateway.restart()
                 await gateway.until_serving(*ids(own))
-                await flowing(stream, 50)  # those that were under way may end
+                await flowing(stream, 50)  # requests in flight may finish
                 before = calls()
                 await flowing(stream, 150)
                 assert calls() == before
@@ -82,7 +82,7 @@ async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request
 async def test_who_sells_access_learns_of_a_request_what_other_nodes_do_but_not_where_it_comes_from() -> None:
     sold = await Node(name="sold").start()
     place = "203.0.113.77"
-    told = (
+    address_headers = (
         "CF-Connecting-IP",
         "CF-Connecting-IPv6",
         "True-Client-IP",
@@ -104,7 +104,7 @@ async def test_who_sells_access_learns_of_a_request_what_other_nodes_do_but_not_
             paths = ("/", "/blocks", "/blocks/", "/?full=1")
             async with Client(int(gateway.listen.rpartition(":")[2])) as client:
                 for path in paths:
-                    headers = {**dict.fromkeys(told, place), "X-Asked": "yes"}
+                    headers = {**dict.fromkeys(address_headers, place), "X-Asked": "yes"}
                     assert (await client.send(path=path, headers=headers)).status == 200
             asked = [request for request in sold.requests if "x-asked" in request.headers]
     finally:

@@ -57,11 +57,11 @@ async def test_clients_speak_http_1_and_2_over_tls(
             async with asyncio.timeout(TEST_TIMEOUT):
                 out, err = await process.communicate()
             assert process.returncode == 0, err.decode()
-            told = json.loads(out)
-            assert told["protocol"] == "h2"
-            assert [answer["status"] for answer in told["answers"]] == [200] * 20
-            assert {answer["node"] for answer in told["answers"]} == {"iri-1", "iri-2"}
-            assert all("appName" in answer["body"] for answer in told["answers"])
+            output = json.loads(out)
+            assert output["protocol"] == "h2"
+            assert [answer["status"] for answer in output["answers"]] == [200] * 20
+            assert {answer["node"] for answer in output["answers"]} == {"iri-1", "iri-2"}
+            assert all("appName" in answer["body"] for answer in output["answers"])
 
 
 async def test_a_changed_certificate_is_taken_over_unnoticed_and_a_bad_one_is_not(
@@ -89,10 +89,10 @@ async def test_a_changed_certificate_is_taken_over_unnoticed_and_a_bad_one_is_no
                     return (await served_certificate(gateway)).strip() in two.read_text()
 
                 await until(second_is_served, what="the new certificate is served", every=0.2)
-                await until(lambda: "certificate has changed" in gateway.log, what="the change is told")
+                await until(lambda: "certificate has changed" in gateway.log, what="the change is logged")
 
                 file.write_text("-----BEGIN CERTIFICATE-----\nnonsense\n")
-                await until(lambda: "old certificate stays" in gateway.log, what="the bad file is told")
+                await until(lambda: "old certificate stays" in gateway.log, what="the bad file is logged")
                 assert await second_is_served()
                 complaint = next(line for line in gateway.log.splitlines() if "old certificate stays" in line)
                 assert str(file) in complaint

@@ -3,7 +3,7 @@
     acme = AcmeServer(net.hosts[2], folder, names_at=debian.address)
     acme.start()
     acme.be_asked_by(debian)        # certbot's own default is another server from now on
-    acme.be_trusted_by(other)       # programs there believe its certificates
+    acme.be_trusted_by(other)       # programs there trust its certificates
 
 It finds every name at one address, and comes to port 80 there.
 """
@@ -76,7 +76,7 @@ class AcmeServer:
         _trust(debian, "issuer", self._root().stdout)
 
     def trust(self) -> ssl.SSLContext:
-        """A client's context that believes this server's certificates and no others."""
+        """A client's context that trusts only this server's certificates."""
         return ssl.create_default_context(cadata=self._root().stdout)
 
     def _root(self) -> subprocess.CompletedProcess[str]:

@@ -140,7 +140,7 @@ class Cluster:
         machine: Machine = await until(leader, within=CLUSTER_TIMEOUT, what="Consul has a leader", every=0.3)
         return machine
 
-    async def mend(self) -> None:
+    async def heal(self) -> None:
         """Undo whatever was cut or killed."""
         self.net.join()
         for machine in self.machines:

@@ -248,7 +248,7 @@ class MemoryAnswers:
 
 
 class NoEvents:
-    """Alerting whose log of events cannot be read. `emitted` are the events that it was told."""
+    """Alerting whose event log cannot be read. `emitted` records the events that it received."""
 
     facts = current_facts = AlertFacts()
 

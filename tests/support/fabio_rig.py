@@ -1,4 +1,4 @@
-"""Fabio's tags on a real HAProxy: services with tags become pools, and nodes tell what reached them."""
+"""Fabio's tags on a real HAProxy: services with tags become pools, and nodes echo their requests."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class FabioRig(Rig):
         instances = []
         for name, tags in services.items():
             if name not in self.running:
-                self.running[name] = await self.node(name, _told(name))
+                self.running[name] = await self.node(name, _echo(name))
             service, _, number = name.rpartition("-")
             instances.append(instance(service, *tags, number=int(number), port=self.running[name].port))
         self.found = convert_instances(instances, self.settings.fabio)
@@ -140,7 +140,7 @@ class Answered:
         return self.headers.get("location")
 
 
-def _told(name: str) -> Any:
+def _echo(name: str) -> Any:
     def answer(request: Request) -> bytes:
         return http(json.dumps({"node": name, "path": request.path, "headers": request.headers}).encode())
 

@@ -401,7 +401,7 @@ class Gateway:
         """The status document, once one of its faults has all these words. A busy machine may bring others."""
         return await self.until_status(
             lambda status: any(all(word in fault for word in words) for fault in status["faults"]),
-            f"tells of {words}",
+            f"reports {words}",
         )
 
     # Clients
@@ -418,8 +418,8 @@ async def flowing(load: Load, count: int = 40) -> None:
     await until(lambda: load.report().ok >= goal, what="the stream of requests goes on")
 
 
-async def counted_anew(load: Load) -> LoadReport:
-    """What was counted so far. What is counted from now on was not under way to a node that has just been taken out."""
+async def restart_counts(load: Load) -> LoadReport:
+    """Return the report so far and reset it, so that the next one has no request that was in flight to an ejected node."""
     await flowing(load, 2 * load.options.connections)
     return load.restart_counts()
 

@@ -100,8 +100,8 @@ class Pair:
             for rule in ("vrrp-address", "vrrp-firewall", "vrrp-restart", "firewall-default-drop"):
                 assert results[rule]["state"] == "pass", results[rule]
 
-    def tells_two_holders_with_the_firewall_that_split_them(self) -> None:
-        """And the next run mends it."""
+    def reports_split_brain_and_the_firewall_that_caused_it(self) -> None:
+        """The next provisioning run repairs it."""
         # Two adverts meet in this split, too: a holder with less priority would give the address up.
         holder, other = self.hosts
         if self.holders() == [other.address]:
@@ -113,16 +113,16 @@ class Pair:
         holder.must("systemctl", "daemon-reload")
         until_sync(lambda: len(self.holders()) == 2, what="both hold the address")
         found = self.audit()
-        told = (
+        reason = (
             f"{self.bed.net.shared} is held by {', '.join(f'{USER}@{host.address}' for host in self.hosts)}"
         )
-        assert {results["vrrp-address"]["reason"] for results in found.values()} == {told}
+        assert {results["vrrp-address"]["reason"] for results in found.values()} == {reason}
         assert found[holder.address]["vrrp-firewall"]["state"] == "pass"
         assert found[other.address]["vrrp-firewall"]["state"] == "fail"
         assert found[holder.address]["vrrp-restart"]["reason"] == "keepalived has Restart=no"
         assert found[other.address]["vrrp-restart"]["state"] == "pass"
-        mended = self.bed.provision("fleet.toml")
-        assert {host["outcome"] for host in mended.values()} == {"changed"}, mended
+        repaired = self.bed.provision("fleet.toml")
+        assert {host["outcome"] for host in repaired.values()} == {"changed"}, repaired
         until_sync(lambda: len(self.holders()) == 1, what="one holder again")
 
     def outlives_a_killed_keepalived(self) -> None:

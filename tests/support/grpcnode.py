@@ -1,4 +1,4 @@
-"""A full node of IOTA Rebased as gRPC clients see it: a real gRPC server with the part of the ledger service that tells the
+"""A full node of IOTA Rebased as gRPC clients see it: a real gRPC server with the part of the ledger service that reports the
 node's state."""
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ def haproxy(name: str) -> Path:
     if name == "wheel":
         return bundled_path() or pytest.skip("there is no HAProxy on PyPI for this machine")
     root = unpacked("haproxy", "trixie")
-    # Its libraries are newer than the system's, the C library and the loader too. HAProxy starts itself anew under
+    # Its libraries are newer than the system's, the C library and the loader too. HAProxy re-executes itself under
     # the name that it was called by, so that has to be this script's.
     (loader,) = (root / "usr/lib").glob("*/ld-linux-*.so.?")
     program = root / "usr/sbin/haproxy"

@@ -1,5 +1,5 @@
 """HAProxy's runtime socket without HAProxy, for tests of what reads and changes one: it keeps maps and stick tables, and
-says of all else what a test tells it to."""
+answers all other commands with replies that the test sets."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ STAT = "# pxname,svname,scur,slim,stot,econ,eresp,wretr,wredis,type,bck,cookie,\
 
 
 class HaproxyDouble:
-    """Answers on `paths.runtime_socket`. `replies` are by the beginning of a command, and come before all else; `said` has
-    the commands that came, `seen` what was told of pools; `pid` is that of its process, and changes when it is started anew."""
+    """Answers on `paths.runtime_socket`. `replies` are keyed by command prefix, and take precedence; `said` has
+    the commands received, `seen` the pools' states; `pid` is its process id, and changes on a restart."""
 
     def __init__(self, directory: Path) -> None:
         self.paths = Paths(directory=directory)
@@ -46,9 +46,9 @@ class HaproxyDouble:
     def reply(self, command: str) -> str:
         """What HAProxy says to one command."""
         self.said.append(command)
-        told = next((text for start, text in self.replies.items() if command.startswith(start)), None)
-        if told is not None:
-            return told
+        canned = next((text for start, text in self.replies.items() if command.startswith(start)), None)
+        if canned is not None:
+            return canned
         line, _, payload = command.partition(" <<\n")
         match line.split():
             case ["show", "info"]:

@@ -31,4 +31,4 @@ async def until_learned(runtime_socket: Path, *, within: float = TEST_TIMEOUT) -
         flags = int(text.partition("flags=")[2].split()[0], 16)
         return "last_status=ESTA" in text and flags & LEARNED == LEARNED
 
-    await until(holds, within=within, every=0.2, what="the peers have told each other what they know")
+    await until(holds, within=within, every=0.2, what="the peers have synchronised")

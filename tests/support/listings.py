@@ -20,7 +20,7 @@ _PATH = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
 
 
 class KubernetesApi:
-    """Answers lists and watches as it is told; `asked` are the parameters of each request, with its token."""
+    """Serves the lists and watches that a test sets; `asked` has the parameters of each request, with its token."""
 
     def __init__(self) -> None:
         self.asked: list[dict[str, str]] = []
@@ -69,7 +69,7 @@ async def kubernetes_api(folder: Path) -> AsyncIterator[KubernetesApi]:
 
 
 class DockerEngine:
-    """Lists `containers`, and tells of the `events` that a test puts there; "" ends them."""
+    """Lists `containers`, and streams the `events` that a test enqueues; "" ends the stream."""
 
     def __init__(self, place: Path) -> None:
         self.socket = place / "docker.sock"
@@ -88,7 +88,7 @@ class DockerEngine:
             return web.json_response({"message": "No such container"}, status=404)
         return web.json_response({"NetworkSettings": {"Networks": self.own}})
 
-    async def tell(self, request: web.Request) -> web.StreamResponse:
+    async def stream_events(self, request: web.Request) -> web.StreamResponse:
         self.filters["events"] = json.loads(request.query["filters"])
         stream = web.StreamResponse()
         await stream.prepare(request)
@@ -104,7 +104,7 @@ async def docker_engine(folder: Path) -> AsyncIterator[DockerEngine]:
     app = web.Application()
     app.router.add_get("/containers/json", engine.list)
     app.router.add_get("/containers/{id}/json", engine.inspect)
-    app.router.add_get("/events", engine.tell)
+    app.router.add_get("/events", engine.stream_events)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     await web.UnixSite(runner, engine.socket).start()

@@ -1,7 +1,7 @@
 """A program for `starting.py`: it has nodegate's modules loaded, and forks a `nodegate` for each request that it gets.
 
 It is given the number of a socket. A request is a JSON object with `arguments`, `environ` and `folder`, and comes with
-files: a socket that is told the process's number and later its exit code, standard output, standard error, and standard
+files: a socket that receives the process id and later its exit code, standard output, standard error, and standard
 input if the process has any.
 """
 

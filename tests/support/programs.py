@@ -53,8 +53,8 @@ async def running(program: str, *arguments: str) -> AsyncIterator[Any]:
         await process.wait()
 
 
-async def told_by(program: str, *arguments: str, within: float = TEST_TIMEOUT) -> Any:
-    """What `program` of tests/js or tests/python prints as JSON; it ends well, within so many seconds."""
+async def output_of(program: str, *arguments: str, within: float = TEST_TIMEOUT) -> Any:
+    """The JSON output of a program in tests/js or tests/python, which must succeed within `within` seconds."""
     python = program.endswith(".py")
     interpreter = Path(sys.executable) if python else NODE
     process = await asyncio.create_subprocess_exec(

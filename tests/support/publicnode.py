@@ -103,7 +103,7 @@ def _asked(address: str) -> bool:
 
 
 def a_bundle_has_the_nodes_own_words(bed: Bed) -> None:
-    """And none of the secrets in its environment. The node that tells one is another: a bundle takes what `--unit` names."""
+    """But no secret from its environment. A separate unit logs the secret: a bundle takes the unit that `--unit` names."""
     host = bed.host
     bundle = "/root/bundle.tar.gz"
     host.put("/etc/default/leaky", "API_TOKEN=planted-4711\n", 0o600)

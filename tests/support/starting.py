@@ -1,4 +1,4 @@
-"""Starts `nodegate` without loading its modules anew each time, which is most of what a start costs.
+"""Starts `nodegate` without reimporting its modules each time, which is most of what a start costs.
 
 The process is a real one with signals, files and an exit code of its own. It is forked by `preloaded.py`.
 """

@@ -1,4 +1,4 @@
-"""geth and anvil as nodes that build a block, or import another node's, when they are told to."""
+"""geth and anvil as nodes that build a block, or import another node's, on command."""
 
 from __future__ import annotations
 
