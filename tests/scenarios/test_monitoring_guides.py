@@ -7,8 +7,6 @@ import json
 import os
 import shutil
 import ssl
-import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -20,9 +18,9 @@ import pytest
 import yaml
 from aiosmtpd.smtp import AuthResult
 
-from support import TEST_TIMEOUT, free_port, until
+from support import free_port, until
 from support.certificates import Authority
-from support.gateway import Gateway, ids, quick_lab
+from support.gateway import Gateway, Said, ids, quick_lab
 from support.manual import Page
 from support.portal_rig import MailServer
 from support.shell import Operator
@@ -31,23 +29,6 @@ pytestmark = pytest.mark.scenario
 
 TOKEN, CHAT = "123456:TOKEN", 987654321
 """The bot and the chat in the guide."""
-
-
-async def typed(command: str, gateway: Gateway, *, check: bool = True) -> str:
-    """The output of a guide's command, run in the gateway's directory."""
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    done = await asyncio.to_thread(
-        subprocess.run,
-        ["bash", "-o", "pipefail", "-c", command],
-        cwd=gateway.home,
-        text=True,
-        timeout=TEST_TIMEOUT,
-        env={**os.environ, "PATH": path, "NODEGATE_STATE": str(gateway.state)},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-    )
-    assert done.returncode == 0 or not check, f"{command}: {done.stdout}"
-    return done.stdout
 
 
 def alerts_guide(gateway: Gateway, **more: str) -> Page:
@@ -129,25 +110,28 @@ async def test_alerts_reach_telegram_and_can_be_silenced(telegram: Receiver) -> 
         page = alerts_guide(gateway, **{"eu-1": nodes[0]})
         steps = page.section("Telegram")
         _reinstall, _restart, find_chat, store_url, reload, test = steps.commands()
-        assert await typed(find_chat, gateway) == f'"chat":{{"id":{CHAT}\n'
-        await typed(store_url, gateway)
-        Operator(gateway).configure(*steps.blocks("toml"))
-        await typed(reload, gateway)
-        assert (await typed(test, gateway)).strip() in steps.text
+        operator = Operator(gateway, {"no_proxy": ""})  # the fixture's proxy stands in for Telegram
+        assert await operator.attempt(find_chat) == Said(0, f'"chat":{{"id":{CHAT}\n', "")
+        await operator.run(store_url)
+        operator.configure(*steps.blocks("toml"))
+        await operator.run(reload)
+        tested = await operator.attempt(test)
+        assert tested.code == 0
+        assert (tested.out + tested.err).strip() in steps.text
         path, message = telegram.posts[0]
         assert (path, message["chat_id"]) == (f"/bot{TOKEN}/sendMessage", CHAT)
 
-        Operator(gateway).configure(*page.section("Change or add a rule").blocks("toml"))
-        await typed(reload, gateway)
+        operator.configure(*page.section("Change or add a rule").blocks("toml"))
+        await operator.run(reload)
         await lab.fault(nodes[0], "refuse")
         await until(
             lambda: any("half-out" in body["text"] for _, body in telegram.posts), what="the new rule fires"
         )
 
         silence, listing, unsilence = page.section("Silence alerts during maintenance").commands()
-        await typed(silence, gateway)
-        assert "new disk" in await typed(listing, gateway)
-        await typed(unsilence, gateway)
+        await operator.run(silence)
+        assert "new disk" in await operator.run(listing)
+        await operator.run(unsilence)
         assert (await gateway.api("GET", "/api/v1/alerts"))["silences"] == []
 
 
@@ -166,6 +150,7 @@ async def test_alerts_reach_email_slack_a_webhook_and_a_command(tmp_path: Path) 
     )
     with smtp, receiver() as web:
         async with Gateway() as gateway:
+            operator = Operator(gateway)
             page = (
                 alerts_guide(gateway)
                 .section("Email, Slack, webhooks and commands")
@@ -183,13 +168,12 @@ async def test_alerts_reach_email_slack_a_webhook_and_a_command(tmp_path: Path) 
                 "slack-url": f"{web.url}/slack",
                 "hook-secret": "key",
             }.items():
-                await typed(
-                    store_url.replace(f"tgram://{TOKEN}/{CHAT}", secret).replace("telegram-url", name),
-                    gateway,
+                await operator.run(
+                    store_url.replace(f"tgram://{TOKEN}/{CHAT}", secret).replace("telegram-url", name)
                 )
-            Operator(gateway).configure(*page.blocks("toml"))
-            await typed(reload, gateway)
-            await typed(test, gateway)
+            operator.configure(*page.blocks("toml"))
+            await operator.run(reload)
+            await operator.run(test)
     assert smtp.mails[0].to == "ops@example.org"
     posts = dict(web.posts)
     assert "Test of the channel chat" in posts["/slack"]["text"]
@@ -207,6 +191,7 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
     for folder in (etc, providers):
         folder.mkdir(parents=True)
     async with Gateway() as gateway:
+        operator = Operator(gateway)
         page = Page.read("guides/prometheus-grafana.md").replace(
             {
                 "sudo ": "",
@@ -218,11 +203,10 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
             }
         )
         token, render, check, _restart = page.section("Configure Prometheus").commands()
-        for command in (token, f"{render} --interval 1"):
-            await typed(command, gateway)
+        await operator.run(token, f"{render} --interval 1")
         config = etc / "prometheus.yml"
         config.write_text(config.read_text().replace("/etc/prometheus", str(etc)))
-        assert "1 rule files found" in await typed(check, gateway)
+        assert "1 rule files found" in await operator.run(check)
         prometheus = await asyncio.create_subprocess_exec(
             "prometheus",
             f"--config.file={config}",
@@ -233,7 +217,7 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
             query, *expected = page.section("Verify").blocks("console")[0].splitlines()
 
             async def reports_both_jobs() -> bool:
-                output = await typed(query.removeprefix("$ "), gateway, check=False)
+                output = (await operator.attempt(query.removeprefix("$ "))).out
                 return all(line in output for line in expected)
 
             await until(reports_both_jobs, every=0.5)
@@ -242,8 +226,7 @@ async def test_prometheus_scrapes_the_gateway_and_grafana_finds_its_dashboards(t
             await prometheus.wait()
 
         *commands, _restart = page.section("Add the Grafana dashboards").commands()
-        for command in commands:
-            await typed(command, gateway)
+        await operator.run(*commands)
     (provider,) = yaml.safe_load((providers / "nodegate.yml").read_text())["providers"]
     dashboards = (tmp_path / provider["options"]["path"].lstrip("/")).iterdir()
     assert {json.loads(file.read_text())["uid"] for file in dashboards} == {"nodegate", "nodegate-haproxy"}

@@ -80,18 +80,18 @@ def _a_refusal_explains_why_nothing_was_changed(bed: Bed) -> None:
 
 def _the_guide_is_true(bed: Bed) -> None:
     """Word for word, on the reader's own machine."""
-    bed.follow("1. Install nodegate on your workstation")
+    bed.follow("Install nodegate on your workstation")
     neighbours = "tcp://198.51.100.20:15600 tcp://198.51.100.21:15600"
-    bed.follow("3. Write the fleet file", f"\n{bed.host.address}\n\n\n\n{neighbours}\n")
+    bed.follow("Write the fleet file", f"\n{bed.host.address}\n\n\n\n{neighbours}\n")
     written = [(bed.own.root / HOME / name).read_text() for name in ("fleet.toml", "nodegate.toml")]
     assert [text.replace(bed.host.address, ADDRESS) for text in written] == documents()
 
-    status, curl, doctor, password, tunnel = commands("5. Verify the result")
+    status, curl, doctor, password, tunnel = commands("Verify the result")
     bare = doctor.replace("admin@", "root@").replace(str(SSH_PORT), "22 -o StrictHostKeyChecking=accept-new")
     assert {"ssh-root-login", "ssh-port", "firewall-default-drop"} <= _audit(bed, bare)["fail"]
 
     before = snapshot(bed.host, "/etc", "/home")
-    preview, run = commands("4. Provision the server")
+    preview, run = commands("Provision the server")
     assert bed.reached(preview).returncode == 0
     assert snapshot(bed.host, "/etc", "/home") == before
     done = bed.reached(run)

@@ -14,7 +14,6 @@ import signal
 import ssl
 import subprocess
 import sys
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -22,8 +21,10 @@ import pytest
 from support import TEST_TIMEOUT, geth, hostimage, hostlab, netlab, until_sync
 from support.acme import AcmeServer
 from support.checkout import bring_checkout
+from support.gateway import Said
 from support.manual import Page
-from support.provisionbed import INSTALLS, LARGE
+from support.provisionbed import LARGE
+from support.shell import HostShell
 from support.wayout import way_out
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
@@ -35,30 +36,15 @@ NAME = "rpc.example.org"
 SECOND_NAME = "second.example.org"
 CONFIG = "/etc/nodegate/nodegate.toml"
 RESULT = '"result":"0x'
+BOTH_UP = re.compile(r"(?s) up .* up ")
 
 
-@dataclass(frozen=True)
-class Server:
+class Server(HostShell):
     """The reader's server."""
 
-    host: hostlab.Debian
-
-    def attempt(self, command: str) -> subprocess.CompletedProcess[str]:
-        done = self.host.inside("runuser", "-l", hostimage.USER, "-c", command, timeout=INSTALLS)
-        print(f"$ {command}\n{done.stdout}{done.stderr}")
-        return done
-
-    def run(self, *commands: str) -> str:
-        """Run commands, which must succeed. Returns the standard output of the last one."""
-        for command in commands:
-            done = self.attempt(command)
-            # `install` ends with the status, and exits with 1 if a busy machine has delayed the probes.
-            is_installed = f"run, with {CONFIG}" in done.stderr
-            assert done.returncode == 0 or is_installed, f"{command}: {done.stdout}{done.stderr}"
-        return done.stdout
-
-    def until_output(self, command: str, pattern: str) -> None:
-        until_sync(lambda: re.search(pattern, self.attempt(command).stdout), what=pattern, every=1.0)
+    def _succeeded(self, result: Said) -> bool:
+        # `install` ends with the status, and exits with 1 if a busy machine has delayed the probes.
+        return result.code == 0 or f"run, with {CONFIG}" in result.err
 
     def replace_gateway_table(self, table: str) -> None:
         """Edit the file in place, as sudoedit does."""
@@ -69,7 +55,7 @@ class Server:
         return ssl.get_server_certificate((self.host.address, 443), timeout=TEST_TIMEOUT)
 
 
-def test_tutorial_https_and_backup(tmp_path: Path) -> None:
+async def test_tutorial_https_and_backup(tmp_path: Path) -> None:
     if missing := [name for name in ("pebble", "socat") if not shutil.which(name)]:
         pytest.skip(f"needs {missing}: see scripts/setup")
     with (
@@ -80,7 +66,7 @@ def test_tutorial_https_and_backup(tmp_path: Path) -> None:
         way.show(host.root)
         bring_checkout(host)
         server = Server(host)
-        server.run(*TUTORIAL.section("Install nodegate").commands())
+        await server.run(*TUTORIAL.section("Install nodegate").commands())
         acme = AcmeServer(net.hosts[1], tmp_path, names_at=host.address)
         acme.start()
         acme.be_asked_by(host)
@@ -88,9 +74,9 @@ def test_tutorial_https_and_backup(tmp_path: Path) -> None:
         host.must("sh", "-c", f"echo {host.address} {NAME} {SECOND_NAME} >> /etc/hosts")
 
         first_node, _ = start_nodes(host.net, tmp_path)
-        follow_tutorial(server, first_node)
-        request = follow_https_guide(server)
-        follow_backup_guide(server, request)
+        await follow_tutorial(server, first_node)
+        request = await follow_https_guide(server)
+        await follow_backup_guide(server, request)
 
 
 def start_nodes(net: netlab.Host, folder: Path) -> list[subprocess.Popen[bytes]]:
@@ -133,32 +119,34 @@ def lab_commands(net: netlab.Host) -> list[list[str]]:
     ]
 
 
-def follow_tutorial(server: Server, first_node: subprocess.Popen[bytes]) -> None:
+async def follow_tutorial(server: Server, first_node: subprocess.Popen[bytes]) -> None:
     *start, list_nodes = TUTORIAL.section("Start the gateway").commands()
-    server.run(*start)
-    server.until_output(list_nodes, r"(?s) up .* up ")
+    await server.run(*start)
+    await server.until_output(list_nodes, BOTH_UP, may_fail=True)
 
     request, dangerous = TUTORIAL.section("Send a request").commands()
-    assert re.search(rf"(?s)x-nodegate-node: node-.*{RESULT}", server.run(request))
-    assert json.loads(server.run(dangerous))["error"]["code"] == -32601
+    assert re.search(rf"(?s)x-nodegate-node: node-.*{RESULT}", await server.run(request))
+    assert json.loads(await server.run(dangerous))["error"]["code"] == -32601
 
     *configure, https_request = TUTORIAL.section("Turn on HTTPS").commands()
     os.killpg(first_node.pid, signal.SIGKILL)
-    assert RESULT in server.run(f"{request} -H 'Cache-Control: no-cache'")
-    server.until_output(*TUTORIAL.section("Test failover").commands(), rf"{NODES[0]}-8545 .* down ")
+    assert RESULT in await server.run(f"{request} -H 'Cache-Control: no-cache'")
+    await server.until_output(
+        *TUTORIAL.section("Test failover").commands(), re.compile(rf"{NODES[0]}-8545 .* down "), may_fail=True
+    )
     first_node.wait()
     server.host.net.spawn(*first_node.args[4:])  # without `ip netns exec NAME`
-    server.until_output(list_nodes, r"(?s) up .* up ")
+    await server.until_output(list_nodes, BOTH_UP, may_fail=True)
 
     server.replace_gateway_table(*TUTORIAL.blocks("toml"))
-    server.run(*configure)
-    server.until_output(https_request, RESULT)
+    await server.run(*configure)
+    await server.until_output(https_request, RESULT, may_fail=True)
 
 
-def follow_https_guide(server: Server) -> str:
+async def follow_https_guide(server: Server) -> str:
     """Start again from a service without HTTPS. Returns the command that verifies the result."""
     server.host.must("rm", "/etc/nodegate/certificate.pem")
-    server.run(
+    await server.run(
         "sudo certbot delete --non-interactive --cert-name " + NAME,
         "sudo nodegate install nodegate.toml --force",
     )
@@ -166,34 +154,38 @@ def follow_https_guide(server: Server) -> str:
     steps = page.section("Get a certificate")
     *configure, request = steps.commands()
     server.replace_gateway_table(*steps.blocks("toml"))
-    server.run(*configure)
-    server.until_output(request, RESULT)
-    assert RESULT in server.run(request.replace("https:", "http:"))
+    await server.run(*configure)
+    await server.until_output(request, RESULT, may_fail=True)
+    assert RESULT in await server.run(request.replace("https:", "http:"))
 
     issued = server.certificate()
-    server.run(*page.section("Renewal").commands())
+    await server.run(*page.section("Renewal").commands())
     until_sync(lambda: server.certificate() != issued, what="the renewed certificate is served", every=0.5)
     assert server.host.must("stat", "--format=%U %a", "/etc/nodegate/certificate.pem") == "nodegate 600\n"
 
     (install_own,) = page.section("Use your own certificate").commands()
     archive = f"/etc/letsencrypt/archive/{SECOND_NAME}"
-    server.run(re.sub(r"(\w+)\.pem", rf"{archive}/\g<1>1.pem", install_own))
+    await server.run(re.sub(r"(\w+)\.pem", rf"{archive}/\g<1>1.pem", install_own))
     until_sync(lambda: server.certificate() == issued, what="the installed certificate is served", every=0.5)
     return request
 
 
-def follow_backup_guide(server: Server, request: str) -> None:
+async def follow_backup_guide(server: Server, request: str) -> None:
     page = Page.read("guides/backup.md")
-    secret = server.run("sudo nodegate keys add acme").strip()
-    revoked_secret = server.run("sudo nodegate keys add former").strip()
-    server.run(*page.section("Back up").commands())
-    server.run("sudo nodegate keys revoke former", "sudo rm /etc/nodegate/certificate.pem")
+    secret = (await server.run("sudo nodegate keys add acme")).strip()
+    revoked_secret = (await server.run("sudo nodegate keys add former")).strip()
+    await server.run(*page.section("Back up").commands())
+    await server.run("sudo nodegate keys revoke former", "sudo rm /etc/nodegate/certificate.pem")
     server.replace_gateway_table("")
 
     *restore, list_nodes = page.section("Restore").commands()
-    server.run(*restore)
-    server.until_output(list_nodes, r"(?s) up .* up ")
-    server.until_output(request.replace(f"{SECOND_NAME}/", f"{SECOND_NAME}/{secret}"), RESULT)
-    server.until_output(
-        request.replace(f"{SECOND_NAME}/", f"{SECOND_NAME}/{revoked_secret}"), "has been revoked"
+    await server.run(*restore)
+    await server.until_output(list_nodes, BOTH_UP, may_fail=True)
+    await server.until_output(
+        request.replace(f"{SECOND_NAME}/", f"{SECOND_NAME}/{secret}"), RESULT, may_fail=True
+    )
+    await server.until_output(
+        request.replace(f"{SECOND_NAME}/", f"{SECOND_NAME}/{revoked_secret}"),
+        "has been revoked",
+        may_fail=True,
     )

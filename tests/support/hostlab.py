@@ -32,6 +32,8 @@ from support import TEST_TIMEOUT, netlab, until_sync
 from support.hostimage import SUITE, USER, base, overlay, run
 
 TOOLS = ("mmdebstrap", "systemd-nspawn", "ssh", "ssh-keygen", "nsenter")
+INSTALLS = 1800.0
+"""Seconds that a host may take to fetch and install what it needs: one or two minutes where nothing else runs."""
 ENVIRON = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 CGROUPS = Path("/sys/fs/cgroup")
 BOOT = 90.0
@@ -107,6 +109,10 @@ class Debian:
             check=False,
             timeout=timeout,
         )
+
+    def as_user(self, command: str, stdin: str | None = None) -> subprocess.CompletedProcess[str]:
+        """Run a command line, which may install packages, in a login shell of the ordinary user."""
+        return self.inside("runuser", "-l", USER, "-c", command, text=stdin, timeout=INSTALLS)
 
     def must(self, *command: str, text: str | None = None) -> str:
         """`inside`, and the output; fails the test when the command fails."""

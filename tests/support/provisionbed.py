@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -14,11 +13,10 @@ from typing import Any
 
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import hostimage, hostlab, hostprogram, netlab, until_sync
+from support.manual import Page
 from support.wayout import way_out
 
-INSTALLS = 1800.0
-"""Seconds that a host may take to fetch and install what it needs: one or two minutes where nothing else runs."""
-GUIDE = (Path(__file__).parents[2] / "docs/tools/provision.md").read_text()
+GUIDE = Page.read("tools/provision.md")
 UNREACHABLE = 4
 """nodegate's exit code for a host whose connection broke off, as that of one that is short of disk and CPU may. The guide says
 to run the same command again."""
@@ -44,7 +42,7 @@ class Bed:
     def typed(self, command: str, answers: str = "") -> subprocess.CompletedProcess[str]:
         """Run a line of the guide on the reader's machine, as it stands but for the host's address."""
         line = command.replace(ADDRESS, self.host.address)
-        done = self.own.inside("runuser", "-l", hostimage.USER, "-c", line, text=answers, timeout=INSTALLS)
+        done = self.own.as_user(line, answers)
         print(f"$ {line}\n{done.stdout}{done.stderr}")
         return done
 
@@ -67,7 +65,7 @@ class Bed:
             capture_output=True,
             text=True,
             check=False,
-            timeout=INSTALLS,
+            timeout=hostlab.INSTALLS,
         )
 
     def provision(self, *arguments: str, code: int = 0) -> dict[str, dict[str, Any]]:
@@ -104,23 +102,14 @@ def _reached(run: Callable[[], subprocess.CompletedProcess[str]]) -> subprocess.
     return until_sync(done, every=1.0, what="the host can be reached")
 
 
-def commands(heading: str, page: str = GUIDE) -> list[str]:
-    """What the guide, or the text of another page, tells its readers to type in a section."""
-    found = []
-    for language, text in _blocks(heading, page):
-        lines = text.splitlines()
-        found += lines if language == "sh" else [line[2:] for line in lines if line.startswith("$ ")]
-    return found
+def commands(heading: str) -> list[str]:
+    """The commands in a section of the guide."""
+    return GUIDE.section(heading).commands()
 
 
-def documents(heading: str = "3. Write the fleet file") -> list[str]:
-    """What a section of the guide has people write: at first fleet.toml and nodegate.toml."""
-    return [text for language, text in _blocks(heading, GUIDE) if language == "toml"]
-
-
-def _blocks(heading: str, page: str) -> list[tuple[str, str]]:
-    section = page.split(f"\n## {heading}\n")[1].split("\n## ", maxsplit=1)[0]
-    return re.findall(r"^```(\w+)\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
+def documents(heading: str = "Write the fleet file") -> list[str]:
+    """The TOML files in a section of the guide: by default fleet.toml and nodegate.toml."""
+    return GUIDE.section(heading).blocks("toml")
 
 
 @contextmanager

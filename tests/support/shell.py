@@ -1,4 +1,4 @@
-"""Runs the command lines of a manual page against a test's gateway."""
+"""Runs the command lines of a manual page beside a test's gateway or on a Debian host."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from contextlib import chdir
 from dataclasses import dataclass, field
@@ -15,58 +16,48 @@ from typing import Any
 
 import aiohttp
 
-from support import TEST_TIMEOUT, until
-from support.gateway import Gateway, run
+from support import TEST_TIMEOUT, hostlab, until
+from support.gateway import Gateway, Said, run
 
 GATEWAY_URL = "http://127.0.0.1:14267"
 """The default address, which commands use in the manual. It is replaced by the gateway's."""
 
 
-@dataclass(frozen=True)
-class Operator:
-    """A reader of the manual, with a shell in the directory of a running gateway's nodegate.toml."""
+class Shell(ABC):
+    """The shell of a reader of the manual. Subclasses decide where the commands run."""
 
-    gateway: Gateway
-    environ: Mapping[str, str] = field(default_factory=dict)
-    """More environment variables for the commands."""
+    @abstractmethod
+    async def _execute(self, command: str) -> Said: ...
+
+    def _succeeded(self, result: Said) -> bool:
+        return result.code == 0
+
+    async def attempt(self, command: str) -> Said:
+        """Run a command that may fail, and print it with its output."""
+        result = await self._execute(command)
+        print(f"$ {command}\n{result.out}{result.err}")
+        return result
 
     async def run(self, *commands: str) -> str:
         """Run commands, which must succeed. Returns the standard output of the last one."""
         out = ""
         for command in commands:
-            code, out, err = await self._run(command.replace(GATEWAY_URL, self.gateway.url))
-            print(f"$ {command}\n{out}{err}")
-            assert code == 0, f"{command}: {out}{err}"
+            result = await self.attempt(command)
+            assert self._succeeded(result), f"{command}: {result.out}{result.err}"
+            out = result.out
         return out
 
-    async def _run(self, command: str) -> tuple[int | None, str, str]:
-        environ = {
-            "NODEGATE_STATE": str(self.gateway.state),
-            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "no_proxy": "*",
-            **self.environ,
-        }
-        with chdir(self.gateway.home):
-            if command.startswith("nodegate ") and not re.search("[|<>&;]", command):  # faster than a shell
-                done = await run(*shlex.split(command, comments=True)[1:], environ=environ)
-                return done.code, done.out, done.err
-            shell = await asyncio.create_subprocess_shell(
-                command,
-                env=os.environ | environ,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.PIPE,
-            )
-        out, err = await asyncio.wait_for(shell.communicate(), TEST_TIMEOUT)
-        return shell.returncode, out.decode(), err.decode()
-
-    async def until_output(self, command: str, text: str) -> None:
-        """Repeat a command until it prints `text`."""
+    async def until_output(
+        self, command: str, expected: str | re.Pattern[str], *, may_fail: bool = False
+    ) -> None:
+        """Repeat a command until it prints a string or a pattern. Each run must succeed, unless `may_fail` is set."""
+        pattern = re.escape(expected) if isinstance(expected, str) else expected
 
         async def is_printed() -> bool:
-            return text in await self.run(command)
+            out = (await self.attempt(command)).out if may_fail else await self.run(command)
+            return re.search(pattern, out) is not None
 
-        await until(is_printed, what=f"{command} prints {text}", every=0.3)
+        await until(is_printed, what=f"{command} prints {expected}", every=0.3)
 
     async def until_success(self, *commands: str) -> str:
         """Repeat the commands until they all succeed. Returns the standard output of the last one, which must have some."""
@@ -79,6 +70,49 @@ class Operator:
 
         out: str = await until(output, what=f"{commands} succeed", every=0.3)
         return out
+
+
+@dataclass(frozen=True)
+class HostShell(Shell):
+    """A login shell of the ordinary user on a Debian host."""
+
+    host: hostlab.Debian
+    stdin: str | None = None
+    """What the user types at each command's prompts."""
+
+    async def _execute(self, command: str) -> Said:
+        done = await asyncio.to_thread(self.host.as_user, command, self.stdin)
+        return Said(done.returncode, done.stdout, done.stderr)
+
+
+@dataclass(frozen=True)
+class Operator(Shell):
+    """A shell in the directory of a running gateway's nodegate.toml."""
+
+    gateway: Gateway
+    environ: Mapping[str, str] = field(default_factory=dict)
+    """More environment variables for the commands."""
+
+    async def _execute(self, command: str) -> Said:
+        command = command.replace(GATEWAY_URL, self.gateway.url)
+        environ = {
+            "NODEGATE_STATE": str(self.gateway.state),
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "no_proxy": "*",
+            **self.environ,
+        }
+        with chdir(self.gateway.home):
+            if command.startswith("nodegate ") and not re.search("[|<>&;]", command):  # faster than a shell
+                return await run(*shlex.split(command, comments=True)[1:], environ=environ)
+            shell = await asyncio.create_subprocess_exec(
+                *("bash", "-o", "pipefail", "-c", command),
+                env=os.environ | environ,
+                stdin=asyncio.subprocess.DEVNULL,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=asyncio.subprocess.PIPE,
+            )
+        out, err = await asyncio.wait_for(shell.communicate(), TEST_TIMEOUT)
+        return Said(await shell.wait(), out.decode(), err.decode())
 
     def write(self, name: str, text: str) -> None:
         (self.gateway.home / name).write_text(text)
