@@ -31,6 +31,7 @@ pub const Headers = struct {
     /// Some header must not reach nodes because it describes the client or a proxy in between. X-Forwarded-For does not
     /// count: it is always rewritten.
     needs_stripping: bool = false,
+    has_traceparent: bool = false,
 
     pub fn parse(self: *Headers, block: []const u8) void {
         self.block = block;
@@ -39,20 +40,25 @@ pub const Headers = struct {
             const span = &self.spans[bucket(block[at], find(block[at..end], 0, ':') orelse 0)];
             if (span.end == 0) span.start = @intCast(at);
             span.end = @intCast(end + 1);
-            if (isStripped(block[at..end])) self.needs_stripping = true;
+            self.setFlags(block[at..end]);
         }
     }
 
-    fn isStripped(line: []const u8) bool {
-        if (line.len == 0) return false;
-        return switch (line[0]) {
+    fn setFlags(self: *Headers, line: []const u8) void {
+        if (line.len == 0) return;
+        const is_stripped = switch (line[0]) {
             'x' => startsWith(line, "x-real-ip:") or
                 (startsWith(line, "x-forwarded-") and !startsWith(line, "x-forwarded-for:")),
             'f' => startsWith(line, "forwarded:"),
             'c' => startsWith(line, "cookie:"),
             'u' => startsWith(line, "upgrade:"),
+            't' => {
+                if (startsWith(line, "traceparent:")) self.has_traceparent = true;
+                return;
+            },
             else => false,
         };
+        if (is_stripped) self.needs_stripping = true;
     }
 
     /// A hash of a name's first letter and length.

@@ -10,7 +10,7 @@ const layout = "xx-xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx-xxxxxxxxxxxxxxxx-xx";
 /// Write the log fields `trace` and `traceparent`, if the request has exactly one such header and that is valid. The
 /// previous field's value must still lack its closing quote.
 pub inline fn writeField(out: *Output, headers: *const Headers) void {
-    if (headers.has("traceparent")) writeIfValid(out, headers);
+    if (headers.has_traceparent) writeIfValid(out, headers);
 }
 
 noinline fn writeIfValid(out: *Output, headers: *const Headers) void {
