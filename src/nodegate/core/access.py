@@ -77,8 +77,9 @@ def operator_override(node: Node | None, weight: int | None) -> str:
     """Describe how an operator has overridden a registered node, or return "". `node` is None if it was deleted.
     `weight` is the one assigned by the portal, None once an operator has set another."""
     if node is None or stopped_by_operator(node):
-        done = "drained" if node is not None and node.intent is Intent.DRAIN else "removed"
-        return f"an operator has {done} this node"
+        if node is not None and node.intent is Intent.DRAIN:
+            return "an operator has drained this node"
+        return "an operator has removed this node"
     if node.weight != weight or node.tier != 1 or node.maxconn is not None:
         return "an operator has changed this node's traffic settings"
     return ""

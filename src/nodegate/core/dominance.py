@@ -20,7 +20,8 @@ LOOPBACK = ("127.0.0.1", "::1")
 
 MIN_REQUESTS = 50
 """Requests needed for a decision: half of the refusals that lead to a ban by default."""
-ENTER_SHARE, LEAVE_SHARE = 0.9, 0.5
+ENTER_SHARE = 0.9
+LEAVE_SHARE = 0.5
 """An address becomes dominant at the first share of the requests, and stays so down to the second."""
 
 

@@ -57,4 +57,6 @@ class ReconcileFacts:
     def consensus_of(self, pool: str) -> Consensus:
         """Empty for a pool whose health has not been evaluated."""
         view = self.health.pools.get(pool)
-        return Consensus() if view is None else view.consensus
+        if view is None:
+            return Consensus()
+        return view.consensus

@@ -40,10 +40,13 @@ class PoolChain:
 
 def reported_chain(observation: Observation | None, old: NodeHealth | None) -> str | None:
     """The last chain that a node reported. A probe that fails or returns no chain does not change it."""
-    outcome = None if observation is None else observation.outcome
-    if isinstance(outcome, Reading) and outcome.chain is not None:
-        return outcome.chain
-    return None if old is None else old.chain
+    if observation is not None:
+        outcome = observation.outcome
+        if isinstance(outcome, Reading) and outcome.chain is not None:
+            return outcome.chain
+    if old is None:
+        return None
+    return old.chain
 
 
 def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolChain:

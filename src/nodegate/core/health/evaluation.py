@@ -168,7 +168,12 @@ def _after_reading(
     if context.network is not None:
         findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
     sample = sample_of(observation, old)
-    height = None if sample is None else sample.height
+    height = height_at = lag = None
+    if sample is not None:
+        height = sample.height
+        height_at = sample.since
+        if pool_height is not None:
+            lag = max(0, pool_height - height)
     may_override_flag = reading.syncing and quorum.criteria.may_serve_while_syncing
     if may_override_flag and sample is not None and is_level_with_pool(sample, quorum):
         findings = [finding for finding in findings if finding.rule != SYNCING]
@@ -177,11 +182,11 @@ def _after_reading(
         findings = [wrong_chain, *(finding for finding in findings if finding.rule != CHAIN)]
     elif from_pool := pool_findings(sample, quorum):
         findings = sorted((*from_pool, *findings), key=lambda finding: finding.severity is not Status.DOWN)
-    target = Status.DEGRADED if findings else Status.UP
-    if any(finding.severity is Status.DOWN for finding in findings):
-        target = Status.DOWN
+    target = _indicated_status(findings)
     # Keep the address that was probed when the node was last fit to serve.
-    address = observation.address if target is not Status.DOWN else None
+    address = old.address if old else None
+    if observation.address and target is not Status.DOWN:
+        address = observation.address
     immediate = any(finding.rule == CHAIN for finding in findings)
     count = _count(old, target, context.settings, first=first, immediate=immediate)
     return NodeHealth(
@@ -190,18 +195,27 @@ def _after_reading(
         since=_since(old, count.status, at),
         reasons=_reasons(count, target, findings, context.settings),
         height=height,
-        lag=None if height is None or pool_height is None else max(0, pool_height - height),
+        lag=lag,
         latency=observation.latency,
-        address=address or (old.address if old else None),
+        address=address,
         version=None if reading.version is None else short(reading.version),
         peers=reading.peers,
         observed_at=at,
         streak=count.streak,
-        height_at=None if sample is None else sample.since,
+        height_at=height_at,
         failures=count.failures,
         rules=tuple(dict.fromkeys(finding.rule for finding in findings)),
         chain=chain,
     )
+
+
+def _indicated_status(findings: Sequence[Finding]) -> Status:
+    """The status that one probe's findings indicate, before hysteresis."""
+    if any(finding.severity is Status.DOWN for finding in findings):
+        return Status.DOWN
+    if findings:
+        return Status.DEGRADED
+    return Status.UP
 
 
 def restore_since(fleet_health: FleetHealth, saved: Mapping[str, tuple[Status, Instant]]) -> FleetHealth:
@@ -224,7 +238,9 @@ def _count(
     old: NodeHealth | None, target: Status, settings: HealthSettings, *, first: bool, immediate: bool
 ) -> _Count:
     """Status, streak and failures after one more observation that indicates `target` (see the table above)."""
-    failures = (old.failures if old else 0) + 1 if target is Status.DOWN else 0
+    failures = 0
+    if target is Status.DOWN:
+        failures = old.failures + 1 if old else 1
     if failures and (immediate or (old is not None and _proves_down(old, first=first))):
         return _Count(Status.DOWN, 0, max(failures, settings.fall))
     if old is None or first:
@@ -278,8 +294,9 @@ def _expire(health: NodeHealth, context: _PoolContext) -> NodeHealth:
     """Change the status to unknown if the observation is too old, keeping the last known values."""
     if health.status is Status.UNKNOWN or health.observed_at is None:
         return health
-    max_age = context.ages.get(health.node_id, context.settings.max_age)
-    limit = max_age * (DOWN_MAX_AGE_FACTOR if health.status is Status.DOWN else 1)
+    limit: float = context.ages.get(health.node_id, context.settings.max_age)
+    if health.status is Status.DOWN:
+        limit *= DOWN_MAX_AGE_FACTOR
     if context.now - health.observed_at <= limit:
         return health
     return replace(

@@ -15,14 +15,18 @@ MAX_CHAIN_CHARS = 100
 
 def format_number(value: int) -> str:
     """`1204` → `1,204`; absurdly large numbers are not spelled out (Python refuses beyond 4,300 digits)."""
-    if abs(value) > _MAX_NUMBER:
-        return "more than 10^18" if value > 0 else "less than -10^18"
+    if value > _MAX_NUMBER:
+        return "more than 10^18"
+    if value < -_MAX_NUMBER:
+        return "less than -10^18"
     return f"{value:,}"
 
 
 def format_heights(count: int, unit: str) -> str:
     """A difference in height, in the kind's unit: `1 block`, `1,204 slots`."""
-    return f"{format_number(count)} {unit}{'' if count == 1 else 's'}"
+    if count == 1:
+        return f"1 {unit}"
+    return f"{format_number(count)} {unit}s"
 
 
 def format_seconds(value: float) -> str:
@@ -34,7 +38,9 @@ def format_seconds(value: float) -> str:
 
 def quoted(text: str, *, max_chars: int = _MAX_CHARS) -> str:
     """Quote and truncate a string from a node, escaping control characters."""
-    return repr(text if len(text) <= max_chars else text[:max_chars] + "…")
+    if len(text) > max_chars:
+        text = text[:max_chars] + "…"
+    return repr(text)
 
 
 def format_chain(chain: str, names: Mapping[str, str] | None = None) -> str:
@@ -55,13 +61,17 @@ def short(text: str) -> str:
 def plain(text: str) -> str:
     """Truncate one of our own messages, which may quote a node, to one line."""
     line = "".join(char if char.isprintable() else " " for char in text[: 4 * _MAX_CHARS])
-    return line if len(text) <= 4 * _MAX_CHARS else line + "…"
+    if len(text) > 4 * _MAX_CHARS:
+        line += "…"
+    return line
 
 
 def listed(items: Iterable[str], *, limit: int = 5) -> str:
     lines = [plain(item) for item in items]
-    more = len(lines) - limit
-    return ", ".join(lines[:limit]) + (f" and {more} more" if more > 0 else "")
+    text = ", ".join(lines[:limit])
+    if len(lines) > limit:
+        text += f" and {len(lines) - limit} more"
+    return text
 
 
 Version = tuple[tuple[int, ...], int]
@@ -82,4 +92,5 @@ def parse_version(text: str) -> Version | None:
     numbers = [int(part) for part in match.group(1).split(".")]
     while numbers and numbers[-1] == 0:
         numbers.pop()
-    return tuple(numbers), -1 if _PRERELEASE.search(match.group(2)) else 0
+    stage = -1 if _PRERELEASE.search(match.group(2)) else 0
+    return tuple(numbers), stage

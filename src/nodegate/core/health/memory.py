@@ -77,18 +77,24 @@ def _with_findings(
 
 def _registry_check(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
     """The registry's own checks, such as Consul's. The worse of that result and the probes' counts."""
-    return (down("registry check", seen.node.failing) if seen.node.failing else None), memory
+    if not seen.node.failing:
+        return None, memory
+    return down("registry check", seen.node.failing), memory
 
 
 def _wrong_data(seen: Seen, memory: Memory) -> tuple[Finding | None, Memory]:
     """The failed comparisons with other nodes (`consensus`). They only degrade a node that may be the right one."""
-    mismatches = seen.pool.consensus.mismatches.get(seen.node.id, ()) if seen.pool else ()
+    if seen.pool is None:
+        return None, memory
+    mismatches = seen.pool.consensus.mismatches.get(seen.node.id, ())
     decided = [each for each in mismatches if each.decided]
     if not (shown := decided or mismatches):
         return None, memory
-    return (down if decided else degraded)(
-        str(shown[0].check), "; ".join(each.text for each in shown)
-    ), memory
+    check = str(shown[0].check)
+    text = "; ".join(each.text for each in shown)
+    if decided:
+        return down(check, text), memory
+    return degraded(check, text), memory
 
 
 RULES: tuple[Callable[[Seen, Memory], tuple[Finding | None, Memory]], ...] = (_registry_check, _wrong_data)

@@ -19,10 +19,12 @@ RULE = "errors"
 DECAY_SECONDS = 60.0
 """After this long, a call weighs 1/e in the recent rates."""
 
-MIN_DEFECTS, MIN_DEFECT_RATE = 2.5, 0.05
+MIN_DEFECTS = 2.5
+MIN_DEFECT_RATE = 0.05
 """The recent defects of one method that make a node a suspect: three in short succession, and this share of its calls."""
 
-BASE_EJECTION, MAX_EJECTION = Seconds(10.0), Seconds(300.0)
+BASE_EJECTION = Seconds(10.0)
+MAX_EJECTION = Seconds(300.0)
 """How long a node is out before it is tested again. The time doubles with each relapse."""
 
 RAMP = (0.1, 0.25, 0.5)
@@ -41,7 +43,9 @@ def with_counts(stats: CallStats, counts: Iterable[CallCount], now: Instant) -> 
             changed[each.node_id] = dict(stats.get(each.node_id, {}))
         methods = changed[each.node_id]
         methods[each.method] = _added(methods.get(each.method) or MethodStats(at=now), each, now)
-    return {**stats, **changed} if changed else stats
+    if not changed:
+        return stats
+    return {**stats, **changed}
 
 
 def _added(stats: MethodStats, calls: CallCount, now: Instant) -> MethodStats:
@@ -91,7 +95,9 @@ class Ejection:
 def after_test(last: Ejection | None, methods: Iterable[str], failure: str, now: Instant) -> Ejection | None:
     """A node's ejection after a test of `methods`. `failure` describes how it failed, and is empty if it passed."""
     if not failure:
-        return replace(last, returned_at=now) if last is not None and last.is_active else last
+        if last is not None and last.is_active:
+            return replace(last, returned_at=now)
+        return last
     duration = BASE_EJECTION
     if last is not None:
         if last.returned_at is None:
@@ -121,10 +127,13 @@ def with_ejections(facts: ReconcileFacts, ejections: Mapping[str, Ejection]) -> 
 
 
 def _ejected(health: NodeHealth, ejection: Ejection) -> NodeHealth:
+    since = ejection.since
+    if health.status is Status.DOWN:
+        since = min(health.since, since)
     return replace(
         health,
         status=Status.DOWN,
-        since=min(health.since, ejection.since) if health.status is Status.DOWN else ejection.since,
+        since=since,
         reasons=(ejection.reason, *health.reasons),
         rules=(RULE, *health.rules),
         failures=0,  # or the planner takes this for a new node's first failed probe

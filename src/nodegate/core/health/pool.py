@@ -64,7 +64,8 @@ def _behind(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     lag = pool_height - sample.height
     if lag <= quorum.criteria.max_lag + quorum.drift(pool_height_at - sample.at):
         return None
-    return lagging(lag, quorum.criteria, " the pool", Status.DOWN if certain else Status.DEGRADED)
+    severity = Status.DOWN if certain else Status.DEGRADED
+    return lagging(lag, quorum.criteria, " the pool", severity)
 
 
 def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
@@ -79,7 +80,9 @@ def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
     text = f"{format_heights(lead, quorum.criteria.unit)} ahead of the pool's tip {format_number(ceiling)}"
     limit = quorum.stall_limit(HALT_STEPS)
     moving = limit is None or quorum.view.height_at is None or at - quorum.view.height_at <= limit
-    return (down if certain and moving else degraded)("ahead", text)
+    if certain and moving:
+        return down("ahead", text)
+    return degraded("ahead", text)
 
 
 def _disagreement(sample: Sample, quorum: Quorum) -> Finding | None:
@@ -106,8 +109,9 @@ def _stalled(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None
     if limit is None or duration <= limit:
         return None
     stalled = f"stalled at {format_number(sample.height)} for {format_seconds(duration)} (limit {format_seconds(limit)})"
-    if left_behind:
-        return (down if certain else degraded)(
-            "stall", f"{stalled} while the pool advanced to {format_number(pool_height)}"
-        )
-    return degraded("halt", f"{stalled} like the whole pool: network halt or frozen nodes")
+    if not left_behind:
+        return degraded("halt", f"{stalled} like the whole pool: network halt or frozen nodes")
+    text = f"{stalled} while the pool advanced to {format_number(pool_height)}"
+    if certain:
+        return down("stall", text)
+    return degraded("stall", text)

@@ -62,11 +62,10 @@ def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None
     tip = plausible_height(reading.claimed_tip)
     if tip is None or tip <= height:
         tip = None if reading.syncing else height
-    since = old.height_at if old is not None and old.height == height else None
-    at = observation.at
-    return Sample(
-        observation.node_id, height, tip, reading.chain, at, at if since is None else since, reading.head_time
-    )
+    since = observation.at
+    if old is not None and old.height == height and old.height_at is not None:
+        since = old.height_at
+    return Sample(observation.node_id, height, tip, reading.chain, observation.at, since, reading.head_time)
 
 
 def is_outdated(head_time: Instant | None, others: Iterable[Sample]) -> bool:
@@ -216,7 +215,9 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
     if ahead.height == behind.height or ahead.tip is None:
         return None
     limit = quorum.stall_limit(STALL_STEPS)
-    if behind.since - ahead.since > (DEFAULT_LEADER_STALL if limit is None else limit):
+    if limit is None:
+        limit = DEFAULT_LEADER_STALL
+    if behind.since - ahead.since > limit:
         return None
     span = MAX_UNTIMED_STALL
     if ahead.head_time is not None and behind.head_time is not None:
@@ -231,16 +232,13 @@ def _leader(quorum: Quorum, electors: int) -> Sample | None:
 def _stalled_at(view: PoolView, samples: Sequence[Sample]) -> Instant | None:
     """When half of the nodes were last seen unmoved at or below the pool's height; the previous value if fewer are.
     A rarely probed node may have advanced since its last probe."""
-    times = sorted(
-        one.at
-        for one in samples
-        if view.height is not None
-        and one.height <= view.height
-        and view.height_at is not None
-        and one.since <= view.height_at
-    )
+    if view.height is None or view.height_at is None:
+        return view.stood_at
+    times = sorted(one.at for one in samples if one.height <= view.height and one.since <= view.height_at)
     half = (len(samples) + 1) // 2
-    return times[-half] if 0 < half <= len(times) else view.stood_at
+    if 0 < half <= len(times):
+        return times[-half]
+    return view.stood_at
 
 
 def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Quorum:
@@ -269,10 +267,13 @@ def _count_votes(quorum: Quorum, electors: int, missing: int, spread: int) -> Qu
         highest = heights[majority - 1] if 2 * count > electors else view.height
         height = max(height, min(view.height, highest))
     far_behind = sum(vote.tip is None or vote.tip - vote.height > CATCH_UP_HEIGHTS for vote in votes.values())
+    ceiling = None
+    if informed_majority <= len(tips):
+        ceiling = tips[informed_majority - 1]
     return replace(
         quorum,
         view=_advance(view, height, max(times), catching_up=2 * far_behind > count),
-        ceiling=tips[informed_majority - 1] if informed_majority <= len(tips) else None,
+        ceiling=ceiling,
         informed=len(tips),
         oldest=min(vote.at for vote in votes.values()),
     )

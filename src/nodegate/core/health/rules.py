@@ -79,8 +79,14 @@ def format_reasons(findings: Sequence[Finding]) -> tuple[str, ...]:
     """The findings as reasons, with syncing and the largest lag merged: `syncing, 40 blocks behind (limit 8)`."""
     lags = sorted((each for each in findings if each.lag), key=lambda each: (-each.lag, len(each.text)))
     merged = [*(each for each in findings if each.rule == SYNCING), *lags[:1]]
-    text = ", ".join(each.text for each in merged)
-    return tuple(dict.fromkeys(text if each.lag or each in merged else each.text for each in findings))
+    merged_text = ", ".join(each.text for each in merged)
+    reasons = []
+    for finding in findings:
+        if finding.lag or finding in merged:
+            reasons.append(merged_text)
+        else:
+            reasons.append(finding.text)
+    return tuple(dict.fromkeys(reasons))
 
 
 def assess(
@@ -159,7 +165,9 @@ def _is_near_its_tip(facts: RuleInput) -> bool:
 
 def _is_fresh(facts: RuleInput) -> bool:
     head = facts.reading.head_time
-    limit = FRESH_GENESIS_AGE if facts.reading.height == 0 else facts.criteria.max_head_age or FRESH_HEAD_AGE
+    limit = facts.criteria.max_head_age or FRESH_HEAD_AGE
+    if facts.reading.height == 0:
+        limit = FRESH_GENESIS_AGE
     return head is not None and -MAX_CLOCK_SKEW <= facts.now - head <= limit
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from nodegate.common.addresses import host_port
@@ -61,19 +61,20 @@ def diff(running: Routing, wanted: Routing) -> tuple[Change, ...]:
         if key not in wanted.servers
     ]
     changes += [
-        Change(
-            kind=ChangeKind.SET_MAP,
-            why=f"{len(running.maps[name]) if name in running.maps else 'no'} → {len(entries)} entries",
-            map_name=name,
-            entries=entries,
-        )
+        _map_change(name, entries, running.maps.get(name))
         for name, entries in wanted.maps.items()
         if running.maps.get(name) != entries
     ]
     changes.sort(key=_rank)
-    reason = _reload_reason(running, wanted, reloads)
-    first = (Change(kind=ChangeKind.RELOAD, why=reason, config_hash=wanted.config_hash),) if reason else ()
-    return (*first, *changes, *replaced)
+    if reason := _reload_reason(running, wanted, reloads):
+        changes.insert(0, Change(kind=ChangeKind.RELOAD, why=reason, config_hash=wanted.config_hash))
+    return (*changes, *replaced)
+
+
+def _map_change(name: str, entries: Mapping[str, str], old: Mapping[str, str] | None) -> Change:
+    old_count = "no" if old is None else len(old)
+    why = f"{old_count} → {len(entries)} entries"
+    return Change(kind=ChangeKind.SET_MAP, why=why, map_name=name, entries=entries)
 
 
 def applied(running: Routing, changes: Iterable[Change]) -> Routing:
@@ -144,16 +145,20 @@ def _removal_changes(have: Server, why: str) -> list[Change]:
 def _recreate_reason(have: Server, want: Server) -> str:
     """Why a server must be recreated; empty if it need not be."""
     if have.rewritten != want.rewritten:
-        what = "request rewriting enabled" if want.rewritten else "request rewriting disabled"
+        what = f"request rewriting {_switched(want.rewritten)}"
     elif have.tls != want.tls:
-        what = "TLS enabled" if want.tls else "TLS disabled"
+        what = f"TLS {_switched(want.tls)}"
     elif want.tls and have.verify != want.verify:
-        what = "certificate verification enabled" if want.verify else "certificate verification disabled"
+        what = f"certificate verification {_switched(want.verify)}"
     elif want.tls and have.sni != want.sni:
         what = f"TLS server name is now {want.sni or 'none'}"
     else:
         return ""
     return f"{what}, which requires a new server"
+
+
+def _switched(is_on: bool) -> str:
+    return "enabled" if is_on else "disabled"
 
 
 def _is_idle(server: Server) -> bool:
@@ -164,8 +169,13 @@ def _is_idle(server: Server) -> bool:
 def _reload_reason(running: Routing, wanted: Routing, reloads: list[str]) -> str:
     """Why a reload is needed, with the known changes; empty if none is needed."""
     if running.config_hash == wanted.config_hash:
-        return "; ".join(reloads[:3]) + (f" and {len(reloads) - 3} more" if len(reloads) > 3 else "")
+        reason = "; ".join(reloads[:3])
+        if len(reloads) > 3:
+            reason += f" and {len(reloads) - 3} more"
+        return reason
     known = {backend for backend, _ in running.servers}
     new_pools = sorted({pool_of(backend) for backend, _ in wanted.servers if backend not in known})
     reason = "the static configuration changed (listeners, pools or their settings), which requires a reload"
-    return f"{reason}; pools without servers so far: {', '.join(new_pools[:5])}" if new_pools else reason
+    if new_pools:
+        reason += f"; pools without servers so far: {', '.join(new_pools[:5])}"
+    return reason

@@ -71,7 +71,10 @@ def nodes_with_history(
     best = _least({name: _unindexed_height(feature, observations[name]) for name in _least(known)})
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
-    return frozenset(lost | best if present or len(best) < len(known) or len(able) < len(serving) else ())
+    nodes_differ = len(best) < len(known) or len(able) < len(serving)
+    if present or nodes_differ:
+        return frozenset(lost | best)
+    return frozenset()
 
 
 def _honouring(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
@@ -163,7 +166,9 @@ def _finalized_height(head: int, observations: Iterable[Observation | None]) -> 
     unsettled = [
         each.unsettled for each in outcomes if isinstance(each, Reading) and each.unsettled is not None
     ]
-    return max(0, head - max(unsettled)) if unsettled else None
+    if not unsettled:
+        return None
+    return max(0, head - max(unsettled))
 
 
 def _is_meant_to_serve(node: Node) -> bool:
@@ -177,9 +182,10 @@ def _pruned_height(feature: str, node: Node, facts: ReconcileFacts) -> int | Non
         return None
     if feature == OLD_STATE:
         return observation.outcome.pruned or 0
-    blocks = observation.outcome.first_block or 0
-    receipts = observation.outcome.first_receipt or 0
-    return max(0, (blocks if feature == OLD_BLOCKS else max(blocks, receipts, _first_log(node, facts))) - 1)
+    first = observation.outcome.first_block or 0
+    if feature != OLD_BLOCKS:
+        first = max(first, observation.outcome.first_receipt or 0, _first_log(node, facts))
+    return max(0, first - 1)
 
 
 def _unindexed_height(feature: str, observation: Observation | None) -> int:
@@ -235,14 +241,17 @@ def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) ->
     for node in nodes:
         observation = facts.observations.get(node.id)
         if observation is None or not isinstance(observation.outcome, Reading):
-            lost |= {node.id} if (lane, node.id) in facts.running.servers else set()
+            if (lane, node.id) in facts.running.servers:
+                lost.add(node.id)
         elif observation.outcome.pruned is not None:
             server = facts.running.servers.get((backend_name(node.pool), node.id))
             if server is not None and server.is_up:
                 begins[node.id] = observation.outcome.pruned
                 objects[node.id] = observation.outcome.first_object or 0
     longest = _least({name: objects[name] for name in _least(begins)})
-    return frozenset(lost | (longest if len(longest) < len(begins) else set()))
+    if len(longest) < len(begins):
+        return frozenset(lost | longest)
+    return frozenset(lost)
 
 
 def _has_feature(node: Node, config: LaneConfig, lane: str, facts: ReconcileFacts) -> bool:

@@ -93,9 +93,13 @@ def websocket_endpoint(node: Node, facts: ReconcileFacts) -> tuple[str, int] | N
 
 def websocket_port(node: Node, facts: ReconcileFacts) -> int | None:
     """The configured or detected WebSocket port at the node's own address. A `websocket_url` is rewritten instead."""
-    detected = None if WEBSOCKET_URL in node.options else websocket_endpoint(node, facts)
-    port = node.options.get("websocket_port", detected[1] if detected else None)
-    return port if type(port) is int and 0 < port < 65_536 else None
+    port = node.options.get("websocket_port")
+    is_configured = "websocket_port" in node.options or WEBSOCKET_URL in node.options
+    if not is_configured and (detected := websocket_endpoint(node, facts)):
+        port = detected[1]
+    if type(port) is int and 0 < port < 65_536:
+        return port
+    return None
 
 
 def _node_limits(facts: ReconcileFacts, lanes: Lanes) -> dict[Key, int | None]:

@@ -19,23 +19,28 @@ from nodegate.core.planner.plan import RESERVE_WEIGHT
 PROBES = 3
 """Consecutive probes that must be slow, and that must be fast again."""
 
-SLOW_FACTOR, SLOW_MARGIN = 3.0, Seconds(0.05)
+SLOW_FACTOR = 3.0
+SLOW_MARGIN = Seconds(0.05)
 """A probe is slow above this multiple of the pool's usual latency, plus the margin."""
 
 RECOVERED_SHARE = 0.67
 """Hysteresis: a node has recovered below this share of that limit."""
 
-MIN_CLIENTS, SLOW_SHARE, PEER_SHARE = 4, 0.7, 0.25
+MIN_CLIENTS = 4
+SLOW_SHARE = 0.7
+PEER_SHARE = 0.25
 """Traffic shows a slow node if it has this many clients, at least `SLOW_SHARE` of them find it slow, and at most
 `PEER_SHARE` of its peers' clients say so of theirs."""
 
 CONFIRM_AFTER = Seconds(3.0)
 """Seconds that a slow node, or a lack of capacity, must last before clients move."""
 
-MIN_HOLD, MAX_HOLD = Seconds(30.0), Seconds(960.0)
+MIN_HOLD = Seconds(30.0)
+MAX_HOLD = Seconds(960.0)
 """Seconds before clients may move again. The time doubles whenever a node relapses within `MAX_HOLD`."""
 
-MAX_LOAD_TO_TAKE, MAX_LOAD_TO_KEEP = 0.5, 0.9
+MAX_LOAD_TO_TAKE = 0.5
+MAX_LOAD_TO_KEEP = 0.9
 """The share of their concurrency limit in any lane up to which the peers take a slow node's clients, and keep them."""
 
 
@@ -60,9 +65,11 @@ def update_slowness(
     before: Mapping[str, Slowness], facts: ReconcileFacts, votes: Mapping[str, ClientVotes]
 ) -> dict[str, Slowness]:
     """The new states, by node id, of the serving nodes in sticky pools. Nodes are compared within their tier."""
+    if not facts.affine:
+        return {}
     tiers: dict[tuple[str, int], list[Node]] = {}
     states: dict[str, Slowness] = {}
-    for node in facts.inventory.nodes if facts.affine else ():
+    for node in facts.inventory.nodes:
         health = facts.health.nodes.get(node.id)
         if node.pool in facts.affine and node.intent is Intent.SERVE and health and health.status.is_healthy:
             tiers.setdefault((node.pool, node.tier), []).append(node)
@@ -161,14 +168,18 @@ def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> 
     age = None if state.changed_at is None else now - state.changed_at
     if not is_safe or now - since < CONFIRM_AFTER or (age is not None and age < MIN_HOLD):
         return replace(state, pending_since=since)
-    hold = MIN_HOLD if age is None or age > MAX_HOLD else min(MAX_HOLD, Seconds(2 * state.hold))
+    hold = MIN_HOLD
+    if age is not None and age <= MAX_HOLD:  # a relapse
+        hold = min(MAX_HOLD, Seconds(2 * state.hold))
     return Slowness(probes=state.probes, reason=reason, changed_at=now, hold=hold)
 
 
 def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: float) -> Slowness:
-    """A deprioritised node has too little traffic to judge, so it gets its clients back on probation."""
+    """A deprioritised node has too little traffic to be measured, so it gets its clients back on probation."""
     assert state.changed_at is not None
-    busy_since = (state.pending_since or now) if load > MAX_LOAD_TO_KEEP else None
+    busy_since = None
+    if load > MAX_LOAD_TO_KEEP:
+        busy_since = state.pending_since or now
     is_needed = busy_since is not None and now - busy_since >= CONFIRM_AFTER
     if is_needed or (has_recovered and now - state.changed_at >= state.hold):
         return replace(state, reason="", changed_at=now, pending_since=None)
@@ -199,6 +210,8 @@ def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:
 def _load(nodes: Iterable[Node], servers: Iterable[Server]) -> float:
     """The share of their concurrency limit that these nodes use in their busiest lane; 1 without nodes."""
     names = {node.id for node in nodes}
+    if not names:
+        return 1.0
     lanes: dict[str, tuple[int, int]] = {}
     for server in servers:
         if (
@@ -209,4 +222,4 @@ def _load(nodes: Iterable[Node], servers: Iterable[Server]) -> float:
         ):
             used, limit = lanes.get(server.backend, (0, 0))
             lanes[server.backend] = (used + server.sessions, limit + server.maxconn)
-    return max((used / limit for used, limit in lanes.values()), default=0.0 if names else 1.0)
+    return max((used / limit for used, limit in lanes.values()), default=0.0)

@@ -27,6 +27,8 @@ def method_entries(nodes: Iterable[Node], lanes: Lanes, outcome: Routing) -> dic
         if sum(node.provider is not None and bool(node.provider.methods) for node in members) <= 1:
             continue
         for lane, config in lanes.get(pool, {}).items():
+            if config.history:
+                continue
             servers = [
                 (server, node.provider)
                 for node in members
@@ -34,7 +36,7 @@ def method_entries(nodes: Iterable[Node], lanes: Lanes, outcome: Routing) -> dic
                 and server.is_up
                 and server.weight
             ]
-            for method in () if config.history else config.methods:
+            for method in config.methods:
                 serving = [server for server, provider in servers if _serves(provider, method)]
                 if serving and len(servers) - len(serving) > 1:
                     best = [server for server in serving if not server.backup] or serving

@@ -16,7 +16,9 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
     nodes: dict[str, list[NodeHeight]] = {
         pool: [] for pool, own in lanes.items() if own and ONCE_LANE not in own
     }
-    for node in facts.inventory.nodes if nodes else ():
+    if not nodes:
+        return {}
+    for node in facts.inventory.nodes:
         server = outcome.servers.get((backend_name(node.pool), node.id))
         health = facts.health.nodes.get(node.id)
         if node.pool in nodes and health and server and server.state is ServerState.READY and server.weight:

@@ -70,7 +70,8 @@ def endpoint(url: str) -> Endpoint:
     parts = urlsplit(url)
     tls = parts.scheme == "https"
     host = parts.hostname or ""
-    return Endpoint(host, url_port(parts), tls, host if tls and not is_address(host) else None)
+    sni = host if tls and not is_address(host) else None
+    return Endpoint(host, url_port(parts), tls, sni)
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +126,7 @@ def desired_routing(facts: ReconcileFacts, topology: Topology, rewritten: Set[st
                 hosts=hosts,
             )
         current = present.get(key)
-        known = former.get(key) if current is None else current
+        known = current or former.get(key)
         server = _server(node, facts.health.nodes.get(node.id), current, pool, known)
         if server is not None:
             wanted[key] = server
@@ -172,9 +173,13 @@ def _server(
     """The desired server of one node, or None; `current` itself if it already matches. `known` is `current`, else the
     server under the pool's former name; it is kept until the node's health is known."""
     if node.intent is Intent.REMOVE:
-        return _retire(current) if current is not None else None
+        if current is None:
+            return None
+        return _retire(current)
     if node.intent is Intent.DRAIN or (health is not None and health.rests_until is not None):
-        return _with_state(current, ServerState.DRAIN) if current is not None else None
+        if current is None:
+            return None
+        return _with_state(current, ServerState.DRAIN)
     if health is None or health.status is Status.UNKNOWN:
         return known and pool.hosts.kept(node, known)
     if health.status is Status.DOWN:
@@ -191,12 +196,11 @@ def _server(
 def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool) -> Server | None:
     """The server of a node that may serve; None only if no probe has verified an address."""
     target = endpoint(node.url)
-    address = node.address or health.address or (current.address if current is not None else target.literal)
+    last_address = target.literal if current is None else current.address
+    address = node.address or health.address or last_address
     if address is None:
         return None
-    maxconn = node.maxconn if node.maxconn is not None else pool.settings.maxconn
-    if pool.policy_maxconn is not None:
-        maxconn = pool.policy_maxconn if maxconn is None else min(maxconn, pool.policy_maxconn)
+    maxconn = _maxconn(node, pool)
     rewritten = node.id in pool.hosts.rewritten
     tls = target.tls and not rewritten
     weight = _weight(node, health, pool)
@@ -204,7 +208,8 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
     if node.transactions_only:  # it has a weight only in the lanes of its methods
         weight = 0
     backup = _is_backup(health.standing, current)
-    verify, sni = (node.tls_verify, target.sni) if tls else (True, None)
+    verify = node.tls_verify or not tls
+    sni = target.sni if tls else None
     attributes = (address, target.port, weight, ServerState.READY, tls, verify, sni, host, backup, rewritten)
     if current is not None and current.maxconn == maxconn and server_attributes(current) == attributes:
         return current
@@ -223,6 +228,13 @@ def _serving(node: Node, health: NodeHealth, current: Server | None, pool: _Pool
         backup=backup,
         rewritten=rewritten,
     )
+
+
+def _maxconn(node: Node, pool: _Pool) -> int | None:
+    """The node's concurrency limit or else its pool's, capped by the policy's; None without any."""
+    configured = pool.settings.maxconn if node.maxconn is None else node.maxconn
+    limits = [limit for limit in (configured, pool.policy_maxconn) if limit is not None]
+    return min(limits, default=None)
 
 
 def _is_backup(standing: Standing, current: Server | None) -> bool:
@@ -248,7 +260,9 @@ def _retire(current: Server) -> Server | None:
     """Drain the server; None once it is out of service and has no requests in flight."""
     if current.state is ServerState.READY:
         return _with_state(current, ServerState.DRAIN)
-    return current if current.sessions else None
+    if current.sessions:
+        return current
+    return None
 
 
 def _with_state(current: Server, state: ServerState) -> Server:

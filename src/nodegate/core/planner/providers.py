@@ -37,14 +37,12 @@ def rewritten_nodes(facts: ReconcileFacts, topology: Topology) -> frozenset[str]
     server with a reason."""
     settings = facts.settings
     default_paths = {pool: _default_path(pool, settings, each) for pool, each in topology.traffic.items()}
-    return frozenset(
-        node.id
-        for node in facts.inventory.nodes
-        if _is_rewritten(
-            node, None if node.pool in topology.service_pools else default_paths.get(node.pool, "")
-        )
-        and _is_verifiable(node, settings)
-    )
+    names = set()
+    for node in facts.inventory.nodes:
+        default_path = None if node.pool in topology.service_pools else default_paths.get(node.pool, "")
+        if _is_rewritten(node, default_path) and _is_verifiable(node, settings):
+            names.add(node.id)
+    return frozenset(names)
 
 
 def custom_header_names(
@@ -81,14 +79,16 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
         main = outcome.servers.get((backend_name(node.pool), node.id))
         if main is not None and main.rewritten:
             with suppress(Malformed):  # keep its old entries; its probes fail with the reason
-                upstream, traffic = upstream_of(node), topology.traffic.get(node.pool, Traffic())
+                upstream = upstream_of(node)
+                traffic = topology.traffic.get(node.pool, Traffic())
                 # For REST APIs (method in the path), an HTML page may be a valid response.
                 policy = topology.policy_names.get(node.pool) if traffic.method_key is not None else None
+                secrets = key_forms(node) if _may_echo_key(node, topology) else ()
                 entries[node.id] = {
                     node.id: _map_entry(node, main, facts, traffic),
                     **_websocket_entry(node, main, facts, traffic),
                     **{header_key(node.id, name): value for name, value in upstream.headers.items()},
-                    **mask_entries(node.id, key_forms(node) if _may_echo_key(node, topology) else ()),
+                    **mask_entries(node.id, secrets),
                     **terms_entries(node, policy, facts.granted.limits),
                 }
     wanted = {
@@ -157,22 +157,22 @@ def _map_entry(node: Node, server: Server, facts: ReconcileFacts, traffic: Traff
         cut = WHOLE_PATH
         socket = traffic.socket_path_of(path) or "/"
         path = path or "/"
-    fields = (
+    host = host_header(node.url)
+    if node.key is None and pool.upstream_host:
+        host = pool.upstream_host
+    pool_with_ca = node.pool if pool.tls_ca else None
+    fields = [
         server.address,
         server.port,
-        transport_name(
-            tls=target.tls,
-            verify=node.tls_verify,
-            pool=node.pool if pool.tls_ca else None,
-            http2=traffic.http2,
-        ),
-        (pool.upstream_host if node.key is None else None) or host_header(node.url),
+        transport_name(tls=target.tls, verify=node.tls_verify, pool=pool_with_ca, http2=traffic.http2),
+        host,
         target.sni or NO_NAME,
         path,
         socket,
         cut,
         int(node.is_provider),
         websocket_port(node, facts) or server.port,
-        *([upstream.query] if upstream.query else []),
-    )
+    ]
+    if upstream.query:
+        fields.append(upstream.query)
     return "|".join(map(str, fields))

@@ -63,7 +63,9 @@ def granted(
             share = (min(usable.values()) + unpublished) // shared.gateways - unpublished
             before = counted.get(node.id, 0)
             limit = before + max(0, share)
-            limits[node.id] = round_limit(limit, before) if shared.gateways > 1 else limit
+            if shared.gateways > 1:
+                limit = round_limit(limit, before)
+            limits[node.id] = limit
         if node.provider is not None and (rate := node.provider.requests_per_second):
             limits[node.id + RATE_SUFFIX] = max(1, rate // shared.gateways)
         until = refused_until.get(node.id, now)
@@ -100,19 +102,22 @@ def _has_standby(node: Node, nodes: Iterable[Node]) -> bool:
 
 def terms_entries(node: Node, policy: str | None, limits: Mapping[str, int]) -> dict[str, str]:
     """The map entries for the node's provider limits. `policy` is its pool's; `limits` are as in `ProviderState`."""
-    pool = {f"{node.id}/{GUARDED_POOL}": node.pool} if policy and node.is_provider else {}
-    if (provider := node.provider) is None:
-        return pool
-    fields = (
-        policy or NO_POLICY,
-        node.pool,
-        limits.get(node.id + RATE_SUFFIX, provider.requests_per_second or 0),
-        provider.max_batch or 0,
-        provider.max_block_range or 0,
-        ",".join(provider.methods),
-    )
-    quota = {f"{node.id}/{QUOTA}": str(limits[node.id])} if node.id in limits else {}
-    return {f"{node.id}/{TERMS}": "|".join(map(str, fields)), **quota, **pool}
+    entries = {}
+    if (provider := node.provider) is not None:
+        fields = (
+            policy or NO_POLICY,
+            node.pool,
+            limits.get(node.id + RATE_SUFFIX, provider.requests_per_second or 0),
+            provider.max_batch or 0,
+            provider.max_block_range or 0,
+            ",".join(provider.methods),
+        )
+        entries[f"{node.id}/{TERMS}"] = "|".join(map(str, fields))
+        if node.id in limits:
+            entries[f"{node.id}/{QUOTA}"] = str(limits[node.id])
+    if policy and node.is_provider:
+        entries[f"{node.id}/{GUARDED_POOL}"] = node.pool
+    return entries
 
 
 def with_cooldowns(facts: ReconcileFacts) -> ReconcileFacts:

@@ -25,9 +25,11 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
     A node at full weight loses it when it is clearly late. Any other (deprioritised, new or recovering) gets it once
     it has caught up. If most probes of a pool fail, the failures are ignored: this gateway's network may be the cause.
     """
+    if not facts.affine:
+        return facts
     serving: dict[tuple[str, int], list[NodeHealth]] = {}
     fleet_health = facts.health
-    for node in facts.inventory.nodes if facts.affine else ():
+    for node in facts.inventory.nodes:
         health = fleet_health.nodes.get(node.id)
         if node.pool not in facts.affine or node.intent is not Intent.SERVE or health is None:
             continue
@@ -79,4 +81,6 @@ def _failing(healths: list[NodeHealth]) -> dict[str, str]:
     failing = {
         health.node_id: "deprioritised until a probe succeeds" for health in healths if health.failures
     }
-    return failing if 2 * len(failing) <= len(healths) else {}
+    if 2 * len(failing) > len(healths):
+        return {}
+    return failing

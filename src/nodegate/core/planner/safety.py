@@ -69,7 +69,9 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
     withheld: list[Withheld] = []
     on_missing = _on_missing_nodes(inventory, facts.now, settings)
     for change in _explained(changes, inventory, after):
-        objection = on_missing(change) or (kept.get(_key(change)) if _disables(change) else None)
+        objection = on_missing(change)
+        if objection is None and _disables(change):
+            objection = kept.get(_key(change))
         if objection is None:
             allowed.append(change)
         else:
@@ -79,8 +81,11 @@ def withhold_unsafe(changes: Sequence[Change], facts: ReconcileFacts) -> Plan:
         for key, keep in kept.items()
         if (server := running[key]).state is not ServerState.READY
     ]
-    reloads = 1 if allowed and allowed[0].kind is ChangeKind.RELOAD else 0
-    return Plan(changes=(*allowed[:reloads], *restored, *allowed[reloads:]), withheld=tuple(withheld))
+    if allowed and allowed[0].kind is ChangeKind.RELOAD:  # a reload stays first
+        ordered = (allowed[0], *restored, *allowed[1:])
+    else:
+        ordered = (*restored, *allowed)
+    return Plan(changes=ordered, withheld=tuple(withheld))
 
 
 def may_be_out(total: int, panic_threshold: float) -> int:
@@ -103,16 +108,13 @@ def _on_missing_nodes(
     age = now - inventory.read_at
     faults = inventory.faults
     is_stale = age > settings.max_inventory_age
-    known = {node.id for node in inventory.nodes} if is_stale or faults else set()
+    if not is_stale and not faults:
+        return lambda change: None
+    known = {node.id for node in inventory.nodes}
 
     def objection(change: Change) -> _Objection | None:
         server = change.server
-        if (
-            server is None
-            or server.node_id in known
-            or server.node_id in inventory.gone
-            or not (is_stale or faults)
-        ):
+        if server is None or server.node_id in known or server.node_id in inventory.gone:
             return None
         if change.kind is not ChangeKind.DELETE and not _disables(change):
             return None
@@ -120,8 +122,9 @@ def _on_missing_nodes(
             why = f"the inventory was last read {age:,.0f} s ago (limit {settings.max_inventory_age:g} s): "
             return _Objection(STALE_INVENTORY, why + "the missing node may exist by now")
         fault = next((fault for fault in faults if server.node_id in fault), "")
-        why = f"its record may be the one that cannot be read: {fault}"
-        return _Objection(UNREADABLE_RECORD, why) if fault else None
+        if not fault:
+            return None
+        return _Objection(UNREADABLE_RECORD, f"its record may be the one that cannot be read: {fault}")
 
     return objection
 
@@ -171,7 +174,8 @@ def _kept_on_health(
         health = after.health.get(key[1])
         if health and (health.standing in {Standing.STANDBY, Standing.WAITS} or health.rests_until):
             continue  # it does not carry a share of the pool's requests
-        tally = (backups if server.backup else primaries)[key[0]]
+        tallies = backups if server.backup else primaries
+        tally = tallies[key[0]]
         tally.total += 1
         if after.state(key, server) is ServerState.READY:
             tally.stay += 1
@@ -232,12 +236,11 @@ def _choose_kept(
     has_other = tally.responding or any(
         _PROBE_FAILURES.isdisjoint(after.health[key[1]].rules) for key in sound
     )
-    ranked = sorted(
-        sound if has_other else tally.out,
-        key=lambda key: _badness(after.running[key], after.health[key[1]]),
-    )
+    candidates = sound if has_other else tally.out
+    ranked = sorted(candidates, key=lambda key: _badness(after.running[key], after.health[key[1]]))
     ready = [key for key in ranked if after.running[key].state is ServerState.READY]
-    chosen = ranked[: max(lacking, 0 if tally.stay else 1)]
+    at_least = 0 if tally.stay else 1
+    chosen = ranked[: max(lacking, at_least)]
     if any(after.running[key].state is not ServerState.READY for key in chosen):
         chosen += [key for key in ready if key not in chosen]
     if not tally.responding and not any(after.running[key].is_up for key in chosen):

@@ -54,8 +54,10 @@ class _Pools:
 
 def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> SharedRoutes:
     """Add guest pools and map the routes to pools. Nodes that are not serving are ignored in the others' shares."""
+    if inventory.routes is None:
+        return SharedRoutes(inventory=inventory, routes=None)
     if not inventory.routes:
-        return SharedRoutes(inventory=inventory, routes=None if inventory.routes is None else ())
+        return SharedRoutes(inventory=inventory, routes=())
     nodes = {node.id: node for node in inventory.nodes}
     out = {name for name, node in nodes.items() if node.intent is not Intent.SERVE}
     out |= {name for name, health in fleet_health.nodes.items() if health.status is Status.DOWN}
@@ -66,11 +68,10 @@ def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> Share
     groups = [_groups(route, nodes, out) for route in routes]
     for group in (group for each in groups for group in each):
         group.pool = _pool_for(group, pools)
-    weighed = [
-        node if weight == node.weight else replace(node, weight=weight)
-        for node in inventory.nodes
-        for weight in (pools.weights.get(node.pool, {}).get(node.id, node.weight),)
-    ]
+    weighed = []
+    for node in inventory.nodes:
+        weight = pools.weights.get(node.pool, {}).get(node.id, node.weight)
+        weighed.append(node if weight == node.weight else replace(node, weight=weight))
     guests = [
         replace(nodes[name], pool=pool, weight=weight)
         for pool, each in pools.weights.items()
@@ -78,7 +79,7 @@ def assign_route_pools(inventory: Inventory, fleet_health: FleetHealth) -> Share
         for name, weight in each.items()
     ]
     return SharedRoutes(
-        inventory=replace(inventory, nodes=(*weighed, *guests)) if groups else inventory,
+        inventory=replace(inventory, nodes=(*weighed, *guests)),
         routes=tuple(_place_route(route, each) for route, each in zip(routes, groups, strict=True) if each),
     )
 
@@ -148,17 +149,12 @@ def _place_route(route: Route, groups: list[_Group]) -> PlacedRoute:
     """Map a route to pools. A variant without a serving node is left out while another variant has one."""
     alive = [group for group in groups if not group.out] or groups
     totals = [sum(group.shared.values()) for group in alive]
+    if not sum(totals):  # without weights, the variants have equal shares
+        totals = [1] * len(alive)
     grand_total = sum(totals)
-    return PlacedRoute(
-        host=route.host,
-        path=route.path,
-        variants=tuple(
-            Variant(
-                pool=group.pool,
-                treatment=group.treatment,
-                share=total / grand_total if grand_total else 1 / len(alive),
-            )
-            for group, total in zip(alive, totals, strict=True)
-            if total or not grand_total
-        ),
+    variants = tuple(
+        Variant(pool=group.pool, treatment=group.treatment, share=total / grand_total)
+        for group, total in zip(alive, totals, strict=True)
+        if total
     )
+    return PlacedRoute(host=route.host, path=route.path, variants=variants)

@@ -24,7 +24,11 @@ def assign_roles(
 ) -> ReconcileFacts:
     """Mark nodes as in cooldown, deprioritised or on standby. `crowded` is the overflow state by pool, `slow` the
     latency state by node."""
-    return with_tiers(with_slow_nodes(with_reserve(with_key_errors(with_cooldowns(facts))), slow), crowded)
+    facts = with_cooldowns(facts)
+    facts = with_key_errors(facts)
+    facts = with_reserve(facts)
+    facts = with_slow_nodes(facts, slow)
+    return with_tiers(facts, crowded)
 
 
 def plan_changes(facts: ReconcileFacts, topology: Topology) -> Plan:

@@ -56,8 +56,10 @@ def update_overflow(before: Mapping[str, Overflow], facts: ReconcileFacts) -> di
         for pool, nodes in by_pool(facts.inventory.nodes).items()
         if settings.pool(pool).tier_max_wait is not None or refusing or before.get(pool, Overflow()).helping
     }
+    if not tiers:
+        return {}
     lanes: dict[str, dict[str, list[Server]]] = {pool: {} for pool in tiers}
-    for server in facts.running.servers.values() if tiers else ():
+    for server in facts.running.servers.values():
         pool, lane = pool_and_lane(server.backend)
         if server.node_id in tiers.get(pool, {}) and server.is_up and not server.backup and server.weight > 0:
             lanes[pool].setdefault(lane, []).append(server)
@@ -81,24 +83,20 @@ def _next_overflow(
     refusing = facts.granted.refusing
     others = len(set(tiers.values())) - 1
     max_wait = 0.0 if refusing & tiers.keys() else settings.tier_max_wait
-    waits = (
-        max_wait is not None
-        and before.helping < others
-        and any(
-            all(_is_full(server) or server.node_id in refusing for server in servers) for servers in lanes
-        )
+    has_full_lane = any(
+        all(_is_full(server) or server.node_id in refusing for server in servers) for servers in lanes
     )
-    waits_since = (now if before.waits_since is None else before.waits_since) if waits else None
-    calm = (
-        before.helping > 0
-        and not refusing & tiers.keys()
-        and all(_has_capacity(servers, tiers) for servers in lanes)
-    )
-    calm_since = (now if before.calm_since is None else before.calm_since) if calm else None
-    if waits_since is not None and now - waits_since >= (max_wait or 0.0):
-        return Overflow(helping=before.helping + 1)
-    if calm_since is not None and now - calm_since >= settings.tier_recovery:
-        return Overflow(helping=before.helping - 1)
+    waits_since = None
+    if max_wait is not None and before.helping < others and has_full_lane:
+        waits_since = now if before.waits_since is None else before.waits_since
+        if now - waits_since >= max_wait:
+            return Overflow(helping=before.helping + 1)
+    may_recover = before.helping > 0 and not refusing & tiers.keys()
+    calm_since = None
+    if may_recover and all(_has_capacity(servers, tiers) for servers in lanes):
+        calm_since = now if before.calm_since is None else before.calm_since
+        if now - calm_since >= settings.tier_recovery:
+            return Overflow(helping=before.helping - 1)
     return Overflow(helping=before.helping, waits_since=waits_since, calm_since=calm_since)
 
 
@@ -162,8 +160,12 @@ def with_tiers(facts: ReconcileFacts, crowded: Mapping[str, Overflow]) -> Reconc
     settings = facts.settings
     pools: dict[str, list[_Member]] = {node.pool: [] for node in inventory.nodes if node.tier > 1}
     pools |= {pool_of(backend): [] for (backend, _), server in running.servers.items() if server.backup}
-    for node in inventory.nodes if pools else ():
-        health = None if node.transactions_only else facts.health.nodes.get(node.id)
+    if not pools:
+        return facts
+    for node in inventory.nodes:
+        if node.transactions_only:
+            continue
+        health = facts.health.nodes.get(node.id)
         if node.pool in pools and node.intent is Intent.SERVE and node.weight and health is not None:
             proven = facts.now - health.since >= settings.pool(node.pool).tier_recovery
             server = running.servers.get((backend_name(node.pool), node.id))
@@ -198,7 +200,7 @@ def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping:
     backups = frozenset(tier for server, tier in responding if server.backup)
     first = min(member.tier for member in members)
     # HAProxy uses backups only if it has nothing else, and then the best ones.
-    present = max(primaries) if primaries else min(backups, default=first)
+    present = max(primaries, default=min(backups, default=first))
     needed = _worst_to_serve(members, present, settings.tier_min_healthy)
     each = sorted({member.tier for member in members})
     serving = max(needed, each[min(helping, len(each) - 1)])
@@ -212,8 +214,9 @@ def _with_standings(members: Sequence[_Member], settings: PoolSettings, helping:
     )
     for member in members:
         standing = _standing(member, tiers)
-        reason = _reason(member, standing, tiers, settings)
-        reasons = (*member.health.reasons, reason) if reason else member.health.reasons
+        reasons = member.health.reasons
+        if reason := _reason(member, standing, tiers, settings):
+            reasons = (*reasons, reason)
         yield replace(member.health, standing=standing, reasons=reasons)
 
 

@@ -175,7 +175,8 @@ def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
         user, _, password = key.partition(":")
         basic = b64encode(key.encode()).decode()
         secrets += [basic, basic.rstrip("="), password]
-        secrets += [user] if looks_secret(user) else []
+        if looks_secret(user):
+            secrets.append(user)
     # No encoding changes letters and digits: long runs of them are found in any.
     current = [run for secret in secrets for run in _LONG_RUN.findall(secret) if looks_secret(run)]
     forms = (*secrets, *(form for secret in secrets for form in _encodings(secret)), *current)
@@ -183,7 +184,8 @@ def _key_forms(key: str, templates: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _is_distinctive(text: str) -> bool:
-    return len(text) >= (MIN_HEX_KEY_CHARS if _HEX.fullmatch(text) else MIN_KEY_CHARS)
+    min_chars = MIN_HEX_KEY_CHARS if _HEX.fullmatch(text) else MIN_KEY_CHARS
+    return len(text) >= min_chars
 
 
 def _encodings(text: str) -> Iterator[str]:
@@ -208,8 +210,9 @@ def _encodings(text: str) -> Iterator[str]:
 def without_key(text: str, node: Node) -> str:
     """Replace all `key_forms`, and the key itself unless it is very short, with `{key}`."""
     key = node.secret.value
-    for form in sorted(
-        (*key_forms(node), *([key] if len(key) >= MIN_KEY_CHARS else [])), key=len, reverse=True
-    ):
+    forms = list(key_forms(node))
+    if len(key) >= MIN_KEY_CHARS:
+        forms.append(key)
+    for form in sorted(forms, key=len, reverse=True):
         text = text.replace(form, KEY)
     return text

@@ -64,8 +64,9 @@ def of_kind(in_use: Sequence[ActivePolicy], kind: str, pool: str | None = None) 
     for each in in_use:
         if each.kind == kind and (pool is None or pool in each.pools):
             return each
-    whose = f"kind {kind!r}" if pool is None else f"kind {kind!r} is called {pool!r} and"
-    raise NotFound(f"no pool of {whose} has a policy")
+    if pool is None:
+        raise NotFound(f"no pool of kind {kind!r} has a policy")
+    raise NotFound(f"no pool of kind {kind!r} is called {pool!r} and has a policy")
 
 
 class Policies(Protocol):

@@ -316,7 +316,9 @@ def _headers(policy: Policy) -> Iterable[RawFinding]:
         yield _error(
             ("body", "max_bytes"), f"the guard reads bodies of up to {MAX_INSPECTED_BODY_BYTES} bytes"
         )
-    for origin in policy.cors.origins if policy.cors is not None else ():
+    if policy.cors is None:
+        return
+    for origin in policy.cors.origins:
         if " " in origin:
             yield _error(("cors", "origins"), f"{origin!r} has a space: list each origin separately")
 

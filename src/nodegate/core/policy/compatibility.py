@@ -35,7 +35,9 @@ def _without_replaced_options(method: Mapping[str, Any], overrides: Mapping[str,
     replaced = {
         path: {UNSET: ["one_of"]} for path in _table(method, "args") if "pattern" in _table(own_args, path)
     }
-    return merge(method, {"args": replaced}) if replaced else method
+    if not replaced:
+        return method
+    return merge(method, {"args": replaced})
 
 
 def _without_failover(method: Mapping[str, Any], overrides: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -179,7 +179,11 @@ def control_of(policy: Policy, name: str) -> str | None:
         effect = ", and ".join(dict.fromkeys(_controls_by_path(policy, name)))
     else:
         effect = None
-    return effect or ("is an admin method" if method.class_ == "admin" else None)
+    if effect:
+        return effect
+    if method.class_ == "admin":
+        return "is an admin method"
+    return None
 
 
 def reserved_methods(policy: Policy) -> tuple[str, ...]:
@@ -188,7 +192,9 @@ def reserved_methods(policy: Policy) -> tuple[str, ...]:
     if not _keys_name_methods(policy):
         return ()
     names = [name for name, method in policy.methods.items() if not method.deny and control_of(policy, name)]
-    return (*names, *([UNLISTED] if policy.default == "allow" else []))
+    if policy.default == "allow":
+        names.append(UNLISTED)
+    return tuple(names)
 
 
 def needs_named_key(policy: Policy, name: str) -> bool:

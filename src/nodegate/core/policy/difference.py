@@ -80,7 +80,9 @@ def format_client_limits(policy: Policy) -> str:
         (policy.client.max_concurrent, "concurrent requests"),
         (policy.client.max_connections, "concurrent connections"),
     )
-    fixed = [format_rate(policy.budget, " units")] if policy.budget.bounded else []
+    fixed = []
+    if policy.budget.bounded:
+        fixed.append(format_rate(policy.budget, " units"))
     fixed += [f"{count} {what}" for count, what in numbers if count is not None]
     return "; ".join([*fixed, "fair queuing (lowest usage first)"])
 
@@ -92,7 +94,9 @@ def format_price(price: Price) -> str:
     parts += [f"{units} times {path}" for path, units in price.per_value.items()]
     if price.per_blocks is not None:
         parts.append(f"1 per {price.per_blocks} blocks")
-    return " + ".join(parts) + (" unit" if parts == ["1"] else " units")
+    if parts == ["1"]:
+        return "1 unit"
+    return " + ".join(parts) + " units"
 
 
 def _at(table: str, found: Iterable[Entry]) -> Iterable[Difference]:
@@ -193,19 +197,25 @@ def _fields(
     old: BaseModel | None, new: BaseModel | None, *, leave_out: tuple[str, ...] = ()
 ) -> Iterable[Entry]:
     """Every value that differs, by its dotted name in the document."""
-    was = _leaves(old.model_dump(mode="json", by_alias=True)) if old is not None else {}
-    now = _leaves(new.model_dump(mode="json", by_alias=True)) if new is not None else {}
+    was = _values_of(old)
+    now = _values_of(new)
     for key in sorted({*was, *now}):
         if key.split(".")[0] not in leave_out:
             yield from _compare(key, _format_value(was.get(key)), _format_value(now.get(key)))
 
 
+def _values_of(model: BaseModel | None) -> dict[str, Any]:
+    if model is None:
+        return {}
+    return _leaves(model.model_dump(mode="json", by_alias=True))
+
+
 def _leaves(data: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     leaves: dict[str, Any] = {}
     for key, value in data.items():
-        name = f"{prefix}.{key}" if prefix else key
+        name = prefix + key
         if isinstance(value, Mapping):
-            leaves |= _leaves(value, name)
+            leaves |= _leaves(value, f"{name}.")
         else:
             leaves[name] = value
     return leaves
@@ -216,7 +226,9 @@ def _format_value(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, list):
         return ", ".join(map(str, value)) or "none"
-    return "none" if value is None else str(value)
+    if value is None:
+        return "none"
+    return str(value)
 
 
 Measure = Sequence[float]
@@ -228,7 +240,12 @@ def _compare(label: str, old: str, new: str, was: Measure = (), now: Measure = (
         return
     loosens = all(after >= before for before, after in zip(was, now, strict=True))
     tightens = all(after <= before for before, after in zip(was, now, strict=True))
-    effect = Effect.CHANGES if loosens == tightens else Effect.LOOSENS if loosens else Effect.TIGHTENS
+    if loosens == tightens:
+        effect = Effect.CHANGES
+    elif loosens:
+        effect = Effect.LOOSENS
+    else:
+        effect = Effect.TIGHTENS
     yield effect, f"{label}: {new}, was {old}"
 
 

@@ -58,7 +58,9 @@ def merge(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
     for key, value in over.items():
         below = merged.get(key)
         if isinstance(value, Mapping):
-            merged[key] = merge(below if isinstance(below, Mapping) else {}, value)
+            if not isinstance(below, Mapping):
+                below = {}
+            merged[key] = merge(below, value)
         elif key != UNSET or not isinstance(value, list):
             merged[key] = value
     return merged
@@ -80,7 +82,8 @@ def unset_faults(own: Document, base: Mapping[str, Any]) -> list[Fault]:
 def removals(before: Document | None, after: Document | None) -> list[str]:
     """What replacing one of the operator's documents with another removes: keys and list items that `after` leaves out, and
     shipped keys that it newly unsets. One phrase each; None stands for no document."""
-    old, new = (each.data if each is not None else {} for each in (before, after))
+    old = {} if before is None else before.data
+    new = {} if after is None else after.data
     found = []
     for path, table in _tables(old):
         kept = _at(new, path)
@@ -115,7 +118,9 @@ def _tables(
 
 def _at(data: object, path: Sequence[str]) -> object:
     for key in path:
-        data = data.get(key) if isinstance(data, Mapping) else None
+        if not isinstance(data, Mapping):
+            return None
+        data = data.get(key)
     return data
 
 

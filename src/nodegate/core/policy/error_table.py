@@ -43,7 +43,8 @@ def _check_pattern(pattern: str) -> None:
         raise ValueError("{first} and {last} go together")
     text = _PLACEHOLDER.sub("", pattern)
     is_floating = text.startswith("*") and text.endswith("*")
-    if sum(char.isalnum() for char in text) < (MIN_FLOATING_CHARS if is_floating else 1):
+    min_chars = MIN_FLOATING_CHARS if is_floating else 1
+    if sum(char.isalnum() for char in text) < min_chars:
         raise ValueError(
             f"{pattern!r} has too little text to tell errors apart: quote the message, with * for parts that vary"
         )

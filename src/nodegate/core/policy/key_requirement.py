@@ -26,7 +26,9 @@ def key_notes(
     if gateway.key_required:
         return _unusable_note({pool for pool in unguarded if gateway.requires_key(pool)})
     closed = {pool for policy in in_use if policy.loaded.policy.client.key_required for pool in policy.pools}
-    return _open_note((guarded | unguarded) - closed) if closed else ()
+    if not closed:
+        return ()
+    return _open_note((guarded | unguarded) - closed)
 
 
 def _open_note(pools: set[str]) -> tuple[str, ...]:
@@ -50,4 +52,6 @@ def _unusable_note(pools: set[str]) -> tuple[str, ...]:
 def _names(pools: set[str]) -> str:
     named = ", ".join(sorted(pools)[:MAX_NAMED_POOLS])
     others = len(pools) - MAX_NAMED_POOLS
-    return f"{named} and {others} more" if others > 0 else named
+    if others > 0:
+        return f"{named} and {others} more"
+    return named

@@ -57,7 +57,10 @@ def parse_pattern(text: str) -> tuple[Atom, ...]:
     atoms: list[Atom] = []
     offset = 0
     while offset < len(text):
-        chars, offset = _read_class(text, offset) if text[offset] == "[" else _read_char(text, offset)
+        if text[offset] == "[":
+            chars, offset = _read_class(text, offset)
+        else:
+            chars, offset = _read_char(text, offset)
         minimum = 1
         maximum = 1
         if (match := _QUANTIFIER.match(text, offset)) is not None:
@@ -147,7 +150,7 @@ def parse_path(text: str) -> PathRule:
     if not text.startswith("/"):
         raise ValueError(f"{text!r} is not a path: it starts with /")
     rest = text.endswith("/**")
-    body = text[1:-3] if rest else text[1:]
+    body = text.removesuffix("/**")[1:]
     parts = body.split("/") if body else []
     return PathRule(segments=tuple(_segment(part, text) for part in parts), rest=rest)
 
@@ -155,7 +158,9 @@ def parse_path(text: str) -> PathRule:
 def _segment(part: str, text: str) -> Segment:
     if (variable := _VARIABLE.fullmatch(part)) is not None:
         pattern = variable.group(2)
-        return Segment(None, parse_pattern(pattern) if pattern is not None else None)
+        if pattern is None:
+            return Segment(None, None)
+        return Segment(None, parse_pattern(pattern))
     if _SEGMENT.fullmatch(part) is None or part in {".", ".."}:
         raise ValueError(
             f"in the path {text!r} {part!r} is neither plain text nor {{name}} nor {{name:pattern}}"

@@ -224,7 +224,9 @@ def describe_arg(name: str, rule: ArgRule) -> str:
 def _describe_value(rule: ItemRule) -> str:
     phrase = _TYPES[rule.type]
     phrase += "".join(f" of {text} bytes" for text in _bounds("", rule.min_length, rule.max_length))
-    return phrase + (f" like {rule.pattern}" if rule.pattern is not None else "")
+    if rule.pattern is not None:
+        phrase += f" like {rule.pattern}"
+    return phrase
 
 
 def _bounds(word: str, low: int | None, high: int | None) -> list[str]:

@@ -734,7 +734,9 @@ class Policy(Section):
         if method.concurrency is not None:
             return name
         lane = ".".join([method.class_, *(method.feature or "").split("/")]).rstrip(".")
-        return f"{lane}.only" if method.feature_only else lane
+        if method.feature_only:
+            lane += ".only"
+        return lane
 
     def old_lane(self, name: str, method: Method) -> str | None:
         """The lane for old data of a method with a feature, because the pool's least-pruned nodes may lack that feature."""
@@ -753,7 +755,9 @@ class Policy(Section):
     def persisted(self, method: Method) -> str | None:
         """A method's `persist`, if that has an effect: it is an idempotent read from one node."""
         is_plain = self.is_read(method) and method.idempotent and method.nodes == 1
-        return method.persist if method.persist and is_plain else None
+        if method.persist and is_plain:
+            return method.persist
+        return None
 
     @property
     def has_restricted_methods(self) -> bool:

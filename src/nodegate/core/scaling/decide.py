@@ -63,7 +63,9 @@ def wanted(rules: ScalingSettings, rate: float | None, *, utilisation: float = 1
     if rules.load_per_node is None or rate is None:
         return rules.size
     needed = math.ceil(rate / (rules.load_per_node * utilisation))
-    return max(rules.size, needed if rules.max_size is None else min(needed, rules.max_size))
+    if rules.max_size is not None:
+        needed = min(needed, rules.max_size)
+    return max(rules.size, needed)
 
 
 def wait_after(ledger: Ledger, rules: ScalingSettings) -> Seconds:
@@ -91,7 +93,10 @@ def _situation(facts: ScalingFacts, ledger: Ledger) -> _Situation:
     unknown = {member.id for member in serving if member.status is Status.UNKNOWN}
     starting = (joining | unknown) - up - {own.id for own in broken}
     # If the request rate is unknown, keep the current size.
-    load_unknown = rules.load_per_node is not None and facts.rate is None
+    if rules.load_per_node is not None and facts.rate is None:
+        enough = len(healthy)
+    else:
+        enough = wanted(rules, facts.rate, utilisation=MAX_UTILISATION)
     return _Situation(
         facts=facts,
         ledger=ledger,
@@ -99,7 +104,7 @@ def _situation(facts: ScalingFacts, ledger: Ledger) -> _Situation:
         starting=len(starting),
         broken=broken,
         wanted=wanted(rules, facts.rate),
-        enough=len(healthy) if load_unknown else wanted(rules, facts.rate, utilisation=MAX_UTILISATION),
+        enough=enough,
     )
 
 
@@ -115,9 +120,11 @@ def _broken(own: ManagedNode, member: Member | None, facts: ScalingFacts) -> boo
 
 def _cannot_decide(situation: _Situation) -> ScalingDecision | None:
     """Do nothing if data is missing or another gateway is in charge."""
-    other = situation.facts.in_charge
-    why = situation.facts.blind or (f"{other} is in charge of this pool" if other else "")
-    return situation.decision(Action.NOTHING, why) if why else None
+    if situation.facts.blind:
+        return situation.decision(Action.NOTHING, situation.facts.blind)
+    if other := situation.facts.in_charge:
+        return situation.decision(Action.NOTHING, f"{other} is in charge of this pool")
+    return None
 
 
 def _backoff(situation: _Situation) -> ScalingDecision | None:
@@ -177,8 +184,9 @@ def _surplus(situation: _Situation) -> ScalingDecision | None:
     if not (candidates := _stoppable(situation)):
         return None
     since = situation.ledger.surplus_since
-    lasts = 0.0 if since is None else situation.facts.now - since
-    left = situation.facts.rules.idle_for - lasts
+    left: float = situation.facts.rules.idle_for
+    if since is not None:
+        left -= situation.facts.now - since
     text = f"{plural(len(situation.healthy), 'healthy node')}, {situation.enough} are enough"
     if left > 0:
         return situation.decision(Action.NOTHING, f"{text}; one is stopped in {left:.0f} s if that lasts")
@@ -215,11 +223,12 @@ _RULES: tuple[Callable[[_Situation], ScalingDecision | None], ...] = (
 
 
 def with_surplus_noted(facts: ScalingFacts, ledger: Ledger) -> Ledger:
-    if not _stoppable(_situation(facts, ledger)):
-        return ledger if ledger.surplus_since is None else replace(ledger, surplus_since=None)
-    if ledger.surplus_since is not None:
-        return ledger
-    return replace(ledger, surplus_since=facts.now)
+    has_surplus = bool(_stoppable(_situation(facts, ledger)))
+    if has_surplus and ledger.surplus_since is None:
+        return replace(ledger, surplus_since=facts.now)
+    if not has_surplus and ledger.surplus_since is not None:
+        return replace(ledger, surplus_since=None)
+    return ledger
 
 
 RATE_WINDOW = Seconds(30.0)
@@ -240,7 +249,9 @@ class RateMeter:
         if self._samples:
             for name, count in counts.items():
                 last = self._last.get(name, 0)
-                self._total += count - last if count >= last else count
+                if count < last:
+                    last = 0
+                self._total += count - last
         self._last = dict(counts)
         self._samples.append((at, self._total))
         while len(self._samples) > 1 and self._samples[1][0] <= at - RATE_WINDOW:

@@ -48,7 +48,9 @@ def settle(ledger: Ledger, facts: ScalingFacts) -> Ledger:
                 id=member.id, kind=member.kind, url=member.url, started_at=now, at=now, phase=Phase.RUNNING
             )
             own[member.id] = _settled(entry, member, now, Seconds(0.0))
-    return ledger if own == ledger.own else replace(ledger, own=own)
+    if own == ledger.own:
+        return ledger
+    return replace(ledger, own=own)
 
 
 def _is_drained(member: Member) -> bool:
@@ -58,11 +60,16 @@ def _is_drained(member: Member) -> bool:
 
 def _settled(own: ManagedNode, member: Member | None, now: Instant, timeout: Seconds) -> ManagedNode:
     phase = _phase(own, member, now, timeout)
-    settled = replace(own, phase=phase, at=own.at if phase is own.phase else now)
+    settled = own
+    if phase is not own.phase:
+        settled = replace(own, phase=phase, at=now)
     if member is None:
         waits = phase is Phase.RUNNING and bool(own.url)  # without a URL it has yet to register itself
-        missing = (own.missing_since if own.missing_since is not None else now) if waits else None
-        return replace(settled, missing_since=missing)
+        if not waits:
+            return replace(settled, missing_since=None)
+        if own.missing_since is None:
+            return replace(settled, missing_since=now)
+        return settled
     joined = own.joined or member.status is Status.UP
     return replace(settled, url=member.url, joined=joined, missing_since=None)
 
@@ -78,8 +85,9 @@ def _phase(own: ManagedNode, member: Member | None, now: Instant, timeout: Secon
     if own.phase is Phase.GONE:
         return own.phase
     # A node that registers itself keeps its record for as long as it runs.
-    over = own.phase is Phase.DRAINING and _is_drained(member) and now - own.at >= RECORD_TIMEOUT
-    return Phase.GONE if over else Phase.DRAINING
+    if own.phase is Phase.DRAINING and _is_drained(member) and now - own.at >= RECORD_TIMEOUT:
+        return Phase.GONE
+    return Phase.DRAINING
 
 
 def write_ledgers(ledgers: Mapping[str, Ledger]) -> str:

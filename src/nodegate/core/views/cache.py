@@ -80,14 +80,19 @@ class CacheSummary(View):
 
     @property
     def persistent_text(self) -> str:
-        if (view := self.persistent) is None or view.fault:
-            return "disabled" if view is None else f"bypassed: {view.fault}"
+        view = self.persistent
+        if view is None:
+            return "disabled"
+        if view.fault:
+            return f"bypassed: {view.fault}"
         place = "in the shared server" if view.shared else "on disk"
-        pools = (
-            f"{pool} has no agreed finalized block" if height is None else f"{pool} is final up to {height:,}"
-            for pool, height in view.finalized.items()
-        )
-        return "; ".join((f"{format_size(view.bytes)} of {format_size(view.max_bytes)} {place}", *pools))
+        parts = [f"{format_size(view.bytes)} of {format_size(view.max_bytes)} {place}"]
+        for pool, height in view.finalized.items():
+            if height is None:
+                parts.append(f"{pool} has no agreed finalized block")
+            else:
+                parts.append(f"{pool} is final up to {height:,}")
+        return "; ".join(parts)
 
 
 class CacheRow(View):

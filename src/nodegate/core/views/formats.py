@@ -23,7 +23,9 @@ def iso(instant: Instant | None) -> str | None:
 
 def plural(count: int, noun: str) -> str:
     """`1 node`, `1,000 nodes`."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+    if count == 1:
+        return f"1 {noun}"
+    return f"{count:,} {noun}s"
 
 
 def span(seconds: float) -> str:
@@ -49,10 +51,11 @@ def money(amount: str | None, currency: str) -> str:
     if amount is None:
         return ""
     exact = Decimal(amount)
-    small = 0 < exact < Decimal("0.1")
-    shown = f"{exact:.2g}" if small else f"{exact:,.2f}"
-    if small:
-        return f"{Decimal(shown):f} {currency}".rstrip()
+    if 0 < exact < Decimal("0.1"):
+        rounded = Decimal(f"{exact:.2g}")
+        shown = f"{rounded:f}"
+    else:
+        shown = f"{exact:,.2f}"
     return f"{shown} {currency}".rstrip()
 
 

@@ -103,30 +103,37 @@ def node_detail(snapshot: Snapshot, name: str) -> NodeDetail | None:
     node = next((node for node in nodes if node.id == name), None) or next(
         (node for node in nodes if alias_of(snapshot, node.id) == name), None
     )
-    return None if node is None else detail_of(node, snapshot)
+    if node is None:
+        return None
+    return detail_of(node, snapshot)
 
 
 def alias_of(snapshot: Snapshot, node_id: str) -> str | None:
     """The node's name as shown to clients; None if that is its id."""
-    key = None if snapshot.running is None else snapshot.running.alias_key
-    name = node_id if key is None else alias(node_id, key)
-    return None if name == node_id else name
+    if snapshot.running is None or snapshot.running.alias_key is None:
+        return None
+    name = alias(node_id, snapshot.running.alias_key)
+    if name == node_id:
+        return None
+    return name
 
 
 def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
     """The details of `node`, even if the snapshot's inventory does not have it yet."""
     by_node = servers_by_node(snapshot, only=node.id)
-    observation = snapshot.observations.get(node.id)
-    registrations = snapshot.validator_registrations.get(node.id)
     view = snapshot.health.pools.get(node.pool, PoolView(pool=node.pool))
+    observed = None
+    if (observation := snapshot.observations.get(node.id)) is not None:
+        observed = _observation_view(observation, view.criteria.chain_names)
+    registrations = None
+    if (replayed := snapshot.validator_registrations.get(node.id)) is not None:
+        registrations = ValidatorRegistrations(**asdict(replayed))
     return NodeDetail(
         **_fields(node, snapshot, by_node),
-        observed=None if observation is None else _observation_view(observation, view.criteria.chain_names),
+        observed=observed,
         servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
         methods=method_errors(snapshot.calls.get(node.id, {})),
-        validator_registrations=None
-        if registrations is None
-        else ValidatorRegistrations(**asdict(registrations)),
+        validator_registrations=registrations,
     )
 
 
@@ -135,15 +142,17 @@ def describe_change(change: Change) -> str:
     server = change.server
     kind = change.kind
     if server is None:
-        name = "" if change.map_name is None else f" {change.map_name} ({len(change.entries or {})} entries)"
-        return f"{kind.value}{name}"
+        if change.map_name is None:
+            return kind.value
+        return f"{kind.value} {change.map_name} ({len(change.entries or {})} entries)"
     target = f"{server.backend}/{server.name}"
+    maxconn = "unlimited" if server.maxconn is None else server.maxconn
     value = {
         ChangeKind.ADD: f" at {server.address}:{server.port}, weight {server.weight}, {server.state.value}",
         ChangeKind.SET_HOST: f" to {server.host or 'pass-through'}",
         ChangeKind.SET_ADDRESS: f" to {server.address}:{server.port}",
         ChangeKind.SET_WEIGHT: f" to {server.weight}",
-        ChangeKind.SET_MAXCONN: f" to {server.maxconn if server.maxconn is not None else 'unlimited'}",
+        ChangeKind.SET_MAXCONN: f" to {maxconn}",
         ChangeKind.SET_STATE: f" to {server.state.value}",
     }.get(kind, "")
     return f"{kind.value} {target}{value}"
@@ -202,6 +211,12 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
     consensus = snapshot.health.pools.get(node.pool, PoolView(pool=node.pool)).consensus
     if consensus.ignores_block(node.id):
         reading = _without_archive(reading)
+    traffic: dict[str, int | None] = dict.fromkeys(("serving", "sessions", "requests", "errors"))
+    if known:
+        traffic["serving"] = standby or gets_requests(entry.servers, health.status)
+        traffic["sessions"] = sum(server.sessions for server in entry.servers)
+        traffic["requests"] = entry.requests
+        traffic["errors"] = entry.errors
     return {
         **_IN_ORDER,
         **{name: getattr(node, name) for name in _DECLARED},
@@ -226,11 +241,8 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "provider": node.provider and ProviderSettings(**asdict(node.provider)).model_dump(mode="json"),
         "usage": usage_fields(node, snapshot.usage, snapshot.at),
         "standby": standby,
-        "serving": standby or gets_requests(entry.servers, health.status) if known else None,
-        "sessions": sum(server.sessions for server in entry.servers) if known else None,
         "websockets": snapshot.websockets.get(node.id, 0),
-        "requests": entry.requests if known else None,
-        "errors": entry.errors if known else None,
+        **traffic,
     }
 
 
@@ -252,12 +264,18 @@ def gets_requests(servers: Collection[Server], status: Status) -> bool:
 def _observation_view(observation: Observation, chain_names: Mapping[str, str]) -> ObservationView:
     outcome = observation.outcome
     reading = _reading(observation)
+    if isinstance(outcome, Failure):
+        failure = outcome.kind.value
+        text: str | None = outcome.text
+    else:
+        failure = None
+        text = outcome.note
     return ObservationView(
         at=iso(observation.at),
         duration_ms=milliseconds(observation.duration),
         address=observation.address,
-        failure=outcome.kind.value if isinstance(outcome, Failure) else None,
-        text=readable(outcome.text if isinstance(outcome, Failure) else outcome.note),
+        failure=failure,
+        text=readable(text),
         claimed_tip=reading.claimed_tip,
         syncing=reading.syncing,
         chain=readable(reading.chain),
@@ -276,8 +294,9 @@ _EMPTY_READING = Reading()
 
 def _reading(observation: Observation | None) -> Reading:
     """The node's last reading; empty if the probe failed."""
-    outcome = None if observation is None else observation.outcome
-    return outcome if isinstance(outcome, Reading) else _EMPTY_READING
+    if observation is not None and isinstance(observation.outcome, Reading):
+        return observation.outcome
+    return _EMPTY_READING
 
 
 def _without_archive(reading: Reading) -> Reading:

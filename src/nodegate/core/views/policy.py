@@ -59,10 +59,11 @@ class PolicyHistory(View):
         """That revision, or with None the one before the active one. Raises NotFound."""
         if revision is None:
             found = [each for each in self.revisions if each.revision < (self.active or 0)]
+            wanted = "earlier revision"
         else:
             found = [each for each in self.revisions if each.revision == revision]
+            wanted = f"revision {revision}"
         if not found:
-            wanted = "earlier revision" if revision is None else f"revision {revision}"
             raise NotFound(
                 f"the policy of {self.kind} has no {wanted}; see `nodegate policy history {self.kind}`"
             )
@@ -101,7 +102,9 @@ class PolicyPreview(View):
 
 def refused(counted: int, recent: RecentUse | None) -> int:
     """A client's refusals by any rule in the last minute. `counted` is HAProxy's count of those that lead to a ban."""
-    return max(counted, 0 if recent is None else recent.refused)
+    if recent is None:
+        return counted
+    return max(counted, recent.refused)
 
 
 class ClientRow(View):

@@ -47,8 +47,9 @@ class RegistrationsDocument(View):
 
 def without_owners(document: RegistrationsDocument) -> RegistrationsDocument:
     """Remove the owners' identities, for users who may not see them."""
-    count = len(document.mails.given_up)
-    mails = document.mails.model_copy(update={"given_up": (f"mails given up: {count}",) if count else ()})
+    mails = document.mails
+    if mails.given_up:
+        mails = mails.model_copy(update={"given_up": (f"mails given up: {len(mails.given_up)}",)})
     rows = tuple(row.model_copy(update={"email": ""}) for row in document.registrations)
     return RegistrationsDocument(registrations=rows, mails=mails)
 

@@ -66,7 +66,9 @@ def cluster_view(document: GatewaysDocument | None) -> ClusterView | None:
     rows = document.gateways
     alive = sum(row.alive for row in rows)
     dead = ", ".join(row.name for row in rows if not row.alive)
-    text = f"{document.me}; {alive} of {len(rows)} gateways alive" + (f", not {dead}" if dead else "")
+    text = f"{document.me}; {alive} of {len(rows)} gateways alive"
+    if dead:
+        text += f", not {dead}"
     return ClusterView(me=document.me, gateways=len(rows), alive=alive, text=text)
 
 
@@ -111,10 +113,12 @@ def _registry_view(snapshot: Snapshot, now: Instant) -> RegistryView:
     if inventory is None:
         return RegistryView(ok=False, text=error or "not read yet", index=None, nodes=None, age_seconds=None)
     read_age = age(inventory.read_at, now)
-    stale = f"{error}; still using the inventory from {span(read_age)} ago"
+    text = f"read {span(read_age)} ago"
+    if error is not None:
+        text = f"{error}; still using the inventory from {span(read_age)} ago"
     return RegistryView(
         ok=error is None,
-        text=f"read {span(read_age)} ago" if error is None else stale,
+        text=text,
         index=inventory.index,
         nodes=len(inventory.nodes),
         age_seconds=read_age,
@@ -123,12 +127,19 @@ def _registry_view(snapshot: Snapshot, now: Instant) -> RegistryView:
 
 
 def _source_views(snapshot: Snapshot, now: Instant) -> Iterator[SourceView]:
-    for source in () if snapshot.inventory is None else snapshot.inventory.sources:
-        read_age = None if source.read_at is None else age(source.read_at, now)
-        read = "not read yet" if read_age is None else f"read {span(read_age)} ago"
+    if snapshot.inventory is None:
+        return
+    for source in snapshot.inventory.sources:
+        if source.read_at is None:
+            read_age = None
+            read = "not read yet"
+            fallback = "no list yet"
+        else:
+            read_age = age(source.read_at, now)
+            read = f"read {span(read_age)} ago"
+            fallback = f"still using the list from {span(read_age)} ago"
         if source.error:
-            last = "no list yet" if read_age is None else f"still using the list from {span(read_age)} ago"
-            read = f"{source.error}; {last}"
+            read = f"{source.error}; {fallback}"
         text = f"{plural(source.nodes, 'node')}, {read}"
         yield SourceView(
             url=source.url, ok=not source.error, text=text, nodes=source.nodes, age_seconds=read_age

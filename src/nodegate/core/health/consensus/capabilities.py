@@ -111,7 +111,7 @@ class Capabilities:
         search = own.logs
         floor = max(1, member.reading.first_block or 0, member.reading.first_receipt or 0)
         if DECLARED_LIMIT in member.node.options:
-            return LogSearch(limit=LogLimit(first=floor if floor > 1 else 0))
+            return LogSearch(limit=LogLimit.at_floor(floor))
         if search.target is not None:
             return search
         if search.missing is not None:

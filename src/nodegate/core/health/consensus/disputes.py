@@ -73,7 +73,9 @@ class Progress:
             return duration >= self._fork_grace(node_id, dispute)
         if dispute.mismatch.check is Check.FINALITY and self.heads[node_id] <= dispute.head:
             return False  # on an idle chain, finality reaches the head
-        return duration >= (INDEX_GRACE if dispute.may_be_late else RECHECK_DELAY)
+        if dispute.may_be_late:
+            return duration >= INDEX_GRACE
+        return duration >= RECHECK_DELAY
 
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
         head = median_low(self.heads.values())
@@ -82,7 +84,10 @@ class Progress:
         # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a
         # lagging node has the block.
         block_time = self.block_time or RECHECK_DELAY
-        lag = head - own if dispute.mismatch.decided else max(self.heads.values()) - min(self.heads.values())
+        if dispute.mismatch.decided:
+            lag = head - own
+        else:
+            lag = max(self.heads.values()) - min(self.heads.values())
         lead = 0 if self._is_finalized(dispute.height) else own - head  # no reorg replaces such a block
         return grace + max(0, lag) * block_time + min(max(0, lead) * block_time, MAX_LEAD_GRACE)
 
@@ -105,7 +110,12 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Disputes:
-    """A pool's `open` disputes, and for nodes that have returned the number and time of their `ejections`."""
+    """A pool's `open` disputes, and for nodes that have returned the number and time of their `ejections`.
+
+    A dispute is about one node and one check. It opens with a failure, and is confirmed once failures have continued for
+    its grace period; until then it does not affect the node's health. A round without a failure need not close it: see
+    `_hold`. In particular, an ejected node cannot return by not responding, and each relapse doubles its ejection.
+    """
 
     open: Mapping[Key, Dispute] = field(default_factory=dict)
     ejections: Mapping[str, tuple[int, Instant]] = field(default_factory=dict)
@@ -135,16 +145,16 @@ class Disputes:
         for key in {**self.open, **by_key}:
             name = key[0]
             old = self.open.get(key)
-            if (
-                dispute := _continued(old, by_key.get(key, ()), progress.heads.get(name, 0), now)
-            ) is not None:
-                disputes[key] = replace(
-                    dispute, confirmed=dispute.confirmed or progress.confirms(name, dispute)
-                )
-            elif old is not None and now - old.failed_at < self._hold(
-                name, old, key in by_key, name in responded
-            ):
-                disputes[key] = old
+            name = key[0]
+            old = self.open.get(key)
+            dispute = _continued(old, by_key.get(key, ()), progress.heads.get(name, 0), now)
+            if dispute is not None:
+                confirmed = dispute.confirmed or progress.confirms(name, dispute)
+                disputes[key] = replace(dispute, confirmed=confirmed)
+            elif old is not None:
+                hold = self._hold(name, old, passed=key in by_key, responded=name in responded)
+                if now - old.failed_at < hold:
+                    disputes[key] = old
         ejections = {name: each for name, each in self.ejections.items() if now - each[1] < MAX_EJECTION}
         for name in self.ejected - Disputes(open=disputes).ejected:
             ejections[name] = self.ejections.get(name, (0, now))[0] + 1, now
@@ -153,13 +163,17 @@ class Disputes:
     def _hold(self, name: str, dispute: Dispute, passed: bool, responded: bool) -> float:
         """Seconds after its last failure for which a dispute stays open."""
         if not dispute.ejects:
-            return (
-                0.0 if passed else MAX_UNCONFIRMED_AGE if responded or not dispute.confirmed else MAX_EJECTION
-            )
+            if passed:
+                return 0.0
+            if responded or not dispute.confirmed:
+                return MAX_UNCONFIRMED_AGE
+            return MAX_EJECTION
         if passed:
             relapses = self.ejections.get(name, (0, 0.0))[0]
             return min(MAX_EJECTION, MIN_EJECTION * 2.0 ** min(relapses, 10))
-        return MAX_EJECTION if responded else float("inf")
+        if responded:
+            return MAX_EJECTION
+        return float("inf")
 
 
 def _continued(old: Dispute | None, results: Collection[Result], head: int, now: Instant) -> Dispute | None:
@@ -170,7 +184,9 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
     decided = {height: each for height, each in failures.items() if each.decided}
     candidates = decided or failures
     expected = {each.height: each.expected for each in results}
-    height = old.height if old is not None and old.height in candidates else min(candidates)
+    height = min(candidates)
+    if old is not None and old.height in candidates:
+        height = old.height
     fresh = Dispute(
         mismatch=candidates[height],
         height=height,

@@ -51,9 +51,7 @@ class Doubts:
     def after(self, results: Iterable[Result], now: Instant) -> Doubts:
         """The doubts after a round with these results."""
         doubts = {
-            key: doubt
-            for key, doubt in self.open.items()
-            if now - doubt.seen_at < (MAX_DOUBT_AGE if doubt.is_raised else _grace(key[1]))
+            key: doubt for key, doubt in self.open.items() if now - doubt.seen_at < _lifetime(doubt, key[1])
         }
         for result in results:
             key = (result.node_id, result.check)
@@ -69,3 +67,10 @@ class Doubts:
 
 def _grace(check: Check) -> Seconds:
     return FINALITY_GRACE if check is Check.FINALITY else INDEX_GRACE
+
+
+def _lifetime(doubt: Doubt, check: Check) -> float:
+    """Seconds for which a doubt stays open after it was last seen."""
+    if doubt.is_raised:
+        return MAX_DOUBT_AGE
+    return _grace(check)

@@ -1,4 +1,9 @@
-"""A pool's finalized history: the latest finalized block, and an identity that changes when that block is replaced."""
+"""A pool's finalized history: the latest finalized block, and an identity that changes when that block is replaced.
+
+The persistent cache relies on this invariant: under one identity, a finalized block never changes. When the nodes
+contradict it, the pool gets a new identity, under which no earlier entry is found. While it is unclear whether they
+lag or were reset, the history is not current, and the pool publishes neither an identity nor a finalized block.
+"""
 
 from __future__ import annotations
 
@@ -32,29 +37,30 @@ class History:
     @property
     def heights(self) -> tuple[int, ...]:
         """The heights that the next round must query."""
-        return (
-            *(ORIGIN_HEIGHTS if self.is_doubted else ()),
-            *([self.finalized.height] if self.finalized else ()),
-        )
+        heights: list[int] = []
+        if self.is_doubted:
+            heights += ORIGIN_HEIGHTS
+        if self.finalized:
+            heights.append(self.finalized.height)
+        return tuple(heights)
 
     def checked(self, chain: str, agreed: Mapping[int, str], head: BlockRef) -> History:
         """The history after a round that queried `heights`, and in which the nodes of `chain` `agreed` on these hashes."""
         origin = tuple(
             BlockRef(height=height, hash=agreed[height]) for height in ORIGIN_HEIGHTS if height in agreed
         )
+        is_before_origin = head.height < max(ORIGIN_HEIGHTS)
         if self.identity is None:
-            return self if head.height < max(ORIGIN_HEIGHTS) else _new(origin, chain)
+            return self if is_before_origin else _new(origin, chain)
         if any(agreed.get(block.height, block.hash) != block.hash for block in self.origin):
-            return self._suspended() if head.height < max(ORIGIN_HEIGHTS) else _new(origin, self.identity)
+            return self._suspended() if is_before_origin else _new(origin, self.identity)
         final = self.finalized
         if final is None or agreed.get(final.height) == final.hash:
             return replace(self, is_current=True, is_doubted=False, suspensions=0)
         if head.height < final.height:  # the nodes lag, or were reset to an earlier block
-            return (
-                self._suspended()
-                if self.suspensions < MAX_SUSPENSIONS
-                else _new(origin, self.identity, head.hash)
-            )
+            if self.suspensions < MAX_SUSPENSIONS:
+                return self._suspended()
+            return _new(origin, self.identity, head.hash)
         if not self.is_doubted:  # look at the first blocks before deciding
             return replace(self, is_doubted=True, is_current=self.is_current and final.height not in agreed)
         if final.height in agreed:

@@ -22,6 +22,13 @@ class LogLimit:
     head: int = 0
     moves: bool = False
 
+    @classmethod
+    def at_floor(cls, floor: int) -> LogLimit:
+        """The limit of a node without a gap above `floor`, its first block with receipts."""
+        if floor <= 1:
+            return cls()
+        return cls(first=floor)
+
     def at(self, head: int) -> int:
         """The block from which the node can be relied on for logs at this `head`."""
         if not self.moves:
@@ -121,8 +128,11 @@ class LogSearch:
         if self.target is not None:
             return self
         if self.missing is None:
-            return replace(self, limit=LogLimit(first=self.floor if self.floor > 1 else 0))
-        first = self.missing + 1 if self.witness is None else self.witness.block.height
+            return replace(self, limit=LogLimit.at_floor(self.floor))
+        if self.witness is None:
+            first = self.missing + 1
+        else:
+            first = self.witness.block.height
         old = self.limit
         has_stayed = old is not None and old.first == first and (old.head < self.head or not old.moves)
         if has_stayed and not self.has_moved:

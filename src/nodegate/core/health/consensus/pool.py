@@ -67,7 +67,9 @@ def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidat
         observation = facts.observations.get(node.id)
         if node.intent is not Intent.SERVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
             continue
-        reading = None if observation is None else observation.outcome
+        if observation is None:
+            continue
+        reading = observation.outcome
         if isinstance(reading, Reading) and reading.height is not None:
             found.append(Candidate(node, reading, reading.height))
     return found
@@ -94,7 +96,16 @@ class PoolState:
     """All that is remembered between rounds. `passed` are the nodes that have been on the majority's chain, and
     `conflicts` the (height, hash) pairs from probes that the last round has looked into. `indexed` is the last block
     with logs or a receipt on which all nodes agreed. The chain `has_stray_blooms` if no node has returned logs for a
-    block whose bloom shows some."""
+    block whose bloom shows some.
+
+    A round has three steps, between which the daemon queries the nodes: `next_round`, `spot_check` and `after`. These
+    invariants hold after each round:
+
+    - The head and the tagged blocks come only from nodes that are neither forked in that round nor ejected.
+    - A node with an open dispute is not verified, even before the dispute is confirmed. Trust is withdrawn at once,
+      whereas an ejection waits for the grace period.
+    - An ejected node is still compared, because that is how it returns.
+    """
 
     disputes: Disputes = field(default_factory=Disputes)
     doubts: Doubts = field(default_factory=Doubts)
@@ -170,6 +181,8 @@ class PoolState:
         if not self.has_finality and (view.step or 0.0) > MAX_PROPAGATION:
             # With slow blocks, a fork that is already deep must not wait for further ones.
             heights.update(range(max(0, low - FORK_DEPTH + 1), low))
+        if not self.has_finality:
+            heights.add(depth)
         return Round(
             at=now,
             view=view,
@@ -179,7 +192,7 @@ class PoolState:
             low=low,
             depth=depth,
             conflicts=conflicts,
-            heights=tuple(sorted(heights if self.has_finality else heights | {depth})),
+            heights=tuple(sorted(heights)),
         )
 
     def _spot_heights(self, low: int) -> set[int]:
@@ -218,9 +231,11 @@ class PoolState:
         elif latest is None:
             return None
         else:
-            spot = SpotCheck(activity=latest if old is None else old.activity, state=latest)
-            if _activity(latest) >= _activity(spot.activity) or not _has_blocks(agreed, spot):
-                spot = SpotCheck(activity=latest, state=latest)
+            spot = SpotCheck(activity=latest, state=latest)
+            if old is not None and _activity(old.activity) > _activity(latest):
+                with_busier_block = replace(spot, activity=old.activity)
+                if _has_blocks(agreed, with_busier_block):
+                    spot = with_busier_block
         spot = replace(spot, activity=_without_disputed_transaction(spot.activity, reports))
         members = [each for each in planned.members if each.node.id in reports]
         return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
@@ -241,16 +256,14 @@ class PoolState:
         passed = self.passed | {each.node_id for each in results}
         heads = {name: max((planned.low, *report.hashes)) for name, report in reports.items()}
         results += votes.compare_finality(sound, heads, planned.unit)
-        compared = (
-            [] if spot is None else list(spot_checks.compare(spot, responses or {}, self.disputes.ejected))
-        )
+        compared: list[votes.Result] = []
+        if spot is not None:
+            compared += spot_checks.compare(spot, responses or {}, self.disputes.ejected)
         results += compared
-        finalized = self.history.finalized if self.history.is_current else None
-        progress = Progress(
-            heads=heads,
-            finalized=None if finalized is None else finalized.height,
-            block_time=planned.view.step,
-        )
+        finalized_height = None
+        if self.history.is_current and self.history.finalized is not None:
+            finalized_height = self.history.finalized.height
+        progress = Progress(heads=heads, finalized=finalized_height, block_time=planned.view.step)
         state = replace(
             self,
             disputes=self.disputes.after(results, reports, progress, planned.at),
@@ -259,10 +272,9 @@ class PoolState:
             doubts=self.doubts.after(results, planned.at),
             conflicts=planned.conflicts,
             round_at=planned.at,
-            spot=spot or self.spot,
-            spot_at=self.spot_at if spot is None else planned.at,
         )
         if spot is not None:
+            state = replace(state, spot=spot, spot_at=planned.at)
             state = state._with_spot_check(spot, responses or {}, compared)
         return state._with_blocks(
             planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
@@ -280,9 +292,10 @@ class PoolState:
         logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
         if results and not differs and any(_activity(spot.activity)):
             # Without blooms, a sample may have no logs. It could not tell a lost log index from a late one.
-            age = inf if self.indexed is None else spot.activity.block.height - self.indexed.block.height
-            if 0 <= age < MAX_INDEXED_AGE and not any(each.items for each in logs):
-                return self
+            if self.indexed is not None and not any(each.items for each in logs):
+                age = spot.activity.block.height - self.indexed.block.height
+                if 0 <= age < MAX_INDEXED_AGE:
+                    return self
             return replace(self, indexed=spot.activity)
         is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
         if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):
@@ -296,18 +309,16 @@ class PoolState:
         blocks = {
             height: BlockRef(height=height, hash=each) for height, each in agreed.items() if each != NO_BLOCK
         }
-        if (
-            not sound
-            or (top := max((height for height in blocks if height >= planned.low), default=None)) is None
-        ):
+        top = max((height for height in blocks if height >= planned.low), default=None)
+        if not sound or top is None:
             return self
         head = blocks.get(planned.head) or blocks[top]
         finalized = votes.majority_block(report.finalized for report in sound.values())
         has_finality = self.has_finality or finalized is not None
-        history = self.history.checked(planned.view.chain or "", agreed, head).advanced(
-            votes.majority_block(report.safe for report in sound.values()),
-            finalized if has_finality else blocks.get(planned.depth),
-        )
+        if not has_finality:
+            finalized = blocks.get(planned.depth)
+        safe = votes.majority_block(report.safe for report in sound.values())
+        history = self.history.checked(planned.view.chain or "", agreed, head).advanced(safe, finalized)
         return replace(self, head=head, history=history, has_finality=has_finality)
 
 

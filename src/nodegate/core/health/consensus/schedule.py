@@ -54,9 +54,8 @@ class Schedule:
     ) -> list[Candidate]:
         """The nodes of the next round: `suspects` first, then those that have waited longest."""
         budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
-        chosen = [
-            each for each in candidates if budgets[each.node.id] >= (1 if suspects else RESERVED_ROUNDS + 1)
-        ]
+        needed = 1 if suspects else RESERVED_ROUNDS + 1
+        chosen = [each for each in candidates if budgets[each.node.id] >= needed]
         if 0 < len(chosen) < FULL_QUORUM:  # a provider that is due needs others to be compared with
             chosen = [
                 each for each in candidates if each in chosen or budgets[each.node.id] >= RESERVED_ROUNDS
@@ -86,7 +85,9 @@ class Schedule:
         for node in nodes:
             if (interval := metered_interval(node)) is not None:
                 until = self._spent_until(node, interval, now)
-                spent_until[node.id] = max(until, now) + interval if node.id in checked else until
+                if node.id in checked:
+                    until = max(until, now) + interval
+                spent_until[node.id] = until
         checked_at = {node.id: self.checked_at[node.id] for node in nodes if node.id in self.checked_at}
         return Schedule(checked_at=checked_at | dict.fromkeys(checked, now), spent_until=spent_until)
 

@@ -20,11 +20,14 @@ def compare(
             continue
         large = [each for each in evidence.values() if each.digest is None]
         if large:  # only missing data can be distinguished
-            evidence = {name: large[0] if each.items else each for name, each in evidence.items()}
+            evidence |= {name: large[0] for name, each in evidence.items() if each.items}
         best = max(each.plausibility for each in evidence.values())
         values = {name: str(each.digest) for name, each in evidence.items()}
         finalists = [name for name, each in evidence.items() if each.plausibility is best]
-        winner = values[finalists[0]] if len(finalists) == 1 else Electorate(finalists, ejected).elect(values)
+        if len(finalists) == 1:
+            winner: str | None = values[finalists[0]]
+        else:
+            winner = Electorate(finalists, ejected).elect(values)
         comparison = _Comparison(
             check=check,
             spot=spot,
@@ -71,9 +74,12 @@ class _Comparison:
                 return None
         elif not is_implausible and not any(_is_refuted(own, rival, is_decided) for rival in rivals):
             return passed._replace(doubt=f"different {self.check}: {difference}")
-        cause = "wrong" if is_decided else "disputed"
         if is_implausible:
             cause = "missing"
+        elif is_decided:
+            cause = "wrong"
+        else:
+            cause = "disputed"
         mismatch = Mismatch(check=self.check, text=f"{cause} {self.check}: {difference}", decided=is_decided)
         return passed._replace(
             mismatch=mismatch, may_be_late=all(_may_be_late(own, rival) for rival in rivals)

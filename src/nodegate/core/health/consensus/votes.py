@@ -91,7 +91,8 @@ def contrast_of(
     """`A, but B on 2 of 3 nodes`: a node's value against the `winner`, or against its strongest rival. None without one."""
     if (rival := _rival(name, values)) is None:
         return None
-    rival = rival if winner is None else winner
+    if winner is not None:
+        rival = winner
     holders = [other for other, value in values.items() if value == rival]
     where = holders[0] if len(holders) == 1 else f"{len(holders)} of {len(values)} nodes"
     return f"{shown[name]}, but {shown[holders[0]]} on {where}"
@@ -105,13 +106,17 @@ def _rival(name: str, values: Mapping[str, str]) -> str | None:
 
 def short_hash(text: str) -> str:
     """Enough of a hash to find it in an explorer. Both ends are kept, since some chains begin it with the height."""
-    return text if len(text) <= 20 else f"{text[:10]}…{text[-8:]}"
+    if len(text) <= 20:
+        return text
+    return f"{text[:10]}…{text[-8:]}"
 
 
 def majority_block(blocks: Iterable[BlockRef | None]) -> BlockRef | None:
     """The highest of the nodes' tagged blocks that more than half of them have reached; None if no node has the tag."""
     ordered = sorted((block for block in blocks if block is not None), key=lambda block: block.height)
-    return ordered[(len(ordered) - 1) // 2] if ordered else None
+    if not ordered:
+        return None
+    return ordered[(len(ordered) - 1) // 2]
 
 
 def compare_finality(
@@ -128,19 +133,25 @@ def compare_finality(
     depths = {name: max(0, heads[name] - height) for name, height in heights.items()}
     ordered = sorted(depths, key=lambda name: depths[name])
     for name, own in heights.items():
-        # Of two nodes either may be wrong, so each is compared with the other.
         decided = len(ordered) > 2
-        other = ordered[len(ordered) // 2] if decided else ordered[-1 if name == ordered[0] else 0]
+        if decided:
+            other = ordered[len(ordered) // 2]
+            whose = "the pool's"
+            cause = "wrong finality"
+        else:  # of two nodes either may be wrong, so each is compared with the other
+            other = ordered[-1] if name == ordered[0] else ordered[0]
+            whose = "the other node's"
+            cause = "finality differs, and no majority decides"
         pool = heights[other]
         (near, far) = sorted((depths[name], depths[other]))
         if far <= FINALITY_FACTOR * near + FINALITY_SLACK_BLOCKS:
             yield Result(name, Check.FINALITY, 0)
             continue
-        distance = f"{format_heights(abs(own - pool), unit)} {'behind' if own < pool else 'ahead of'}"
-        text = f"its finalized {unit} {format_number(own)} is {distance} the {'pool' if decided else 'other node'}'s"
+        distance = format_heights(abs(own - pool), unit)
+        direction = "behind" if own < pool else "ahead of"
+        text = f"its finalized {unit} {format_number(own)} is {distance} {direction} {whose}"
         if depths[name]:
             yield Result(name, Check.FINALITY, 0, doubt=f"finality differs: {text}")
             continue
-        cause = "wrong finality" if decided else "finality differs, and no majority decides"
         mismatch = Mismatch(check=Check.FINALITY, text=f"{cause}: {text}", decided=decided)
         yield Result(name, Check.FINALITY, 0, mismatch)
