@@ -174,6 +174,13 @@ class Entry:
     flags: int = 0
 
 
+def version_of(entry: Entry | None) -> int:
+    """The version that a compare-and-set must expect to replace `entry`: 0 for a key that does not exist."""
+    if entry is None:
+        return 0
+    return entry.version
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Listing:
     """Keys by name, and the index to wait on, which is at least 1. `fresh` is False for a read without a leader."""

@@ -12,7 +12,7 @@ import ssl
 import tempfile
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -47,7 +47,9 @@ class Access:
                 token = self.token_file.read_text().strip()
             except OSError as error:
                 raise Unavailable(f"the token {self.token_file}: {error.strerror}") from error
-        return {"Authorization": f"Bearer {token}"} if token else {}
+        if not token:
+            return {}
+        return {"Authorization": f"Bearer {token}"}
 
 
 def find_access(kubeconfig: str, context: str, environ: Mapping[str, str]) -> Access:
@@ -66,7 +68,12 @@ def find_access(kubeconfig: str, context: str, environ: Mapping[str, str]) -> Ac
             )
         return _load_kubeconfig(Path(named or default), context)
     except OSError as error:  # includes ssl.SSLError
-        path = named or (SERVICE_ACCOUNT_DIR if host else default)
+        if named:
+            path = Path(named)
+        elif host:
+            path = SERVICE_ACCOUNT_DIR
+        else:
+            path = default
         raise Unavailable(f"{path}: {error.strerror or error}") from error
 
 
@@ -83,12 +90,17 @@ def _load_kubeconfig(path: Path, context: str) -> Access:
                 f"{path}: context {chosen!r} gets its token from another program, which nodegate does not support; "
                 "create a service account with a token, and use it in a separate kubeconfig"
             )
-        token_file = user.get("tokenFile")
+        token = ""
+        token_file = None
+        if user.get("tokenFile"):
+            token_file = path.parent / user["tokenFile"]
+        else:
+            token = str(user.get("token") or "")
         return Access(
             server.rstrip("/"),
             _tls(cluster, user, path.parent),
-            token="" if token_file else str(user.get("token") or ""),
-            token_file=path.parent / token_file if token_file else None,
+            token=token,
+            token_file=token_file,
             tls_name=cluster.get("tls-server-name"),
         )
     except (yaml.YAMLError, UnicodeDecodeError, AttributeError, TypeError, KeyError, binascii.Error) as error:
@@ -112,12 +124,12 @@ def _context(*, cafile: str | None = None, cadata: str | None = None) -> ssl.SSL
 
 def _tls(cluster: Mapping[str, Any], user: Mapping[str, Any], folder: Path) -> ssl.SSLContext:
     """Raises OSError for files that cannot be read."""
-    ca_file = cluster.get("certificate-authority")
-    ca_data = cluster.get("certificate-authority-data")
-    tls = _context(
-        cafile=str(folder / ca_file) if ca_file else None,
-        cadata=base64.b64decode(ca_data).decode() if ca_data else None,
-    )
+    cafile = cadata = None
+    if name := cluster.get("certificate-authority"):
+        cafile = str(folder / name)
+    if encoded := cluster.get("certificate-authority-data"):
+        cadata = base64.b64decode(encoded).decode()
+    tls = _context(cafile=cafile, cadata=cadata)
     if cluster.get("insecure-skip-tls-verify"):
         tls.check_hostname = False
         tls.verify_mode = ssl.CERT_NONE
@@ -228,10 +240,16 @@ class Api:
         now = asyncio.get_running_loop().time
 
         async def send() -> aiohttp.ClientResponse:
-            is_serial = now() < self._serial_until
-            async with self._serial if is_serial else nullcontext():
-                # A watch has a long read timeout, but must not hold up other requests for that long.
-                async with asyncio.timeout(2 * self._timeout if is_serial and seconds else None):
+            turn: AbstractAsyncContextManager[None] = nullcontext()
+            max_wait = None
+            if now() < self._serial_until:
+                turn = self._serial
+                if (
+                    seconds
+                ):  # a watch has a long read timeout, but must not hold up other requests for that long
+                    max_wait = 2 * self._timeout
+            async with turn:
+                async with asyncio.timeout(max_wait):
                     response = await self._client.request(
                         method,
                         access.server + path,

@@ -20,6 +20,9 @@ class Memo(Generic[Key, Value]):
         previous = self._results
         self._results = {}
         for key, arguments in inputs.items():
-            is_same = key in previous and previous[key][0] == arguments
-            self._results[key] = (arguments, previous[key][1] if is_same else compute(*arguments))
+            if key in previous and previous[key][0] == arguments:
+                result = previous[key][1]
+            else:
+                result = compute(*arguments)
+            self._results[key] = (arguments, result)
         return {key: result for key, (_, result) in self._results.items()}

@@ -35,6 +35,7 @@ class CpuBudget:
         return Seconds(max(0.0, -self._level / self._share))
 
     def _fill(self, now: Instant) -> None:
-        elapsed = 0.0 if self._filled_at is None else max(0.0, now - self._filled_at)
-        self._level = min(self._burst, self._level + elapsed * self._share)
+        if self._filled_at is not None:
+            self._level += max(0.0, now - self._filled_at) * self._share
+        self._level = min(self._burst, self._level)
         self._filled_at = now

@@ -108,7 +108,10 @@ def attach_checks(
     by_instance = defaultdict[CatalogKey, list[Check]](list)
     by_node = defaultdict[str, list[Check]](list)
     for (node, _), check in sorted(checks.items(), key=itemgetter(0)):
-        (by_instance[node, check.service_id] if check.service_id else by_node[node]).append(check)
+        if check.service_id:
+            by_instance[node, check.service_id].append(check)
+        else:
+            by_node[node].append(check)
     on_node = {node: tuple(found) for node, found in by_node.items()}
     return memo.renew(
         {key: (one, tuple(by_instance.get(key, ())), on_node.get(key[0], ())) for key, one in bare.items()},

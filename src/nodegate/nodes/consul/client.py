@@ -98,7 +98,9 @@ class ConsulClient:
         self._needs_consistent_read = True
 
     def __repr__(self) -> str:
-        return f"<ConsulClient {self.current}{' closed' if self._closed else ''}>"
+        if self._closed:
+            return f"<ConsulClient {self.current} closed>"
+        return f"<ConsulClient {self.current}>"
 
     async def __aenter__(self) -> Self:
         return self
@@ -132,8 +134,11 @@ class ConsulClient:
         missing object into a Reply with value None and an index to wait on. `consistent` makes the leader verify
         first that it is still the leader and has replayed its log. For `local`, see `put`."""
         self._needs_consistent_read = self._needs_consistent_read or consistent
-        blocking = {"index": str(index), "wait": f"{max(1, round(wait * 1000))}ms"} if index else {}
-        timeout = self.timeout + (wait + wait / 16 if index else 0.0)
+        blocking = {}
+        timeout: float = self.timeout
+        if index:
+            blocking = {"index": str(index), "wait": f"{max(1, round(wait * 1000))}ms"}
+            timeout += wait + wait / 16  # Consul adds up to a sixteenth as jitter
         request = _Request(
             method="GET" if body is None else "PUT",
             path=path,
@@ -173,7 +178,8 @@ class ConsulClient:
             method="PUT", path=path, params=params or {}, body=encode_body(value), accept=accept
         )
         failures = []
-        for number in [0] if local else self._failover_order():
+        numbers = [0] if local else self._failover_order()
+        for number in numbers:
             try:
                 reply = await self._send_with_backoff(number, request, self.timeout)
             except NotSent as error:
@@ -211,25 +217,29 @@ class ConsulClient:
             consistent = (
                 self._needs_consistent_read and request.is_for_servers and "stale" not in request.params
             )
-            wait_params = blocking if number == first and not consistent else None
-            attempt = request.with_params({"consistent": ""} if consistent else wait_params or {})
+            attempt = request
+            attempt_timeout: float = self.timeout
+            if consistent:
+                attempt = request.with_params({"consistent": ""})
+            elif blocking and number == first:
+                attempt = request.with_params(blocking)
+                attempt_timeout = timeout or self.timeout
             try:
-                reply = await self._send_with_backoff(
-                    number, attempt, (wait_params and timeout) or self.timeout
-                )
+                reply = await self._send_with_backoff(number, attempt, attempt_timeout)
             except Unavailable as error:
                 # A rate-limiting server has not restarted, and a consistent read would add to its load.
-                self._needs_consistent_read = self._needs_consistent_read or not isinstance(
-                    error, RateLimited
-                )
+                if not isinstance(error, RateLimited):
+                    self._needs_consistent_read = True
                 failures.append(error)
             else:
                 self._current = number
                 if consistent:
                     self._needs_consistent_read = False
                 return reply
-        error_type = RateLimited if all(isinstance(error, RateLimited) for error in failures) else Unavailable
-        raise error_type("; ".join(map(str, failures)))
+        message = "; ".join(map(str, failures))
+        if all(isinstance(error, RateLimited) for error in failures):
+            raise RateLimited(message)
+        raise Unavailable(message)
 
     async def _send_with_backoff(self, number: int, request: _Request, timeout: float) -> Reply:
         """Send one request, retrying with backoff while Consul rate-limits it."""
@@ -237,12 +247,15 @@ class ConsulClient:
 
     async def _send(self, number: int, request: _Request, timeout: float) -> Reply:
         address = self.addresses[number]
-        dc = {"dc": self._datacenter} if self._datacenter and request.is_for_servers else {}
+        if self._datacenter and request.is_for_servers:
+            params = {"dc": self._datacenter, **request.params}
+        else:
+            params = dict(request.params)
         try:
             async with self._get_session().request(
                 request.method,
                 address + request.path,
-                params={**dc, **request.params},
+                params=params,
                 data=request.body,
                 headers=self._headers(),
                 ssl=True if self._tls is None else self._tls,
@@ -274,7 +287,9 @@ class ConsulClient:
 
     def _headers(self) -> dict[str, str]:
         token = self._token() if callable(self._token) else self._token
-        return {"X-Consul-Token": token} if token else {}
+        if not token:
+            return {}
+        return {"X-Consul-Token": token}
 
     def _get_session(self) -> aiohttp.ClientSession:
         if self._closed:
@@ -340,16 +355,19 @@ def error_for_status(address: str, method: str, path: str, status: int, text: st
     where = f"Consul at {address}: {method} {path}"
     if status == 404:
         return NotFound(f"{where}: {reason}")
-    if status in {401, 403}:
-        return Refused(f"{where}: {reason}{_acl_hint(method, path) if status == 403 else ''}")
+    if status == 401:
+        return Refused(f"{where}: {reason}")
+    if status == 403:
+        return Refused(f"{where}: {reason}{_acl_hint(method, path)}")
     if status == 429 or RATE_LIMIT_ERROR in reason:
         return RateLimited(f"Consul at {address} is rate-limiting requests: status {status}, {reason}")
     if status in {502, 503, 504}:
         return Unavailable(f"{where}: status {status}, {reason}")
     if status < 500 or any(word in reason for word in BAD_REQUEST_ERRORS):
         return Refused(f"{where}: {reason}")
-    error_type = NotSent if any(word in reason for word in NO_LEADER_ERRORS) else Unavailable
-    return error_type(f"Consul at {address}: {reason}")
+    if any(word in reason for word in NO_LEADER_ERRORS):
+        return NotSent(f"Consul at {address}: {reason}")
+    return Unavailable(f"Consul at {address}: {reason}")
 
 
 _ACL_RULES = (

@@ -78,23 +78,21 @@ def hold_vanished(
         kept = set()
     recent = gone - kept if hold > 0 else frozenset()
     group = recent | kept
-    began = held.began if recent & held.recent and held.began is not None else now
+    began = now
+    if held.began is not None and recent & held.recent:
+        began = held.began
     due = held.due
     if recent - held.recent or due is None:
         due = Instant(min(now + GROUP_WINDOW, began + MAX_GROUP_WAIT))
     if len(group) >= MIN_MASS_LOSS and len(group) > share * (len(before) - len(missing)):
-        until = held.until if kept and held.until is not None else Instant(began + hold)
+        until = Instant(began + hold)
+        if kept and held.until is not None:
+            until = held.until
         result = Held(kept=frozenset(group), until=until, lost=frozenset(missing))
     else:
-        recent = recent if now < due else frozenset()
-        result = Held(
-            recent=frozenset(recent),
-            began=began if recent else None,
-            due=due if recent else None,
-            kept=frozenset(kept),
-            until=held.until if kept else None,
-            lost=frozenset(missing),
-        )
+        result = Held(kept=frozenset(kept), until=held.until if kept else None, lost=frozenset(missing))
+        if recent and now < due:  # more removals may follow
+            result = replace(result, recent=frozenset(recent), began=began, due=due)
     shown = result.all
     return {**after, **{key: before[key] for key in before if key in shown}}, result
 
@@ -131,12 +129,9 @@ def hold_restarted(
             last = restarts.previous.get(key) or before.get(key)
             if last is not None and not _has_not_run(last):
                 previous[key] = last
-    shown = {
-        key: replace(check, status=previous[key].status, output=previous[key].output)
-        if key in previous
-        else check
-        for key, check in after.items()
-    }
+    shown = dict(after)
+    for key, last in previous.items():
+        shown[key] = replace(after[key], status=last.status, output=last.output)
     return shown, Restarts(until=until, previous=previous)
 
 

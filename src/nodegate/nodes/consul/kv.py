@@ -82,12 +82,13 @@ class KeyValues:
         if flags is None:
             flags = secrets.randbits(FLAG_BITS)
         operation: dict[str, Any] = {
-            "Verb": "set" if version is None else "cas",
+            "Verb": "set",
             "Key": key,
             "Value": base64.b64encode(value).decode(),
             "Flags": flags,
         }
         if version is not None:
+            operation["Verb"] = "cas"
             operation["Index"] = version
         results, found = await self._execute(
             operation, lambda found: found is not None and (found.flags, found.value) == (flags, value)

@@ -156,8 +156,12 @@ class CatalogWatch:
 
     def _next_due(self) -> float | None:
         """Seconds until the next sweep or damper expiry, which no response triggers."""
-        times = [*self.damper.due, *([self._sweep_at] if self._sweep_at is not None else [])]
-        return max(0.0, min(times) - self._clock.now()) if times else None
+        times = list(self.damper.due)
+        if self._sweep_at is not None:
+            times.append(self._sweep_at)
+        if not times:
+            return None
+        return max(0.0, min(times) - self._clock.now())
 
     async def _update(self, replies: Mapping[str, Reply]) -> None:
         """Apply the replies, each one atomically."""

@@ -55,9 +55,13 @@ def commands(routes: Iterable[Route], excluded: Iterable[str] = ()) -> str:
         if share <= 0:
             continue
         line = f"route add {target.service} {route.host}{route.path} {target.url}"
-        line += f" weight {target.weight:.4f}" if target.weight else ""
-        line += f' tags "{",".join(_replace_quotes(tag) for tag in target.tags)}"' if target.tags else ""
-        line += f' opts "{_replace_quotes(target.options)}"' if target.options else ""
+        if target.weight:
+            line += f" weight {target.weight:.4f}"
+        if target.tags:
+            tags = ",".join(map(_replace_quotes, target.tags))
+            line += f' tags "{tags}"'
+        if target.options:
+            line += f' opts "{_replace_quotes(target.options)}"'
         lines.append(line)
     return "\n".join(lines) + "\n"
 

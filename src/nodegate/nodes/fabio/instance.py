@@ -183,7 +183,12 @@ def read_instance(instance: Instance, settings: FabioSettings) -> Draft:
     if settings.strict and health.failing:
         return Draft(faults=tuple(errors))
     node = _node(instance, routing, legacy, health, errors, label)
-    part = legacy.weight if legacy is not None else 1 if settings.strict else instance.weights_passing
+    if legacy is not None:
+        part = legacy.weight
+    elif settings.strict:
+        part = 1
+    else:
+        part = instance.weights_passing
     registers = frozenset(tag.options.registers for tag in routing if tag.options.registers)
     distinct = _deduplicate(routing, errors, label)
     return Draft(node=node, routing=distinct, part=max(0, part), faults=tuple(errors), registers=registers)
@@ -241,7 +246,12 @@ def _node(
 ) -> Node | None:
     """Build the node of a tagged instance; None, with an error message, if its address is invalid."""
     proxied = [tag for tag in routing if tag.options.treatment.redirect is None]
-    https = legacy.https if legacy is not None else any(tag.options.https for tag in proxied)
+    if legacy is None:
+        https = any(tag.options.https for tag in proxied)
+        verify = all(tag.options.verify for tag in routing)
+    else:
+        https = legacy.https
+        verify = legacy.verify
     if len({tag.options.https for tag in proxied}) > 1:
         errors.append(f"{label}: its tags disagree on proto; HTTPS is used")
     errors += (
@@ -249,7 +259,6 @@ def _node(
         for key in _GIVEN_BY_TAGS
         if META_PREFIX + key in instance.meta
     )
-    verify = legacy.verify if legacy is not None else all(tag.options.verify for tag in routing)
     kind, pool, maxconn, options = _from_meta(instance, legacy)
     if legacy is not None and legacy.maxconn_pow is not None and kind != "iri":
         errors.append(f"{label}: tag haproxy.maxconnpow has no effect: kind {kind} has no proof of work")
@@ -265,8 +274,11 @@ def _node(
         labels = checked_labels(pop_labels(own_meta(instance)))
     except ValueError as error:
         errors.append(f"{label}: {error}")
+    scheme = "https" if https else "http"
+    if named:
+        host = name
     try:
-        url = checked_url(f"{'https' if https else 'http'}://{name if named else host}:{instance.port}")
+        url = checked_url(f"{scheme}://{host}:{instance.port}")
     except ValueError as error:
         errors.append(f"{label}: it cannot be reached: {error}")
         return None
@@ -296,22 +308,35 @@ def _from_meta(
     for key in (*_GIVEN_BY_TAGS, "tier", *ProviderSettings.model_fields):
         meta.pop(key, None)
     pop_labels(meta)
+    if legacy is None:
+        maxconn = None
+        default_kind = "http"
+        default_pool = instance.service
+    else:
+        maxconn = legacy.maxconn
+        default_kind = "iri"
+        default_pool = "pow" if legacy.pow == "only" else "main"
     limit = meta.pop("maxconn", "")
-    maxconn = legacy.maxconn if legacy is not None else None
     if re.fullmatch(r"[1-9][0-9]{0,6}", limit):
         maxconn = int(limit)
-    kind = meta.pop("kind", "") or ("iri" if legacy is not None else "http")
-    default_pool = instance.service if legacy is None else "pow" if legacy.pow == "only" else "main"
+    kind = meta.pop("kind", "") or default_kind
     pool = meta.pop("pool", "") or default_pool
-    options: dict[str, Scalar] = {
-        "path" if key == OPTION_PATH else key: parse_scalar(text) for key, text in meta.items()
-    }
+    options = _kind_options(meta)
     if kind == "http" and not {"expect_status", "expect_body"} & options.keys() and instance.checks:
         options["expect_status"] = LENIENT_STATUSES
     if kind == "iri" and legacy is not None:
         own = {"pow": legacy.pow != "false", "maxconn_pow": legacy.maxconn_pow}
         options |= {key: value for key, value in own.items() if value and key not in options}
     return as_name(kind), as_name(pool), maxconn, options
+
+
+def _kind_options(meta: Mapping[str, str]) -> dict[str, Scalar]:
+    """The kind's options, from the meta entries that are not fields of a node."""
+    options = {}
+    for key, text in meta.items():
+        name = "path" if key == OPTION_PATH else key
+        options[name] = parse_scalar(text)
+    return options
 
 
 def parse_scalar(text: str) -> Scalar:
@@ -339,12 +364,14 @@ def own_meta(instance: Instance) -> dict[str, str]:
 
 def provider_meta(provider: Provider | None) -> dict[str, str]:
     """The meta entries that `pop_provider` reads."""
-    fields = {} if provider is None else asdict(provider)
-    return {
-        name: " ".join(value) if isinstance(value, tuple) else str(value)
-        for name, value in fields.items()
-        if value not in (None, (), "")
-    }
+    if provider is None:
+        return {}
+    meta = {}
+    for name, value in asdict(provider).items():
+        if value in (None, (), ""):
+            continue
+        meta[name] = " ".join(value) if isinstance(value, tuple) else str(value)
+    return meta
 
 
 def pop_provider(meta: dict[str, str]) -> Provider | None:
@@ -392,21 +419,20 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
     labels = checked_labels(pop_labels(meta))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
     health = instance_health(instance, settings)
+    # Consul's weights are relative and default to 1, which maps to nodegate's default weight.
+    consul_weight = 100 if instance.weights_passing == 1 else min(256, instance.weights_passing)
     return Node(
         id=as_name(instance.id),
         url=url,
         kind=kind,
         pool=pool,
-        # Consul's weights are relative and default to 1, which maps to nodegate's default weight.
-        weight=numbers.get(
-            "weight", 100 if instance.weights_passing == 1 else min(256, instance.weights_passing)
-        ),
+        weight=numbers.get("weight", consul_weight),
         maxconn=numbers.get("maxconn"),
         tls_verify=meta.pop("tls_verify", "true") == "true",
         intent=Intent.DRAIN if health.maintenance else Intent.SERVE,
         failing=health.failing,
         source=Source.SERVICE,
-        options={"path" if key == OPTION_PATH else key: parse_scalar(text) for key, text in meta.items()},
+        options=_kind_options(meta),
         address=instance.address if name else None,
         tier=numbers.get("tier", 1),
         headers=headers,
@@ -422,6 +448,7 @@ def _parse_credentials(url: str, headers: str | None, key: str | None) -> tuple[
     if not isinstance(found, dict) or not all(isinstance(value, str) for value in found.values()):
         raise ValueError(f'meta {META_PREFIX}headers: write {{"NAME": "VALUE"}}')
     found = checked_headers(found)
-    key = None if key is None else checked_key(key)
+    if key is not None:
+        key = checked_key(key)
     check_key_usage(url, found, key)
     return found, key

@@ -43,7 +43,8 @@ def convert_instances(
     An error in one tag affects no other tag or service. An instance that fails Consul's checks stays a node with
     `Node.failing` set, so that the safety checks can weigh it; with `settings.strict` it is omitted, as in Fabio.
     Maintenance mode is an operator's decision, so such a node is drained."""
-    cache = cache if cache is not None else ConversionCache()
+    if cache is None:
+        cache = ConversionCache()
     ordered = {
         (instance.node, instance.id): instance
         for instance in sorted(instances, key=lambda item: (item.service, item.node, item.id))

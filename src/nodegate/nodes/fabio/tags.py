@@ -33,9 +33,14 @@ def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
             code, _, url = value.partition(",")
             remaining.append(f"redirect={code}")
     command = f"route add {instance.service} {tag.host}{tag.path} {url}"
-    command += f" weight {weight}" if weight else ""
-    command += f' tags "{",".join(tags)}"' if tags else ""
-    command += f' opts "{" ".join(remaining)}"' if remaining else ""
+    if weight:
+        command += f" weight {weight}"
+    if tags:
+        command += f' tags "{",".join(tags)}"'
+    if remaining:
+        command += f' opts "{" ".join(remaining)}"'
+    if treatment.host == options.UPSTREAM:
+        treatment = replace(treatment, host=address)
     return replace(
         tag.target,
         weight=tag.options.weight,
@@ -44,7 +49,7 @@ def target_of(tag: Tag, instance: Instance, tags: tuple[str, ...]) -> Target:
         options=format_options(split_options(remaining)),
         tags=tags,
         command=command,
-        treatment=replace(treatment, host=address) if treatment.host == options.UPSTREAM else treatment,
+        treatment=treatment,
     )
 
 
@@ -101,14 +106,14 @@ def parse(
     glob_paths: bool = False,
 ) -> Tag | str:
     """Parse a routing tag, or return the reason why it is unusable. Never raises."""
-    words = tag.strip().removeprefix(prefix).strip().split(None, 1)
+    words = tag.strip().removeprefix(prefix).split()
     if not words:
         return "it has neither host nor path"
-    text = " ".join(words[1].split()) if len(words) > 1 else ""
+    text = " ".join(words[1:])
     source = _VARIABLE.sub(lambda found: datacenter if (found[1] or found[2]) == "DC" else "", words[0])
-    slash = source.find("/")
-    host, path = (source, "/") if slash < 0 else (source[:slash], source[slash:])
+    host, _, rest = source.partition("/")
     host = host.lower()
+    path = f"/{rest}"
     parsed, warnings = options.parse_options(split_options(text.split()), strict=strict)
     error = _source_error(host, path, glob_hosts=glob_hosts, glob_paths=glob_paths)
     if error is None and glob_hosts and not strict and ":" in host and is_glob(host):

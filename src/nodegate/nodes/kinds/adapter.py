@@ -81,7 +81,9 @@ class KindAdapter:
             pending = self._replay(node, answers)
         except Malformed:
             return ()
-        return () if isinstance(pending, ProbeResult) else pending
+        if isinstance(pending, ProbeResult):
+            return ()
+        return pending
 
     def read(self, node: Node, answers: Answers) -> Reading:
         return self._result(node, answers).reading

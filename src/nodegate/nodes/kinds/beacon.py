@@ -73,10 +73,14 @@ class Beacon(KindAdapter):
         chain = optional_quantity(optional.get(CONTRACT, {}).get("chain_id"))
         software = _SOFTWARE.match(str(optional.get(VERSION, {}).get("version")))
         finalized = optional.get(FINALITY, {}).get("finalized")
-        epoch = optional_quantity(finalized.get("epoch")) if isinstance(finalized, dict) else None
+        epoch = None
+        if isinstance(finalized, dict):
+            epoch = optional_quantity(finalized.get("epoch"))
         behind = head // SLOTS_PER_EPOCH - epoch if epoch is not None else 0
-        limit = node.options.get("max_unfinalized", MAX_UNFINALIZED_EPOCHS)
-        forked = behind > (limit if type(limit) is int else MAX_UNFINALIZED_EPOCHS)
+        limit = node.options.get("max_unfinalized")
+        if type(limit) is not int:
+            limit = MAX_UNFINALIZED_EPOCHS
+        forked = behind > limit
         warning = f"its last finalized epoch is {behind} behind its head: it may be on a fork"
         first_block, learned = yield from beacon_history.probe_history(node, head)
         reading = Reading(

@@ -72,7 +72,9 @@ def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mappi
             if not (yield from _continue(search)):
                 return None, {}
     learned = asdict(search)
-    return min(search.first_slot, recent), {} if learned == known else learned
+    if learned == known:
+        learned = {}
+    return min(search.first_slot, recent), learned
 
 
 def _continue(search: _Search) -> Conversation[bool]:
@@ -94,7 +96,9 @@ def _continue(search: _Search) -> Conversation[bool]:
             else:
                 search.missing_slot = middle
             continue
-        parent = None if oldest.parent is None else (yield from _header(oldest.parent))
+        parent = None
+        if oldest.parent is not None:
+            parent = yield from _header(oldest.parent)
         if parent is None or parent.slot >= oldest.slot:
             search.found(oldest)
             return True

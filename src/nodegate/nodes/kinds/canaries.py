@@ -75,7 +75,8 @@ def canaries(kind: str, methods: Collection[str], height: int, tip: int) -> dict
 
 def _rpc_request(method: str, params: list[object], height: int) -> Question:
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-    body = body.replace(_INDEXED, hex(max(0, height - INDEXED_DEPTH)) if height else "latest")
+    block = hex(max(0, height - INDEXED_DEPTH)) if height else "latest"
+    body = body.replace(_INDEXED, block)
     return Question(headers=HEADERS, body=body.encode(), partial=True)
 
 

@@ -53,10 +53,9 @@ def candidates(
                 ports.setdefault(port, []).append(kind)
     found: list[Node] = []
     for port, port_kinds in ports.items():
+        authority = host if port is None else f"{host}:{port}"
         for scheme in schemes:
-            url = checked_node_url(
-                f"{scheme}://{host}{'' if port is None else f':{port}'}{path}{mark}{query}"
-            )
+            url = checked_node_url(f"{scheme}://{authority}{path}{mark}{query}")
             found += [
                 replace(
                     given,
@@ -76,8 +75,9 @@ def candidates(
 
 
 def _endpoints(url: str, kind: str, *, is_complete: bool) -> list[str]:
-    paths = () if is_complete else adapter_of(kind).traffic.api_paths
-    return [url, *(url + path for path in paths)]
+    if is_complete:
+        return [url]
+    return [url, *(url + path for path in adapter_of(kind).traffic.api_paths)]
 
 
 def typed_node(typed: str) -> Node:
@@ -106,10 +106,12 @@ def is_page(body: bytes) -> bool:
 
 def detection_failure(outcomes: Iterable[tuple[str, Reading | Failure]]) -> Failure:
     """Combine the outcomes by kind into one failure that explains why no node was detected."""
-    failures = [
-        (kind, found if isinstance(found, Failure) else Failure(kind=FailureKind.STATUS, text=found.note))
-        for kind, found in outcomes
-    ]
+    failures = []
+    for kind, found in outcomes:
+        if isinstance(found, Failure):
+            failures.append((kind, found))
+        else:
+            failures.append((kind, Failure(kind=FailureKind.STATUS, text=found.note)))
     for _, failure in failures:
         if failure.kind is FailureKind.REDIRECT:
             return failure
@@ -132,19 +134,20 @@ def description(node: Node, reading: Reading) -> str:
     if not is_node(reading):
         return f"{node.url} is not a known kind of node; it is treated as an HTTP service (kind {node.kind}), which no policy protects"
     software = " ".join(part for part in (reading.app, reading.version) if part)
-    return f"{node.url} is a node of kind {node.kind}{f': {software}' if software else ''}"
+    text = f"{node.url} is a node of kind {node.kind}"
+    if software:
+        text += f": {software}"
+    return text
 
 
 def _split_address(typed: str) -> tuple[Sequence[str], str, str]:
     """Schemes, `HOST` or `HOST:PORT`, and path."""
     scheme, _, rest = typed.strip().rpartition("://")
     host_port, slash, path = rest.partition("/")
-    bare = host_port.count(":") > 1 and not host_port.startswith("[")
-    return (
-        [scheme] if scheme else ["https", "http"],
-        bracketed(host_port) if bare else host_port,
-        (slash + path).rstrip("/"),
-    )
+    if host_port.count(":") > 1 and not host_port.startswith("["):
+        host_port = bracketed(host_port)
+    schemes = [scheme] if scheme else ["https", "http"]
+    return schemes, host_port, (slash + path).rstrip("/")
 
 
 def _rank(kind: str) -> tuple[bool, str]:

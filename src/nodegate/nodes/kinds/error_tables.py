@@ -60,9 +60,11 @@ def sample_faults(policy: Policy, own: Document) -> list[Fault]:
     faults = []
     for index, entry, sample in samples:
         matched = guard.classify(sample.status, sample.response).entry
-        if matched is None or (matched != index and policy.errors[matched].class_ is not entry.class_):
-            instead = "no entry" if matched is None else f"another entry ({policy.errors[matched]})"
-            faults.append(own.fault((ERRORS, index, "sample"), f"it matches {instead}"))
+        path = (ERRORS, index, "sample")
+        if matched is None:
+            faults.append(own.fault(path, "it matches no entry"))
+        elif matched != index and policy.errors[matched].class_ is not entry.class_:
+            faults.append(own.fault(path, f"it matches another entry ({policy.errors[matched]})"))
     return faults
 
 

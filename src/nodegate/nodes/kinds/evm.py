@@ -172,15 +172,18 @@ class Evm(KindAdapter):
             websocket=str(history.get(evm_websocket.ENDPOINT, "")) or None,
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )
-        return ProbeResult(reading, {**options, **learned} if learned else {})
+        if not learned:
+            return ProbeResult(reading)
+        return ProbeResult(reading, {**options, **learned})
 
 
 def _probe_transaction_endpoint() -> Conversation[Reading]:
     """A sequencer or private relay is alive if it names its chain, or responds that it does not serve that method."""
     (response,) = yield (single(_CHAIN_ID),)
     reply = parse_single(_CHAIN_ID, response)
-    chain = None if evm_history.is_unsupported(reply) else str(quantity(reply.value(), _CHAIN_ID.method))
-    return Reading(chain=chain, transactions_only=True)
+    if evm_history.is_unsupported(reply):
+        return Reading(transactions_only=True)
+    return Reading(chain=str(quantity(reply.value(), _CHAIN_ID.method)), transactions_only=True)
 
 
 def _send_calls(node: Node) -> Conversation[tuple[dict[str, Reply], bool]]:

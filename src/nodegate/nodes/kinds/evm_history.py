@@ -37,7 +37,9 @@ PROBE_DEPTHS: Final = (200, 1_000, 11_000, 110_000)
 """Depths in blocks at which state is probed: slightly more than geth (128), Besu (512), reth (10,064) and Erigon
 (100,000) retain by default. Younger chains have no old state."""
 
-_PROBED, _PRUNED_DEPTH, UNSETTLED = "asked_past", "lost_state", "unsettled"
+_PROBED = "asked_past"
+_PRUNED_DEPTH = "lost_state"
+UNSETTLED = "unsettled"
 """Learned options, the last two in blocks from the head; never part of a node's record."""
 
 FIRST_INDEXED = "first_indexed"
@@ -119,12 +121,14 @@ def _learned(options: Mapping[str, Scalar], height: int, replies: Mapping[Call, 
 
 def _parse_capabilities(reply: Reply | None, height: int) -> dict[str, Scalar]:
     """Convert the `eth_capabilities` result of a node at `height` to options; empty if it is unsupported."""
-    parts = reply.result if reply is not None and isinstance(reply.result, dict) else {}
+    if reply is None or not isinstance(reply.result, dict):
+        return {}
+    parts = reply.result
     found: dict[str, Scalar] = {}
     if (state := _first_of(parts, height, "state")) is not None:
-        found |= (
-            {ARCHIVE: True} if state == 0 else {ARCHIVE: False, _PRUNED_DEPTH: max(1, height - state + 1)}
-        )
+        found[ARCHIVE] = state == 0
+        if state != 0:
+            found[_PRUNED_DEPTH] = max(1, height - state + 1)
     for option, names in _RESOURCES.items():
         if (first := _first_of(parts, height, *names)) is not None:
             found[option] = first
@@ -163,7 +167,9 @@ def pruned(options: Mapping[str, Scalar], height: int) -> int | None:
     lost = options.get(_PRUNED_DEPTH, PROBE_DEPTHS[0])
     if not isinstance(archive, bool) or not isinstance(lost, int):
         return None
-    return 0 if archive else max(0, height - lost)
+    if archive:
+        return 0
+    return max(0, height - lost)
 
 
 def features(options: Mapping[str, Scalar]) -> tuple[str, ...] | None:
@@ -180,7 +186,9 @@ def first(options: Mapping[str, Scalar], option: str, height: int) -> int | None
     kept = count(options, _RETENTION_OPTIONS[option])
     if oldest is None:
         return None
-    return min(height, oldest if kept is None else max(oldest, height - kept))
+    if kept is not None:
+        oldest = max(oldest, height - kept)
+    return min(height, oldest)
 
 
 def count(options: Mapping[str, Scalar], name: str) -> int | None:
@@ -192,10 +200,13 @@ def count(options: Mapping[str, Scalar], name: str) -> int | None:
 def _calls(options: Mapping[str, Scalar], height: int) -> tuple[Call, ...]:
     if height <= PROBE_DEPTHS[0]:
         return ()
-    states = () if ARCHIVE in options else (_LATEST_STATE, *_old_states(height).values())
-    blocks = () if FIRST_BLOCK in options else (_EARLIEST,)
-    always = (_CAPABILITIES, _FINALIZED)
-    return (*always, *states, *blocks, *(call for name, call in _TRACES.items() if name not in options))
+    calls = [_CAPABILITIES, _FINALIZED]
+    if ARCHIVE not in options:
+        calls += (_LATEST_STATE, *_old_states(height).values())
+    if FIRST_BLOCK not in options:
+        calls.append(_EARLIEST)
+    calls += (call for name, call in _TRACES.items() if name not in options)
+    return tuple(calls)
 
 
 def _old_states(height: int) -> dict[int, Call]:
@@ -228,7 +239,6 @@ def _has_state(reply: Reply) -> bool:
 
 def _number_of(reply: Reply | None) -> int | None:
     """The number of the returned block; None if there is none."""
-    block = None if reply is None else reply.result
-    if not isinstance(block, dict):
+    if reply is None or not isinstance(reply.result, dict):
         return None
-    return optional_quantity(block.get("number"))
+    return optional_quantity(reply.result.get("number"))

@@ -17,7 +17,8 @@ from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, must_be
 from nodegate.nodes.kinds.fields import optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
 
-HTTP_PORT, WEBSOCKET_PORT = 8545, 8546
+HTTP_PORT = 8545
+WEBSOCKET_PORT = 8546
 """The defaults of geth, Reth and Besu."""
 
 ENDPOINT = "websocket_endpoint"
@@ -46,7 +47,9 @@ def probe_websocket(node: Node, chain: int) -> Conversation[dict[str, Scalar]]:
         return {}
     if WEBSOCKET_URL in node.options:
         found = yield from _endpoint(checked_websocket_url(str(node.options[WEBSOCKET_URL])), chain)
-        return {ENDPOINT: found} if found else {}
+        if not found:
+            return {}
+        return {ENDPOINT: found}
     host, port = url_host_port(node.url)
     # A pinned address marks a third party's node, which has offered only its one port.
     if port != HTTP_PORT or "websocket_port" in node.options or node.address or node.provider or node.key:
@@ -64,4 +67,6 @@ def _endpoint(url: str, chain: int) -> Conversation[str]:
         served = optional_quantity(parse_single(_CHAIN_ID, response).result)
     except Malformed:
         return ""
-    return response.peer if served == chain else ""
+    if served != chain:
+        return ""
+    return response.peer

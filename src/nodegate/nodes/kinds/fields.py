@@ -75,12 +75,16 @@ def text(fields: Mapping[str, Any], name: str) -> str:
 
 def optional_integer(fields: Mapping[str, Any], name: str) -> int | None:
     """`integer`, or None when the field is absent or null."""
-    return None if fields.get(name) is None else integer(fields, name)
+    if fields.get(name) is None:
+        return None
+    return integer(fields, name)
 
 
 def optional_string(fields: Mapping[str, Any], name: str) -> str | None:
     """`text`, or None when the field is absent or null."""
-    return None if fields.get(name) is None else text(fields, name)
+    if fields.get(name) is None:
+        return None
+    return text(fields, name)
 
 
 def optional_strings(fields: Mapping[str, Any], name: str) -> tuple[str, ...] | None:
@@ -124,7 +128,9 @@ def optional_hash(value: Any) -> str | None:
     """A hash in any encoding, with hex digits in lower case; None for any other value."""
     if not isinstance(value, str) or _HASH.fullmatch(value) is None:
         return None
-    return value.lower() if value[:2].lower() == "0x" else value
+    if value[:2].lower() == "0x":
+        return value.lower()
+    return value
 
 
 def _parse_integer(value: Any) -> int | None:
@@ -134,20 +140,25 @@ def _parse_integer(value: Any) -> int | None:
         if _DECIMAL.fullmatch(value) is None:
             return None
         return int(value)
-    if isinstance(value, float):
-        # JSON has no integer type: some servers write 1.9e7.
-        return int(value) if value.is_integer() and abs(value) <= 2**53 else None
-    return value if type(value) is int else None
+    if isinstance(value, float) and value.is_integer() and abs(value) <= 2**53:
+        return int(value)  # JSON has no integer type: some servers write 1.9e7
+    if type(value) is int:
+        return value
+    return None
 
 
 def quote(raw: bytes | str, length: int = QUOTE_LENGTH) -> str:
     """Sanitise a node's output for a one-line message: printable, quoted, truncated to `length` characters."""
     # Four bytes a character at most; cutting first keeps this cheap for a body of a megabyte.
-    shown = raw[: 4 * length + 4].decode("utf-8", "replace") if isinstance(raw, bytes) else raw[: length + 1]
+    if isinstance(raw, bytes):
+        shown = raw[: 4 * length + 4].decode("utf-8", "replace")
+    else:
+        shown = raw[: length + 1]
     collapsed = " ".join(shown.split())
     clean = "".join("?" if char == "\ufffd" or not char.isprintable() else char for char in collapsed)
-    cut = len(clean) > length or len(raw) > 4 * length
-    return f'"{clean[:length]}…"' if cut else f'"{clean}"'
+    if len(clean) > length or len(raw) > 4 * length:
+        clean = clean[:length] + "…"
+    return f'"{clean}"'
 
 
 def explain(response: Answer) -> str:
@@ -162,7 +173,9 @@ def explain(response: Answer) -> str:
             message = message.get("message")
         if isinstance(message, str):
             return f"status {response.status}, {name} {quote(message)}"
-    return f"status {response.status}" + (f", body {quote(response.body)}" if response.body else "")
+    if response.body:
+        return f"status {response.status}, body {quote(response.body)}"
+    return f"status {response.status}"
 
 
 def _clean(value: str, name: str) -> str:
@@ -181,12 +194,14 @@ def describe_value(value: Any) -> str:
     if value is None:
         return "null"
     if isinstance(value, bool):
-        return "true" if value else "false"
+        return json.dumps(value)
     if isinstance(value, (int, float)):
         return f"the number {_number(value)}"
     if isinstance(value, str):
         return f"the string {quote(value, 40)}"
-    return "a list" if isinstance(value, list) else "an object"
+    if isinstance(value, list):
+        return "a list"
+    return "an object"
 
 
 def _number(value: float) -> str:

@@ -109,20 +109,26 @@ class Hornet(KindAdapter):
             # If both fail, the first attempt was most likely the right generation.
             raise Malformed(f"{INFO[first]}: {fields.explain(first_response)}")
         info = fields.parse_object(response.body)
-        reading = _reading(info if generation == 2 else fields.part(info, "data"), generation)
-        check_exposed = is_on(node, "check_exposed", default=False)
-        paths = (*([ROUTES] if generation == 2 else []), *([PEERS[generation]] if check_exposed else []))
+        if generation == 1:
+            info = fields.part(info, "data")
+        reading = _reading(info, generation)
+        paths = []
+        if generation == 2:
+            paths.append(ROUTES)
+        if is_on(node, "check_exposed", default=False):
+            paths.append(PEERS[generation])
         responses = yield tuple(replace(_request(path), parallel=True, optional=True) for path in paths)
         by_path = dict(zip(paths, responses, strict=True))
+        if ROUTES in by_path:
+            reading = replace(reading, features=_with_routes(reading.features, by_path[ROUTES]))
+        if not is_on(node, "health", default=True):
+            reading = replace(reading, healthy=None)
         peers = by_path.get(PEERS[generation])
-        features = reading.features
-        reading = replace(
-            reading,
-            features=_with_routes(features, by_path[ROUTES]) if ROUTES in by_path else features,
-            healthy=reading.healthy if is_on(node, "health", default=True) else None,
-            exposed=("peers",) if peers is not None and peers.status == 200 else (),
-        )
-        return ProbeResult(reading, {} if generation == first else {"generation": generation})
+        if peers is not None and peers.status == 200:
+            reading = replace(reading, exposed=("peers",))
+        if generation == first:
+            return ProbeResult(reading)
+        return ProbeResult(reading, {"generation": generation})
 
 
 def _request(path: str) -> Question:
@@ -137,7 +143,9 @@ def _with_routes(features: tuple[str, ...] | None, response: Answer) -> tuple[st
         routes = fields.optional_strings(fields.parse_object(response.body), "routes")
     except Malformed:
         return None
-    return None if routes is None else (*features, *routes)
+    if routes is None:
+        return None
+    return (*features, *routes)
 
 
 def _reading(info: Mapping[str, Any], generation: int) -> Reading:

@@ -29,10 +29,12 @@ def parse_statuses(value: Scalar) -> tuple[range, ...]:
     ranges = []
     for part in str(value).split(","):
         match = _RANGE.fullmatch(part.strip())
-        first, last = (int(match.group(1)), int(match.group(2) or match.group(1))) if match else (1, 0)
-        if first > last:
+        statuses = range(0)
+        if match:
+            statuses = range(int(match.group(1)), int(match.group(2) or match.group(1)) + 1)
+        if not statuses:
             raise Malformed(f'{part.strip()!r} is not a status or a range such as "200-299"')
-        ranges.append(range(first, last + 1))
+        ranges.append(statuses)
     return tuple(ranges)
 
 

@@ -119,6 +119,7 @@ class Iri(KindAdapter):
             (response,) = yield (replace(_command(node, INTERRUPT), optional=True),)
             limits[INTERRUPT] = _is_open(response)
         intended = {ATTACH} if offers_pow else set()
+        is_at_snapshot = height == _snapshot(info)
         reading = Reading(
             height=height,
             claimed_tip=tip,
@@ -128,8 +129,8 @@ class Iri(KindAdapter):
             version=fields.text(info, "appVersion"),
             exposed=tuple(name for name, is_open in limits.items() if is_open and name not in intended),
             features=_features(info, limits),
-            expected=height != _snapshot(info),
-            note=_AT_SNAPSHOT if height == _snapshot(info) else "",
+            expected=not is_at_snapshot,
+            note=_AT_SNAPSHOT if is_at_snapshot else "",
         )
         return ProbeResult(reading)
 

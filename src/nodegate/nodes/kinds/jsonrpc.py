@@ -59,7 +59,9 @@ def parse_batch(calls: Sequence[Call], response: Answer) -> tuple[Reply, ...] | 
         if not isinstance(value := _parse_body(response), list):
             return None
         for element in value:
-            number = _id(element) if isinstance(element, dict) else None
+            if not isinstance(element, dict):
+                return None
+            number = _id(element)
             if number is None or not 1 <= number <= len(calls) or number in found:
                 return None
             found[number] = _reply(calls[number - 1], element)
@@ -103,7 +105,9 @@ def _parse_body(response: Answer) -> Any:
     try:
         value = parse_truncated(response.body) if response.partial else parse(response.body)
     except Malformed as error:
-        raise Malformed(str(error) if is_success else f"status {response.status}, {error}") from error
+        if is_success:
+            raise
+        raise Malformed(f"status {response.status}, {error}") from error
     if not is_success and not (isinstance(value, dict) and value.get("error") is not None):
         raise Malformed(f"status {response.status}, body {quote(response.body)}")
     return value
@@ -114,7 +118,9 @@ def _id(element: Mapping[str, Any]) -> int | None:
     number = element.get("id")
     if isinstance(number, str) and number.isascii() and number.isdecimal() and len(number) < 10:
         return int(number)
-    return number if type(number) is int else None
+    if type(number) is int:
+        return number
+    return None
 
 
 def _reply(call: Call, element: Mapping[str, Any]) -> Reply:
@@ -130,9 +136,17 @@ def _reply(call: Call, element: Mapping[str, Any]) -> Reply:
 
 def _format_error(error: Any) -> str:
     """Format an error as its code and message, or describe what was sent instead."""
+    if isinstance(error, str):
+        return f"error {quote(error)}"
     if not isinstance(error, dict):
-        return f"error {quote(error) if isinstance(error, str) else describe_value(error)}"
+        return f"error {describe_value(error)}"
     code = error.get("code")
     message = error.get("message")
-    number = f"{code} " if type(code) is int and abs(code) < 2**63 else ""
-    return f"error {number}{quote(message) if isinstance(message, str) else 'without a message'}"
+    words = ["error"]
+    if type(code) is int and abs(code) < 2**63:
+        words.append(str(code))
+    if isinstance(message, str):
+        words.append(quote(message))
+    else:
+        words.append("without a message")
+    return " ".join(words)

@@ -88,7 +88,8 @@ def _with_default_chain(base: Document, own: Document | None) -> Document:
 def _layered(kind: str, base: Document, own: Document) -> Layered:
     merged = {**merge(base.data, own.data), **merged_errors(base.data, own.data), "kind": kind}
     has_own_policy = conventions_of(kind).policy or isinstance(adapters().get(kind), FileKind)
-    budget = BUDGETS.get(kind if has_own_policy else "http", DEFAULT_BUDGET)
+    budget_kind = kind if has_own_policy else "http"
+    budget = BUDGETS.get(budget_kind, DEFAULT_BUDGET)
     return Layered(file=own.file, data=_with_both_windows(merged, budget), lines=own.lines, base=base)
 
 

@@ -26,6 +26,7 @@ from nodegate.nodes.kinds.adapter import (
     is_on,
 )
 from nodegate.nodes.kinds.checks import iota
+from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.fields import MAX_STRING_LENGTH, describe_value, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
 
@@ -38,7 +39,9 @@ CHAIN_CHECK_PROBES: Final = 8
 _AVAILABLE: Final = "x-iota-oldest-available-checkpoint"
 """The header in which newer nodes report the oldest checkpoint with the requested data."""
 
-_KNOWN_CHAIN, _KNOWN_HISTORY, _KNOWN_METHOD = "known_chain", "known_history", "known_method"
+_KNOWN_CHAIN = "known_chain"
+_KNOWN_HISTORY = "known_history"
+_KNOWN_METHOD = "known_method"
 """Learned options; never part of a node's record."""
 
 PEERS: Final = (
@@ -101,39 +104,45 @@ class Rebased(KindAdapter):
         required = () if _KNOWN_CHAIN in options else (_CHAIN,)
         responses = yield tuple(replace(single(call), optional=call not in required) for call in calls)
         replies = dict(zip(calls, map(parse_single, calls, responses), strict=True))
-        chain = _text(replies[_CHAIN].result if _CHAIN in replies else None) or options.get(_KNOWN_CHAIN)
+        results = {call: reply.result for call, reply in replies.items()}
+        chain = _text(results.get(_CHAIN)) or options.get(_KNOWN_CHAIN)
         features = _features(node, replies.get(_OLDEST))
         reading = Reading(
             height=height,
             chain=None if chain is None else str(chain),
-            version=_version(replies[_DISCOVER].result if _DISCOVER in replies else document),
+            version=_version(results.get(_DISCOVER, document)),
             head_time=Instant(_number(checkpoint, "timestampMs") / 1000),
             features=features,
             pruned=_pruned(response, features),
             epoch=optional_quantity(checkpoint.get("epoch")),
         )
-        learned: dict[str, Scalar] = {} if newest.method == _NEWEST.method else {_KNOWN_METHOD: newest.method}
+        learned: dict[str, Scalar] = {}
+        if newest.method != _NEWEST.method:
+            learned[_KNOWN_METHOD] = newest.method
         if reading.chain is not None:
             learned[_KNOWN_CHAIN] = reading.chain
         if features is not None:
             learned[_KNOWN_HISTORY] = HISTORY in features
-        return ProbeResult(reading, {} if learned.items() <= options.items() else learned)
+        if learned.items() <= options.items():
+            return ProbeResult(reading)
+        return ProbeResult(reading, learned)
 
 
 def _find_renamed_method(document: Any) -> str | None:
     """Find `iota_getCheckpoints` under another prefix or a later version in an OpenRPC document."""
-    methods = document.get("methods") if isinstance(document, dict) else None
-    names = (
-        [each.get("name") for each in methods if isinstance(each, dict)] if isinstance(methods, list) else []
-    )
-    return next(
-        (name for name in names if isinstance(name, str) and _CHECKPOINTS_METHOD.fullmatch(name)), None
-    )
+    methods = dig(document, "methods")
+    if not isinstance(methods, list):
+        return None
+    for method in methods:
+        name = dig(method, "name")
+        if isinstance(name, str) and _CHECKPOINTS_METHOD.fullmatch(name):
+            return name
+    return None
 
 
 def _newest(page: Any) -> Mapping[str, Any]:
     """The checkpoint on a page of size one. A node may append the next one, or omit the end of the page."""
-    data = page.get("data") if isinstance(page, dict) else None
+    data = dig(page, "data")
     if not isinstance(data, list):
         raise Malformed(f"{_NEWEST.method}: the result is {describe_value(page)} without a list `data`")
     if not data or not isinstance(data[0], dict):
@@ -157,10 +166,7 @@ def _text(value: Any) -> str | None:
 
 def _version(document: Any) -> str | None:
     """The version in an OpenRPC document, which is that of the node's software."""
-    about = document.get("info") if isinstance(document, dict) else None
-    if not isinstance(about, dict):
-        return None
-    return _text(about.get("version"))
+    return _text(dig(document, "info", "version"))
 
 
 def _pruned(newest: Answer, features: tuple[str, ...] | None) -> int | None:
@@ -169,7 +175,9 @@ def _pruned(newest: Answer, features: tuple[str, ...] | None) -> int | None:
         return 0
     if (oldest := optional_quantity(newest.headers.get(_AVAILABLE))) is not None:
         return max(0, oldest - 1)
-    return None if features is None else 1  # only checkpoint 1 was probed
+    if features is None:
+        return None
+    return 1  # only checkpoint 1 was probed
 
 
 def _features(node: Node, oldest: Reply | None) -> tuple[str, ...] | None:

@@ -13,6 +13,7 @@ from nodegate.common.ports import Conventions
 from nodegate.nodes.kinds import fields
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.nodes.kinds.checks import iota
+from nodegate.nodes.kinds.checks.documents import dig
 from nodegate.nodes.kinds.rebased import PEERS
 
 _QUERY: Final = "{chainIdentifier checkpoint{sequenceNumber timestamp epoch{epochId}} availableRange{first{sequenceNumber}}}"
@@ -40,8 +41,7 @@ class RebasedGraphql(KindAdapter):
         (response,) = yield (Question(headers={"Content-Type": "application/json"}, body=body),)
         data = _data(response)
         checkpoint = fields.part(data, "checkpoint")
-        available = data.get("availableRange")
-        first = available.get("first") if isinstance(available, dict) else None
+        first = dig(data, "availableRange", "first")
         epoch = checkpoint.get("epoch")
         reading = Reading(
             height=fields.integer(checkpoint, "sequenceNumber"),
@@ -60,8 +60,10 @@ def _data(response: Answer) -> Mapping[str, Any]:
     document = fields.parse_object(response.body)
     if errors := document.get("errors"):
         first = errors[0] if isinstance(errors, list) else errors
-        message = first.get("message") if isinstance(first, dict) else None
-        raise Malformed(f"error {fields.quote(message) if isinstance(message, str) else 'without a message'}")
+        message = dig(first, "message")
+        if not isinstance(message, str):
+            raise Malformed("error without a message")
+        raise Malformed(f"error {fields.quote(message)}")
     return fields.part(document, "data")
 
 

@@ -106,8 +106,10 @@ def _first(message: int | bytes | None) -> int | bytes | None:
 
 
 def _number(value: int | bytes | None, name: str) -> int:
+    if value is None:
+        raise Malformed(f"{name} is missing")
     if not isinstance(value, int):
-        raise Malformed(f"{name} is {'missing' if value is None else 'not a number'}")
+        raise Malformed(f"{name} is not a number")
     return value
 
 
@@ -120,7 +122,9 @@ def _identifier(digest: int | bytes | None) -> str | None:
 
 def _text(value: int | bytes | None) -> str:
     """A printable string, else ""."""
-    text = value.decode(errors="replace") if isinstance(value, bytes) else ""
+    if not isinstance(value, bytes):
+        return ""
+    text = value.decode(errors="replace")
     if len(text) <= MAX_STRING_LENGTH and text.isprintable():
         return text
     return ""

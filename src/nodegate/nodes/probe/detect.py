@@ -30,7 +30,9 @@ async def kind_of(urls: Sequence[str], clock: Clock) -> str | None:
             node, found = await detect(candidates(url), ProbeSettings(timeout=DETECTION_TIMEOUT), clock)
         except (Unavailable, ValueError):
             return None
-        return node.kind if is_node(found.outcome) else None
+        if not is_node(found.outcome):
+            return None
+        return node.kind
 
     return next(filter(None, await asyncio.gather(*map(ask, urls[:MAX_SAMPLED_NODES]))), None)
 

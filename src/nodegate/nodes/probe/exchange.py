@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from time import perf_counter
 from types import SimpleNamespace, TracebackType
-from typing import Self
+from typing import Any, Self
 
 import aiohttp
 from yarl import URL
@@ -154,7 +154,10 @@ class Exchanger:
         self, target: Target, address: str, request: Question, stage: _Stage
     ) -> Answer | Failure:
         assert self._session is not None, "enter the Exchanger first"
-        path = request.path.replace(KEY, target.key) if request.absolute else target.path + request.path
+        if request.absolute:
+            path = request.path.replace(KEY, target.key)
+        else:
+            path = target.path + request.path
         path = with_query(path, target.query)
         if request.websocket:
             return await self._over_websocket(target, address, path, request)
@@ -167,8 +170,7 @@ class Exchanger:
             data=request.body or None,
             headers={**request.headers, **target.headers, "Host": target.host_header},
             allow_redirects=False,
-            ssl=system_context() if target.tls is True else target.tls,
-            server_hostname=None if target.literal else target.host,
+            **_tls_arguments(target),
             trace_request_ctx=stage,
         ) as response:
             coding = response.headers.get("Content-Encoding", "identity")
@@ -199,8 +201,7 @@ class Exchanger:
         async with self._session.ws_connect(
             _url(target.scheme, peer, path),
             headers={**target.headers, "Host": target.host_header},
-            ssl=system_context() if target.tls is True else target.tls,
-            server_hostname=None if target.literal else target.host,
+            **_tls_arguments(target),
             max_msg_size=self._max_bytes,
         ) as socket:
             await socket.send_str(request.body.decode())
@@ -244,7 +245,9 @@ class Exchanger:
             else:
                 return bytes(body)
         response.close()
-        return bytes(body) if partial else self._too_large()
+        if partial:
+            return bytes(body)
+        return self._too_large()
 
 
 class _Timer:
@@ -335,8 +338,17 @@ def failure_of(error: Exception, address: str) -> Failure:
     if number in _LOCAL_ERRNOS:
         raise Unavailable(f"this machine cannot probe: {os.strerror(number)}") from error
     kind, message = _CONNECT_ERRORS.get(number, (FailureKind.CLOSED, ""))
-    message = message or (os.strerror(number) if number > 0 else quote(str(cause) or "connection lost"))
+    if not message and number > 0:
+        message = os.strerror(number)
+    message = message or quote(str(cause) or "connection lost")
     return Failure(kind=kind, text=f"{message} ({address})")
+
+
+def _tls_arguments(target: Target) -> dict[str, Any]:
+    """The keyword arguments with which aiohttp verifies `target`, although it connects to an address."""
+    context = system_context() if target.tls is True else target.tls
+    name = None if target.literal else target.host
+    return {"ssl": context, "server_hostname": name}
 
 
 def _tls_error_text(error: Exception) -> str:
@@ -347,7 +359,6 @@ def _tls_error_text(error: Exception) -> str:
         return _tls_error_text(inner)
     reason = getattr(error, "reason", None) or "handshake refused"
     message = str(reason).replace("_", " ").lower()
-    hint = (
-        "; does the node speak plain HTTP?" if "wrong version" in message or "record layer" in message else ""
-    )
-    return f"the TLS handshake failed: {message}{hint}"
+    if "wrong version" in message or "record layer" in message:
+        message += "; does the node speak plain HTTP?"
+    return f"the TLS handshake failed: {message}"

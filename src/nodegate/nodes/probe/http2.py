@@ -47,8 +47,10 @@ async def exchange(
 ) -> Response:
     """Send a request and read its response up to a little more than `max_bytes`. `connected` is called once the
     connection is established. Raises OSError, IncompleteReadError, and Malformed for another protocol."""
-    tls = tls_context(target.tls) if target.scheme == "https" else None
-    name = None if tls is None else address if target.literal else target.host
+    tls = name = None
+    if target.scheme == "https":
+        tls = tls_context(target.tls)
+        name = address if target.literal else target.host
     reader, writer = await asyncio.open_connection(address, target.port, ssl=tls, server_hostname=name)
     head = {
         ":method": request.method,

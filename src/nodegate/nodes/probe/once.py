@@ -81,8 +81,10 @@ async def probe_once(
     if isinstance(outcome, Failure) and responses and has_provider and is_throttled(node.kind, responses[-1]):
         outcome = replace(outcome, kind=FailureKind.LIMITED)
     if isinstance(outcome, Failure):
-        hint = conventions_of(node.kind).closed if outcome.kind is FailureKind.CLOSED else ""
-        text = without_key(f"{outcome.text}{hint and '; '}{hint}", node)
+        text = outcome.text
+        if outcome.kind is FailureKind.CLOSED and (hint := conventions_of(node.kind).closed):
+            text += f"; {hint}"
+        text = without_key(text, node)
         # This is only a message, so a key of any length can be redacted safely.
         outcome = replace(outcome, text=text.replace(node.secret.value or KEY, KEY))
     if learn is not None and isinstance(outcome, Reading) and isinstance(adapter, Learner):
@@ -115,12 +117,13 @@ async def converse(
                 for each, result in zip(requests, results, strict=True)
                 if _is_metered(node.kind, result)
             )
-            outcomes = (result.outcome for result in results)
-            requests = conversation.send(
-                tuple(
-                    _without_key(each, node) if isinstance(each, Answer) else NO_RESPONSE for each in outcomes
-                )
-            )
+            responses = []
+            for result in results:
+                if isinstance(result.outcome, Answer):
+                    responses.append(_without_key(result.outcome, node))
+                else:
+                    responses.append(NO_RESPONSE)
+            requests = conversation.send(tuple(responses))
     except StopIteration as stop:
         return stop.value, calls
     raise Malformed(f"the conversation has not ended after {MAX_REQUESTS} steps")
@@ -176,5 +179,6 @@ def _read(adapter: Adapter, node: Node, responses: tuple[Answer, ...]) -> Readin
             destination = f" to {quote(last.location)}" if last.location else ""
             text = f"status {last.status}, a redirect{destination}; give the final URL"
             return Failure(kind=FailureKind.REDIRECT, text=text)
-        is_success = last is None or 200 <= last.status < 300
-        return Failure(kind=FailureKind.MALFORMED if is_success else FailureKind.STATUS, text=str(error))
+        if last is None or 200 <= last.status < 300:
+            return Failure(kind=FailureKind.MALFORMED, text=str(error))
+        return Failure(kind=FailureKind.STATUS, text=str(error))

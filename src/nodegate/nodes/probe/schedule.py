@@ -134,23 +134,29 @@ class Schedule:
         if entry is None or not entry.in_flight:
             return
         self._clear_in_flight(entry)
-        entry.successes = entry.successes + 1 if ok else 0 if ok is False else entry.successes
         if ok:
+            entry.successes += 1
             entry.failing_since = None
             entry.doublings = 0
-        elif ok is False and entry.failing_since is None:
-            entry.failing_since = now
+        elif ok is False:
+            entry.successes = 0
+            if entry.failing_since is None:
+                entry.failing_since = now
         due = self._next(node_id, entry, now)
         if again_in is not None:
             due = now + again_in
         again = entry.again
         entry.again = False
-        self._put(node_id, entry, now if again else due, first=again)
+        if again:
+            due = now
+        self._put(node_id, entry, due, first=again)
 
     def next_due(self) -> Instant | None:
         """When `start` will next return a node; None: not before a `done`, `soon` or `update`."""
         heads = [heap[0][0] for heap in self._open_heaps() if self._clean(heap)]
-        return Instant(min(heads)) if heads else None
+        if not heads:
+            return None
+        return Instant(min(heads))
 
     def _next(self, node_id: str, entry: _Entry, now: float) -> float:
         """The next time on the node's grid, or a capped exponential backoff for a node that has long been failing."""
@@ -176,8 +182,13 @@ class Schedule:
         entry.due = due
         entry.ticket = self._tickets
         entry.first = first
-        heap = self._first if first else self._healthy
-        heapq.heappush(heap if entry.failing_since is None else self._failing, (due, self._tickets, node_id))
+        if entry.failing_since is not None:
+            heap = self._failing
+        elif first:
+            heap = self._first
+        else:
+            heap = self._healthy
+        heapq.heappush(heap, (due, self._tickets, node_id))
 
     def _pop(self, now: float) -> str | None:
         heaps = [heap for heap in self._open_heaps() if self._clean(heap) and heap[0][0] <= now]
@@ -187,7 +198,9 @@ class Schedule:
         return heapq.heappop(heap)[2]
 
     def _open_heaps(self) -> tuple[_Heap, ...]:
-        return self._heaps[: 2 if self._failing_in_flight >= self._max_failing_in_flight else 3]
+        if self._failing_in_flight >= self._max_failing_in_flight:
+            return self._heaps[:2]  # without the failing nodes
+        return self._heaps
 
     def _clean(self, heap: _Heap) -> bool:
         """Drop stale entries from the top; return True if any entry is left."""

@@ -76,14 +76,19 @@ class Target:
         upstream = upstream or Upstream()
         sent = upstream_of(node)
         parts = urlsplit(node.url)
-        verified = upstream.tls if upstream.tls is not None else True
+        tls: ssl.SSLContext | bool = False
+        if node.tls_verify:
+            tls = upstream.tls or True
+        host = host_header(node.url)
+        if node.key is None and upstream.host:
+            host = upstream.host
         return cls(
             scheme=parts.scheme,
             host=parts.hostname or "",
             port=url_port(parts),
             path=sent.path,
-            host_header=(upstream.host if node.key is None else None) or host_header(node.url),
-            tls=verified if node.tls_verify else False,
+            host_header=host,
+            tls=tls,
             literal=is_address(parts.hostname or ""),
             pinned=node.address,
             headers=sent.headers,
@@ -121,16 +126,13 @@ class Subject:
     def learn(self, options: Mapping[str, Scalar], now: Instant) -> None:
         if options:
             interval = probe_interval(self.node.provider, Seconds(0.0))
-            self._learned, self._until = (
-                options,
-                now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval),
-            )
+            self._learned = options
+            self._until = now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval)
 
     def with_learned_options(self, now: Instant) -> Node:
         """The node with its learned options; the record's own options take precedence."""
-        learned = self._learned if now < self._until else {}
-        if learned:
-            return replace(self.node, options={**learned, **self.node.options})
+        if self._learned and now < self._until:
+            return replace(self.node, options={**self._learned, **self.node.options})
         return self.node
 
 

@@ -115,12 +115,7 @@ class Prober:
         now = self._clock.now()
         before = self._subjects
         forgotten = set()
-        self._subjects = {
-            node.id: known
-            if (known := before.get(node.id)) is not None and (known.node is node or known.node == node)
-            else subject_of(node, self._upstreams)
-            for node in inventory.nodes
-        }
+        self._subjects = {node.id: self._subject_for(node) for node in inventory.nodes}
         self._schedule.intervals = {
             node.id: probe_interval(node.provider, Seconds(self._settings.interval))
             for node in inventory.nodes
@@ -141,6 +136,13 @@ class Prober:
             self._exchanger.keep({subject.target.host for subject in self._subjects.values()})
         self._wake.set()
         return frozenset(forgotten)
+
+    def _subject_for(self, node: Node) -> Subject:
+        """The present subject, with what it has learned, unless the node has changed."""
+        known = self._subjects.get(node.id)
+        if known is not None and (known.node is node or known.node == node):
+            return known
+        return subject_of(node, self._upstreams)
 
     def probe_soon(self, node_id: str) -> None:
         """Probe the node at once, or right after its probe in flight."""
@@ -201,10 +203,13 @@ class Prober:
 
     async def _pause(self) -> None:
         """Sleep until the next probe is due, or something changes."""
-        due = self._schedule.next_due() if len(self._tasks) < self._settings.concurrency else None
-        self._waiting_until = float("inf") if due is None else due
+        self._waiting_until = float("inf")
+        delay = None
+        has_free_slot = len(self._tasks) < self._settings.concurrency
+        if has_free_slot and (due := self._schedule.next_due()) is not None:
+            self._waiting_until = due
+            delay = max(MIN_TICK_INTERVAL, due - self._clock.now())
         with suppress(TimeoutError):
-            delay = None if due is None else max(MIN_TICK_INTERVAL, due - self._clock.now())
             async with asyncio.timeout(delay):
                 await self._wake.wait()
 
@@ -213,11 +218,19 @@ class Prober:
         subject = self._subjects[start.node_id]
         ok: bool | None = None
         outcome = "fault"
+        again_in = None
         try:
             observation = await self._observe(subject, exchanger)
             found = observation.outcome
-            outcome = "reading" if isinstance(found, Reading) else found.kind.value
-            ok = None if outcome == FailureKind.LIMITED else isinstance(found, Reading)
+            if isinstance(found, Reading):
+                outcome = "reading"
+                ok = True
+            elif found.kind is FailureKind.LIMITED:  # says nothing about the node's health
+                outcome = found.kind.value
+                again_in = RATE_LIMIT_BACKOFF
+            else:
+                outcome = found.kind.value
+                ok = False
             self._store(subject, observation)
         except Unavailable as error:
             self._log_internal_error(subject.node, error, trace=False)
@@ -226,9 +239,7 @@ class Prober:
         finally:
             if self._tasks.get(start.node_id) is asyncio.current_task():
                 self._counts[subject.node.kind, outcome] += 1
-                self._finish(
-                    start.node_id, ok, RATE_LIMIT_BACKOFF if outcome == FailureKind.LIMITED else None
-                )
+                self._finish(start.node_id, ok, again_in)
 
     async def _observe(self, subject: Subject, exchanger: Exchanger) -> Observation:
         node = subject.node
@@ -291,11 +302,13 @@ class Prober:
             return
         self._logged_at[key] = now
         package = package_of(node.kind) or "nodegate"
-        message = f"{type(error).__name__}: {error}" if trace else str(error)
         where = (
             f"probe of node {node.id} (kind {node.kind}) failed because of an error in the package {package}"
         )
-        log.error("%s: %s", where, message, exc_info=error if trace else None)
+        if trace:
+            log.error("%s: %s: %s", where, type(error).__name__, str(error), exc_info=error)
+        else:
+            log.error("%s: %s", where, str(error))
 
 
 def _is_inconclusive(observation: Observation, known: Mapping[str, Observation]) -> bool:

@@ -32,7 +32,9 @@ class KeyedRegistry:
 
     def __init__(self, inner: Recoverable, directory: Path, environ: Mapping[str, str]) -> None:
         self._inner = inner
-        self.changed, self.delete = inner.changed, inner.delete  # these involve no keys
+        # These two involve no keys.
+        self.changed = inner.changed
+        self.delete = inner.delete
         self._directory = directory.absolute()
         self._environ = environ
         self._known: dict[str, Secret] = {}
@@ -82,10 +84,9 @@ class KeyedRegistry:
             return node
         if is_reference(node.key):
             # Otherwise anyone who can register a service could have any local file sent to their own server.
-            untrusted = node.source is Source.SERVICE
-            return replace(
-                node, secret=Secret(fault=UNTRUSTED_KEY_ERROR) if untrusted else self._read(node.key)
-            )
+            if node.source is Source.SERVICE:
+                return replace(node, secret=Secret(fault=UNTRUSTED_KEY_ERROR))
+            return replace(node, secret=self._read(node.key))
         secret = Secret(value=node.key)
         if self._known.get(reference) != secret:
             self._write_key(self._directory / node.id, node.key)
@@ -140,10 +141,10 @@ def read_key(key: str, environ: Mapping[str, str]) -> str:
         except UnusableFile as error:
             raise UnusableFile(f"{source} {error}") from error
     text = text.strip()
+    if not text and key.startswith(FILE_KEY_PREFIX):
+        raise UnusableFile(f"{source} is empty")
     if not text:
-        raise UnusableFile(
-            f"{source} is empty" if key.startswith(FILE_KEY_PREFIX) else f"{source} is not set"
-        )
+        raise UnusableFile(f"{source} is not set")
     if not text.isprintable():
         raise UnusableFile(f"{source} must contain only the key, on one line")
     return text

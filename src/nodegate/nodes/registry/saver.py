@@ -46,7 +46,8 @@ class Saver:
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(SAVE_DELAY, self._not_before - self._clock.now())):
                     await self._flush_now.wait()
-            self._dirty, began = False, self._clock.now()
+            self._dirty = False
+            began = self._clock.now()
             try:
                 await self._save()
             except Unavailable as error:

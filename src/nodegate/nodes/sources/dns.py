@@ -126,16 +126,13 @@ class SrvSource(DnsSource):
             except (DNSException, OSError) as error:
                 return {"id": node_id, "fault": f"the name {name} has no address: {_reason(error)}"}
             addresses[node_id] = address
-            return {
-                "id": node_id,
-                "tier": min(_MAX_TIER, tiers[record.priority]),
-                "weight": max(1, round(_DEFAULT_WEIGHT * record.weight / most)) if most else _DEFAULT_WEIGHT,
-                **(
-                    {"url": f"https://{name}:{record.port}{self._path}", "address": address}
-                    if self._tls
-                    else {"url": f"http://{host_port(address, record.port)}{self._path}"}
-                ),
-            }
+            weight = _DEFAULT_WEIGHT
+            if most:
+                weight = max(1, round(_DEFAULT_WEIGHT * record.weight / most))
+            node = {"id": node_id, "tier": min(_MAX_TIER, tiers[record.priority]), "weight": weight}
+            if self._tls:
+                return node | {"url": f"https://{name}:{record.port}{self._path}", "address": address}
+            return node | {"url": f"http://{host_port(address, record.port)}{self._path}"}
 
         addresses: dict[str, str] = {}
         nodes = await asyncio.gather(*map(node_of, records))
@@ -157,7 +154,9 @@ class SrvSource(DnsSource):
 async def _choose_address(addresses: Sequence[str], port: int, current: str | None) -> str:
     """One of a target's addresses that accepts connections, preferably the `current` one. IPv6 is tried before IPv4."""
     ordered = sorted(addresses, key=lambda address: (address != current, ":" not in address, address))
-    for address in ordered if len(ordered) > 1 else ():
+    if len(ordered) == 1:
+        return ordered[0]
+    for address in ordered:
         with suppress(OSError, TimeoutError):
             async with asyncio.timeout(CONNECT_TIMEOUT):
                 _, writer = await asyncio.open_connection(address, port)

@@ -232,18 +232,21 @@ def _make_overlay(node: Node, listed: Node) -> Node:
 
 
 def _apply_overlay(listed: Node, record: Node) -> Node:
-    return replace(
-        listed,
-        intent=listed.intent if record.intent is Intent.SERVE else Intent.DRAIN,
-        weight=record.weight if record.source is listed.source is Source.DISCOVERED else listed.weight,
-        version=record.version,
-    )
+    node = replace(listed, version=record.version)
+    if record.intent is not Intent.SERVE:
+        node = replace(node, intent=Intent.DRAIN)
+    if record.source is listed.source is Source.DISCOVERED:
+        node = replace(node, weight=record.weight)
+    return node
 
 
 def _shadowed_message(record: Node, listed: Node) -> str:
-    where, origin = (
-        ("nodegate.toml", "the file") if listed.source is Source.FILE else ("a source", "the source")
-    )
+    if listed.source is Source.FILE:
+        where = "nodegate.toml"
+        origin = "the file"
+    else:
+        where = "a source"
+        origin = "the source"
     return (
         f"node {record.id!r} is declared in {where} as {listed.url} and in the registry as {record.url} "
         f"(intent {record.intent}); {origin}'s is active. Give that one another id, or remove it from {origin}"

@@ -29,7 +29,8 @@ LIST_TIMEOUT = 90.0
 """Seconds without a list after which a source is restarted; it must yield one every minute."""
 FIRST_LIST_TIMEOUT = 5.0
 """Seconds that startup waits for a source. Until it responds, the previous run's list is active."""
-MIN_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 15.0
+MIN_RETRY_DELAY = 0.5
+MAX_RETRY_DELAY = 15.0
 """Bounds of the backoff after a source fails, in seconds."""
 SAVE_INTERVAL = 60.0
 """Seconds between saves of an unchanged list, so that the next start knows its age."""
@@ -85,7 +86,7 @@ def update_list(
     `reuses_addresses`, no node outlives its listing; otherwise see `_outgoing`. Pure."""
     known = {node.id: node for node in before.nodes}
     kinds = {**{node.pool: node.kind for node in before.nodes}, **(kinds or {})}
-    defaults = {"pool": settings.pool, **({} if settings.kind is None else {"kind": settings.kind})}
+    defaults = _defaults(settings)
     nodes: list[Node] = []
     faults: list[str] = []
     kindless: dict[str, list[str]] = {}
@@ -152,10 +153,20 @@ def update_list(
     )
 
 
+def _defaults(settings: SourceSettings) -> dict[str, str]:
+    """The fields that a source gives to the nodes that do not name them."""
+    defaults = {"pool": settings.pool}
+    if settings.kind is not None:
+        defaults["kind"] = settings.kind
+    return defaults
+
+
 def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:
     """The delisted nodes that stay because all their replacements are unproven, as those of a half-written file are."""
     candidates = [node for node in delisted if node.intent is Intent.SERVE]
-    replacements = [node for node in listed if node.intent is Intent.SERVE] if candidates else []
+    if not candidates:
+        return []
+    replacements = [node for node in listed if node.intent is Intent.SERVE]
     waiting = {node.pool for node in replacements} - {
         node.pool for node in replacements if status_of(node).is_healthy
     }
@@ -164,11 +175,10 @@ def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: Statu
 
 def truncate_errors(faults: Sequence[str], name: str) -> tuple[str, ...]:
     """The first errors of the source `name`, and a count of the others."""
-    remaining = len(faults) - MAX_ERRORS_SHOWN
-    return (
-        *faults[:MAX_ERRORS_SHOWN],
-        *([f"{name}: {remaining} more nodes cannot be used"] if remaining > 0 else []),
-    )
+    shown = list(faults[:MAX_ERRORS_SHOWN])
+    if len(faults) > MAX_ERRORS_SHOWN:
+        shown.append(f"{name}: {len(faults) - MAX_ERRORS_SHOWN} more nodes cannot be used")
+    return tuple(shown)
 
 
 class SourceWatch:

@@ -90,13 +90,14 @@ def node_at(
         found = choose_port(ports, labels.get("port", port), labels.get("kind", kind))
     except ValueError as error:
         return {"id": make_node_id(name), "fault": str(error)}
-    path = labels.get("path", "").strip("/")
-    return {
-        "id": make_node_id(name, found),
-        "url": f"http://{host_port(address, found)}{'/' if path else ''}{path}",
-        **{key: text for key, text in labels.items() if key in _FIELDS},
-        **({"labels": node_labels} if node_labels else {}),
-    }
+    url = f"http://{host_port(address, found)}"
+    if path := labels.get("path", "").strip("/"):
+        url += f"/{path}"
+    node: dict[str, object] = {"id": make_node_id(name, found), "url": url}
+    node |= {key: text for key, text in labels.items() if key in _FIELDS}
+    if node_labels:
+        node["labels"] = node_labels
+    return node
 
 
 def make_node_id(name: str, port: int | None = None) -> str:
@@ -120,18 +121,20 @@ def choose_port(ports: Collection[Port], wanted: str, kind: str | None) -> int:
         return named[wanted]
     if wanted.isdecimal() and 0 < int(wanted) < 65536:
         return int(wanted)
-    shown = ", ".join(sorted(map(str, ports)))
-    hint = f"; it has {shown}" if shown else "; it names none"
+    hint = f"; it has {', '.join(sorted(map(str, ports)))}" if ports else "; it names none"
     if wanted:
         raise ValueError(f"it has no port {wanted!r}{hint}")
-    is_beacon = kind == "beacon" or (kind is None and _PRYSM_GRPC in named.items())
-    for name in (*(_BEACON_PORT_NAMES if is_beacon else ()), *_CLIENT_PORT_NAMES):
+    names = list(_CLIENT_PORT_NAMES)
+    if kind == "beacon" or (kind is None and _PRYSM_GRPC in named.items()):
+        names = [*_BEACON_PORT_NAMES, *names]
+    for name in names:
         if name in named:
             return named[name]
     candidates = {
         port.number for port in ports if port.name not in ENGINE_PORT_NAMES and port.number != _ENGINE_PORT
     }
-    defaults = candidates & {conventions_of(one).port for one in ([kind] if kind else adapters())}
+    kinds = [kind] if kind else adapters()
+    defaults = candidates & {conventions_of(one).port for one in kinds}
     if len(defaults) != 1 and len(candidates) != 1:
         raise ValueError(
             f"cannot determine the port for clients: set `port`, or the label {LABEL_PREFIX}port{hint}"

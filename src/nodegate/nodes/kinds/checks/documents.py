@@ -12,14 +12,18 @@ from nodegate.nodes.kinds.fields import parse
 def dig(value: Any, *names: str) -> Any:
     """The value below these field names; None if there is none."""
     for name in names:
-        value = value.get(name) if isinstance(value, dict) else None
+        if not isinstance(value, dict):
+            return None
+        value = value.get(name)
     return value
 
 
 def document_of(response: Answer) -> Any:
     """The JSON body of a successful response, else None."""
+    if response.status != 200:
+        return None
     try:
-        return parse(response.body) if response.status == 200 else None
+        return parse(response.body)
     except Malformed:
         return None
 

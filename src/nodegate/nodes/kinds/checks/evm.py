@@ -6,7 +6,7 @@ import hashlib
 import json
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Any, Final
@@ -66,11 +66,9 @@ def sample_of(block: Any) -> BlockSample | None:
     miner = str(block.get("miner"))
     transactions = block.get("transactions")
     # The middle one, since system transactions, on which clients differ, come first or last.
-    middle = (
-        transactions[(len(transactions) - 1) // 2]
-        if isinstance(transactions, list) and transactions
-        else None
-    )
+    middle = None
+    if isinstance(transactions, list) and transactions:
+        middle = transactions[(len(transactions) - 1) // 2]
     return BlockSample(
         block=BlockRef(height=height, hash=block_hash),
         bloom=parse_bloom(block.get("logsBloom")),
@@ -140,8 +138,9 @@ def _activity(
 
 
 def is_offered(node: Node, call: Call) -> bool:
-    patterns = () if node.provider is None else node.provider.methods
-    return not patterns or any(fnmatchcase(call.method, pattern) for pattern in patterns)
+    if node.provider is None or not node.provider.methods:
+        return True
+    return any(fnmatchcase(call.method, pattern) for pattern in node.provider.methods)
 
 
 def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
@@ -182,7 +181,9 @@ def parse_balance(result: Any) -> int | None:
 
 def _balance_digest(result: Any) -> str:
     balance = parse_balance(result)
-    return "" if balance is None else hex(balance)
+    if balance is None:
+        return ""
+    return hex(balance)
 
 
 def _receipt(result: Any) -> Evidence:
@@ -202,7 +203,11 @@ def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) ->
     logs = result if isinstance(result, list) else []
     entries = _entries(logs)
     bloom = sample.bloom
-    own_bloom = 0 if bloom is None else bloom_of(entries_of(logs))
+    own_bloom = 0
+    in_bloom = None
+    if bloom is not None:
+        own_bloom = bloom_of(entries_of(logs))
+        in_bloom = bloom & own_bloom == own_bloom
     plausibility = Plausibility.CONSISTENT
     if bloom and sample.transaction is not None and not logs:  # some chains set bits in empty blocks
         plausibility = Plausibility.MISSING
@@ -218,23 +223,28 @@ def _logs(result: Any, sample: BlockSample, receipt: Any, *, truncated: bool) ->
         items=frozenset(
             _digest([entry, repeat]) for entry, count in Counter(entries).items() for repeat in range(count)
         ),
-        in_bloom=None if bloom is None else bloom & own_bloom == own_bloom,
+        in_bloom=in_bloom,
     )
 
 
 def _entries(logs: Any) -> list[tuple[str, ...]]:
     """Each log as its address, topics and data, sorted: clients differ in order, indexes and further fields."""
+    if not isinstance(logs, list):
+        return []
     found = []
-    for each in logs if isinstance(logs, list) else ():
-        log: Mapping[str, Any] = each if isinstance(each, dict) else {}
-        topics = log["topics"] if isinstance(log.get("topics"), list) else []
-        fields = (log.get("address"), *topics, log.get("data"))
+    for log in logs:
+        topics = dig(log, "topics")
+        if not isinstance(topics, list):
+            topics = []
+        fields = (dig(log, "address"), *topics, dig(log, "data"))
         found.append(tuple(field.lower() if isinstance(field, str) else "" for field in fields))
     return sorted(found)
 
 
 def _count(logs: Sequence[object]) -> str:
-    return f"{len(logs):,} log{'' if len(logs) == 1 else 's'}"
+    if len(logs) == 1:
+        return "1 log"
+    return f"{len(logs):,} logs"
 
 
 def _digest(value: object) -> str:

@@ -36,9 +36,13 @@ def logs(
 ) -> Conversation[LogWitness | LogAbsence]:
     """Look for logs in a block that is known to have some, or in and just after the block at a height. With
     `trust_blooms`, a block with transactions and a bloom other than zero is taken to have logs."""
-    witness = target if isinstance(target, LogWitness) else None
-    height = target.block.height if isinstance(target, LogWitness) else target
-    address = None if witness is None else witness.address
+    witness = address = None
+    if isinstance(target, LogWitness):
+        witness = target
+        height = target.block.height
+        address = target.address
+    else:
+        height = target
     block, reply = yield from _send(node, _block_call(hex(height)), _logs_call(height, height, address))
     if (found := _witness(reply.result, height)) is not None:
         return found
@@ -83,7 +87,9 @@ def _send(node: Node, *calls: Call) -> Conversation[tuple[Reply, ...]]:
 
 def _witness(result: Any, first: int) -> LogWitness | None:
     """The block of the first log in a response for the blocks from `first` on."""
-    log = result[0] if isinstance(result, list) and result else None
+    if not isinstance(result, list) or not result:
+        return None
+    log = result[0]
     height = optional_quantity(dig(log, "blockNumber"))
     block_hash = optional_hash(dig(log, "blockHash"))
     address = dig(log, "address")

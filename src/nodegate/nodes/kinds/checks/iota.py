@@ -23,7 +23,9 @@ def final_blocks(found: Iterable[tuple[Any, Any]]) -> BlockReport:
     """The report with the valid pairs of height and hash."""
     pairs = ((optional_quantity(height), optional_hash(each)) for height, each in found)
     hashes = {height: each for height, each in pairs if height is not None and each is not None}
-    latest = BlockRef(height=max(hashes), hash=hashes[max(hashes)]) if hashes else None
+    if not hashes:
+        return BlockReport(hashes={})
+    latest = BlockRef(height=max(hashes), hash=hashes[max(hashes)])
     return BlockReport(hashes=hashes, safe=latest, finalized=latest)
 
 
@@ -61,7 +63,11 @@ def _grpc_digest(response: Answer) -> str | None:
     value: int | bytes | None = response.body[GRPC_PREFIX_BYTES : GRPC_PREFIX_BYTES + length]
     try:
         for number in (1, 2, 1, 1):
-            value = protobuf.fields(value).get(number) if isinstance(value, bytes) else None
+            if not isinstance(value, bytes):
+                return None
+            value = protobuf.fields(value).get(number)
     except Malformed:
         return None
-    return f"0x{value.hex()}" if isinstance(value, bytes) else None
+    if not isinstance(value, bytes):
+        return None
+    return f"0x{value.hex()}"

@@ -127,15 +127,18 @@ class BlockReadingFileKind(FileKind):
         hashes = {each.height: outcome.value for each, outcome in outcomes.items() if not outcome.error}
         if not hashes and (at_head := outcomes[Wanted("hash_at", head)]).is_path_error:
             raise self._error("hash_at", at_head)
-        finalized = BlockRef(height=final.value, hash=hashes[final.value]) if final.value in hashes else None
+        if final.value not in hashes:
+            return BlockReport(hashes=hashes)
+        finalized = BlockRef(height=final.value, hash=hashes[final.value])
         return BlockReport(hashes=hashes, finalized=finalized)
 
 
 def file_kind(kind: str, document: Document) -> FileKind:
     """The adapter for a kind file. Raises BadDocument."""
     probe = document.data.get("probe")
-    reads_blocks = isinstance(probe, dict) and "hash_at" in probe
-    return (BlockReadingFileKind if reads_blocks else FileKind)(kind, document)
+    if isinstance(probe, dict) and "hash_at" in probe:
+        return BlockReadingFileKind(kind, document)
+    return FileKind(kind, document)
 
 
 def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Conversation[Outcome]:
@@ -156,7 +159,11 @@ def _inspect_hash_at(reader: Reader, height: int, head_hash: Outcome) -> Convers
 
 def _reading(values: Mapping[str, Any]) -> Reading:
     """`values` are by key of `[probe]`, and None for an optional read that has failed."""
-    software = _SOFTWARE.match(values.get("version") or "")
+    app = None
+    version = values.get("version")
+    if software := _SOFTWARE.match(version or ""):
+        app = software["app"] or None
+        version = software["version"]
     pruned = None
     if "earliest" in values:  # a node that does not report it has pruned nothing
         pruned = max(0, (values["earliest"] or 0) - 1)
@@ -170,6 +177,6 @@ def _reading(values: Mapping[str, Any]) -> Reading:
         first_block=values.get("earliest"),
         pruned=pruned,
         peers=values.get("peers"),
-        app=(software["app"] or None) if software else None,
-        version=software["version"] if software else values.get("version"),
+        app=app,
+        version=version,
     )

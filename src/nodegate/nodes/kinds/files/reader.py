@@ -84,8 +84,9 @@ class Reader:
             return result
         read = self._reads[key]
         is_last_step = step is (read.then or read)
+        value_type = VALUE_TYPES[key] if is_last_step else ARGUMENT
         try:
-            return Outcome(value_at(result.value, step.path, VALUE_TYPES[key] if is_last_step else ARGUMENT))
+            return Outcome(value_at(result.value, step.path, value_type))
         except Malformed as error:
             return Outcome(error=f"{step.name}: {error}", is_path_error=result.value is not None)
 
@@ -104,6 +105,8 @@ def _result_of(step: Step, response: Answer) -> Outcome:
     if not 200 <= response.status < 300:
         return Outcome(error=f"{step.name}: {explain(response)}")
     try:
-        return Outcome(parse_truncated(response.body) if response.partial else parse(response.body))
+        if response.partial:
+            return Outcome(parse_truncated(response.body))
+        return Outcome(parse(response.body))
     except Malformed as error:
         return Outcome(error=f"{step.name}: {error}")

@@ -136,7 +136,9 @@ def parse_kind_file(kind: str, document: Document) -> KindFile:
 
 def _placeholder_faults(probe: ProbeTable) -> Iterator[tuple[KeyPath, str]]:
     for key, read in probe.reads.items():
-        allowed = {NULL, *(HEIGHT_PLACEHOLDERS if key == "hash_at" else ())}
+        allowed = {NULL}
+        if key == "hash_at":
+            allowed |= HEIGHT_PLACEHOLDERS
         unknown = read.placeholders - allowed
         if read.then is not None:
             unknown |= read.then.placeholders - allowed - {PREVIOUS}

@@ -41,15 +41,18 @@ def _number(value: Any) -> int | None:
 def _text(value: Any) -> str | None:
     if type(value) is int and _number(value) is not None:
         return str(value)
-    is_valid = isinstance(value, str) and 0 < len(value) <= MAX_STRING_LENGTH and value.isprintable()
-    return value if is_valid else None
+    if isinstance(value, str) and 0 < len(value) <= MAX_STRING_LENGTH and value.isprintable():
+        return value
+    return None
 
 
 def _flag(value: Any) -> bool | None:
     """Many chains report their progress as an object while they sync, and false otherwise."""
     if isinstance(value, dict):
         return True
-    return value if isinstance(value, bool) else None
+    if isinstance(value, bool):
+        return value
+    return None
 
 
 def _time(value: Any) -> Instant | None:
@@ -118,5 +121,7 @@ def _describe(value: Any) -> str:
     if not isinstance(value, dict) or not value:
         return describe_value(value)
     names = [quote(name, 40) for name in list(value)[:MAX_LISTED_FIELDS]]
-    more = f" and {len(value) - len(names)} more" if len(value) > len(names) else ""
-    return f"an object with {', '.join(names)}{more}"
+    text = f"an object with {', '.join(names)}"
+    if len(value) > len(names):
+        text += f" and {len(value) - len(names)} more"
+    return text

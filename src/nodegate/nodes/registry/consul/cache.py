@@ -80,7 +80,9 @@ class CacheWriter:
     async def _save(self) -> None:
         """Write the pending data or, if there is none, update the mtime."""
         assert self._path is not None
-        make, self._make, self._confirmed = self._make, None, self._read_at
+        make = self._make
+        self._make = None
+        self._confirmed = self._read_at
         if make is None:
             with suppress(OSError):
                 os.utime(self._path, (self._confirmed, self._confirmed))

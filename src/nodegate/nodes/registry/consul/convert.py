@@ -62,10 +62,12 @@ def _route_warnings(routes: Sequence[Route]) -> list[str]:
             if unsupported:
                 message += f"only a Consul registry can hold it ({', '.join(unsupported)})"
             else:
-                host = f'hosts = ["{route.host}"], ' if route.host else ""
-                how = f'paths = ["{route.path.rstrip("/")}"], strip_path = '
-                how += "true" if target.treatment.strip else "false"
-                message += f"write {host}{how} below [pools.{target.pool}] of nodegate.toml"
+                message += "write "
+                if route.host:
+                    message += f'hosts = ["{route.host}"], '
+                strip = "true" if target.treatment.strip else "false"
+                message += f'paths = ["{route.path.rstrip("/")}"], strip_path = {strip}'
+                message += f" below [pools.{target.pool}] of nodegate.toml"
             messages[message] = None
     return list(messages)
 
@@ -107,9 +109,11 @@ def service_definitions(
             document["Meta"][f"{META_PREFIX}host"] = document["Address"]
             document["Address"] = node.address
         service = _service_of(node, routed.get(f"{document['Address']}:{document['Port']}", {}), routed[""])
-        for key in (RECORD_META_KEY, DIGEST_META_KEY, *(_GIVEN_BY_TAGS if service is not None else ())):
+        for key in (RECORD_META_KEY, DIGEST_META_KEY):
             document["Meta"].pop(key, None)
         if service is not None:
+            for key in _GIVEN_BY_TAGS:
+                document["Meta"].pop(key, None)
             document["Name"] = service[0]
             document["Tags"] = list(service[1])
             document["Weights"] = {"Passing": max(1, node.weight), "Warning": 1}
@@ -178,13 +182,14 @@ def _tags_by_address(commands: str, prefix: str) -> dict[str, dict[str, list[str
         options = parts.get("opts", "").split()
         scheme, _, address = url.rstrip("/").partition("://")
         redirect = next((word for word in options if word.startswith("redirect=")), None)
-        words = [
-            f"{prefix}{source}",
-            *([f"weight={parts['weight']}"] if "weight" in parts else []),
-            *(["proto=https"] if scheme == "https" and redirect is None else []),
-            *(f"{word},{url}" if word == redirect else word for word in options),
-        ]
-        tags = (redirects if redirect else found.setdefault(address, {})).setdefault(service, [])
+        words = [f"{prefix}{source}"]
+        if "weight" in parts:
+            words.append(f"weight={parts['weight']}")
+        if scheme == "https" and redirect is None:
+            words.append("proto=https")
+        words += (f"{word},{url}" if word == redirect else word for word in options)
+        services = redirects if redirect else found.setdefault(address, {})
+        tags = services.setdefault(service, [])
         tags += [
             tag
             for tag in (" ".join(words), *filter(None, parts.get("tags", "").split(",")))
@@ -196,15 +201,14 @@ def _tags_by_address(commands: str, prefix: str) -> dict[str, dict[str, list[str
     return found | {"": redirects}
 
 
-def _snake_case_keys(value: Any, *, names: bool = True) -> Any:
+def _snake_case_keys(value: Any) -> Any:
     """`EnableTagOverride` → `enable_tag_override`, except in header and meta names."""
     if isinstance(value, list):
-        return [_snake_case_keys(item, names=names) for item in value]
+        return [_snake_case_keys(item) for item in value]
     if not isinstance(value, Mapping):
         return value
-    return {
-        (_KEYS.get(key) or re.sub(r"(?<!^)(?=[A-Z])", "_", key).lower()) if names else key: _snake_case_keys(
-            item, names=names and key not in {"Header", "Meta"}
-        )
-        for key, item in value.items()
-    }
+    converted = {}
+    for key, item in value.items():
+        name = _KEYS.get(key) or re.sub(r"(?<!^)(?=[A-Z])", "_", key).lower()
+        converted[name] = item if key in {"Header", "Meta"} else _snake_case_keys(item)
+    return converted

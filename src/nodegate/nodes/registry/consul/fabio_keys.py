@@ -23,8 +23,9 @@ async def ignored_key_warnings(client: ConsulClient) -> list[str]:
         if key == COMMANDS_KEY or key.startswith(f"{COMMANDS_KEY}/"):
             lines = (line.strip() for line in entry.value.decode("utf-8", "replace").splitlines())
             if count := sum(bool(line) and not line.startswith(("#", "//")) for line in lines):
+                commands = "route command" if count == 1 else "route commands"
                 warnings.append(
-                    f"Consul's key {key} has {count} route command{'s' if count > 1 else ''} for Fabio, which "
+                    f"Consul's key {key} has {count} {commands} for Fabio, which "
                     "nodegate does not apply: write them as tags of the services, or as pools with hosts and paths"
                 )
         elif key == NO_ROUTE_KEY and entry.value.strip():

@@ -100,7 +100,8 @@ def assemble(
 ) -> CatalogNodes:
     """Build all nodes: those of records, with their state in Consul, and those of externally registered services, with
     the intents from records. `instance_keys` covers the latter. Updates `cache`."""
-    cache = cache if cache is not None else AssemblyCache()
+    if cache is None:
+        cache = AssemblyCache()
     services = {one.meta[RECORD_META_KEY]: one for one in instances if RECORD_META_KEY in one.meta}
     own = {
         node_id: (one.node, services.get(node_id))
@@ -148,5 +149,5 @@ def _with_intent(node: Node, record: StoredNode | None) -> Node:
     """A service's node with the intent from its record; maintenance in Consul takes precedence."""
     if record is None or record.node.source is not Source.SERVICE:
         return node
-    intent = Intent.DRAIN if Intent.DRAIN in {node.intent, record.node.intent} else record.node.intent
+    intent = Intent.DRAIN if node.intent is Intent.DRAIN else record.node.intent
     return replace(node, intent=intent, version=record.node.version)

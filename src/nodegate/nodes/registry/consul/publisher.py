@@ -44,8 +44,12 @@ MAX_CONCURRENT_WRITES = 8
 
 def sync_interval(settings: RegistrySettings, *, soon: bool) -> float:
     """Seconds until the next idle sync; `soon` if work is left. Health is refreshed three times per TTL."""
-    interval = min(SYNC_INTERVAL, settings.verdict_ttl / 3) if settings.publish_verdict else SYNC_INTERVAL
-    return min(RETRY_INTERVAL, interval) if soon else interval
+    interval: float = SYNC_INTERVAL
+    if settings.publish_verdict:
+        interval = min(interval, settings.verdict_ttl / 3)
+    if soon:
+        interval = min(interval, RETRY_INTERVAL)
+    return interval
 
 
 class Publisher:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unavailable
 from nodegate.common.model import Node, Source
-from nodegate.common.ports import Clock, Entry, Listing
+from nodegate.common.ports import Clock, Entry, Listing, version_of
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
 from nodegate.nodes.memo import Memo
@@ -50,7 +50,9 @@ def data_change(known: StoreIdentity, found: StoreIdentity) -> DataChange:
     is_same = found.id == known.id
     if found.confirmed != known.confirmed and found.confirmed and (is_same or found.after == known.id):
         return DataChange.CONFIRMED
-    return DataChange.NONE if is_same else DataChange.LOSS
+    if is_same:
+        return DataChange.NONE
+    return DataChange.LOSS
 
 
 class RecordKeys:
@@ -106,7 +108,8 @@ class RecordKeys:
 
     async def listing(self, *, wait: bool = False) -> Listing:
         """List all keys; with `wait`, block until one has changed since `update`."""
-        return await self._consul.below(NODES_PREFIX, index=max(1, self.index) if wait else None, stale=True)
+        index = max(1, self.index) if wait else None
+        return await self._consul.below(NODES_PREFIX, index=index, stale=True)
 
     async def update(self, listing: Listing) -> DataChange:
         """Apply a listing, unless its server lags, after writing back what it lacks. Raises Refused if it has another
@@ -166,7 +169,7 @@ class RecordKeys:
         """Raises Conflict if the leader has another version of the record than was last read, Unavailable without one."""
         known = self.entries.get(NODES_PREFIX + node_id)
         found = await self._keys.get(NODES_PREFIX + node_id)
-        if (found.version if found else 0) != (known.version if known else 0):
+        if version_of(found) != version_of(known):
             raise Conflict(f"node {node_id!r} was changed meanwhile; read it again")
 
     async def confirm(self) -> None:
@@ -230,7 +233,7 @@ class RecordKeys:
 
     async def _conflict_reason(self, node_id: str, version: int) -> str:
         found = await self._keys.get(NODES_PREFIX + node_id)
-        return conflict_message(node_id, 0 if found is None else found.version, version)
+        return conflict_message(node_id, version_of(found), version)
 
 
 def _is_external(entry: Entry) -> bool:

@@ -91,7 +91,9 @@ class ConsulRegistry:
         """Agents that own services of records and are unknown to Consul or considered dead."""
         live = self._watch.live_agents()
         named = {one.agent for one in self.stored.values() if one.agent}
-        return frozenset(named - live) if live else frozenset()
+        if not live:
+            return frozenset()
+        return frozenset(named - live)
 
     def cached(self) -> Inventory | None:
         """The last inventory read, possibly by an earlier run; None if there is none."""
@@ -135,8 +137,11 @@ class ConsulRegistry:
         self._fresh_until = 0.0
         if node.source is Source.SERVICE:
             self._require_intent_only(node)
-        known = self.stored.get(node.id) if node.version else None
-        written = await self._records.put(node, await self._own_agent() if known is None else known.agent)
+        if node.version and (known := self.stored.get(node.id)) is not None:
+            agent = known.agent
+        else:
+            agent = await self._own_agent()
+        written = await self._records.put(node, agent)
         self.on_write()
         return written
 
@@ -242,7 +247,9 @@ class ConsulRegistry:
         if last is not None and same:
             new = replace(last, read_at=self.clock.now())  # same objects, so comparisons are fast
         else:
-            index = max(1, self._records.index, catalog.index, last.index + 1 if last is not None else 0)
+            index = max(1, self._records.index, catalog.index)
+            if last is not None:
+                index = max(index, last.index + 1)
             new = replace(new, index=index, read_at=self.clock.now())
         self._last = new
         self.current = True

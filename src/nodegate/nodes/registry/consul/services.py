@@ -69,12 +69,13 @@ def with_digest(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _meta(node: Node, scheme: str, path: str) -> dict[str, str]:
-    options = {
-        f"{META_PREFIX}{OPTION_PATH if key == 'path' else key}": _option_text(value)
-        for key, value in node.options.items()
-    }
-    meta = {
-        **{key: text for key, text in options.items() if _fits(key, text)},
+    meta = {}
+    for option, value in node.options.items():
+        key = META_PREFIX + (OPTION_PATH if option == "path" else option)
+        text = _option_text(value)
+        if _fits(key, text):
+            meta[key] = text
+    meta |= {
         RECORD_META_KEY: node.id,
         f"{META_PREFIX}kind": node.kind,
         f"{META_PREFIX}pool": node.pool,
@@ -101,26 +102,27 @@ def _check(
         "Timeout": f"{probe.timeout:g}s",
     }
     if settings.check == "script":
+        arguments = [
+            *settings.check_command,
+            node.url,
+            "--kind",
+            node.kind,
+            "--timeout",
+            f"{probe.timeout:g}",
+        ]
+        if not node.tls_verify:
+            arguments.append("--insecure")
+        for key, value in sorted(node.options.items()):
+            arguments += ("-o", f"{key}={_option_text(value)}")
         return shared | {
             "Name": "nodegate check",
             "Timeout": f"{probe.timeout + SCRIPT_STARTUP_SECONDS:g}s",
-            "Args": [
-                *settings.check_command,
-                node.url,
-                "--kind",
-                node.kind,
-                "--timeout",
-                f"{probe.timeout:g}",
-                *(() if node.tls_verify else ("--insecure",)),
-                *(
-                    word
-                    for key, value in sorted(node.options.items())
-                    for word in ("-o", f"{key}={_option_text(value)}")
-                ),
-            ],
+            "Args": arguments,
         }
-    request = None if adapter is None else single_question(adapter, node)
-    if settings.check == "none" or request is None:
+    if adapter is None or settings.check == "none":
+        return None
+    request = single_question(adapter, node)
+    if request is None:
         return None
     if request.http2:
         url = urlsplit(node.url)
@@ -193,14 +195,14 @@ def alias_definitions(
         else:
             key = f"{name}-{gateway}"
             own = f"{cluster.service}-{gateway}"
-            documents[key] = with_digest(
-                {
-                    "ID": key,
-                    "Name": name,
-                    "Port": split_host_port(settings.gateway.listen[0])[1],
-                    "Meta": {ALIAS_META_KEY: gateway},
-                    "Checks": [{"CheckID": f"{key}:alias", "Name": "the gateway lives", "AliasService": own}],
-                    **({} if cluster.address is None else {"Address": cluster.address}),
-                }
-            )
+            document = {
+                "ID": key,
+                "Name": name,
+                "Port": split_host_port(settings.gateway.listen[0])[1],
+                "Meta": {ALIAS_META_KEY: gateway},
+                "Checks": [{"CheckID": f"{key}:alias", "Name": "the gateway lives", "AliasService": own}],
+            }
+            if cluster.address is not None:
+                document["Address"] = cluster.address
+            documents[key] = with_digest(document)
     return documents, errors

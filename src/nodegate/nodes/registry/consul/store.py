@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from nodegate.common.errors import Conflict, Malformed, NotFound
 from nodegate.common.model import Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Entry, Listing
+from nodegate.common.ports import MAX_BLOCKING_WAIT, Entry, Listing, version_of
 from nodegate.nodes.consul.client import ConsulClient, gather_or_cancel
 from nodegate.nodes.consul.kv import KeyValues
 from nodegate.nodes.registry.consul.marker import StoreIdentity, parse_marker
@@ -80,7 +80,7 @@ class ConsulStore:
         return Container("")
 
     async def _repair(self, repair: Repair) -> None:
-        version = repair.found.version if repair.found else 0
+        version = version_of(repair.found)
         with suppress(Conflict, NotFound):
             if repair.value is None:
                 await self._keys.delete(repair.key, version=version)
@@ -91,5 +91,6 @@ class ConsulStore:
         if MARKER_KEY.startswith(prefix):
             marker = listing.entries.get(MARKER_KEY)
             with suppress(Malformed):  # `RecordKeys` reports it
-                self._nodes = Container(parse_marker(marker, StoreIdentity()).id if marker else "")
+                store_id = parse_marker(marker, StoreIdentity()).id if marker else ""
+                self._nodes = Container(store_id)
         return listing

@@ -27,9 +27,9 @@ def loss_of(nodes: Iterable[str], cause: str) -> Loss | None:
     lost = tuple(sorted(nodes))
     if not lost:
         return None
-    subject = (
-        "a node that nobody removed is" if len(lost) == 1 else f"{len(lost)} nodes that nobody removed are"
-    )
+    subject = f"{len(lost)} nodes that nobody removed are"
+    if len(lost) == 1:
+        subject = "a node that nobody removed is"
     return Loss(
         nodes=lost,
         text=f"{cause}: {subject} missing from it and still in use ({format_ids(lost)}). `nodegate registry restore` writes them back, "
@@ -49,9 +49,10 @@ def joined(first: Loss | None, second: Loss | None) -> Loss | None:
 
 
 def format_ids(nodes: Sequence[str]) -> str:
-    return ", ".join(nodes[:MAX_NAMED_NODES]) + (
-        f" and {len(nodes) - MAX_NAMED_NODES} more" if len(nodes) > MAX_NAMED_NODES else ""
-    )
+    text = ", ".join(nodes[:MAX_NAMED_NODES])
+    if len(nodes) > MAX_NAMED_NODES:
+        text += f" and {len(nodes) - MAX_NAMED_NODES} more"
+    return text
 
 
 def is_worth_keeping(record: Node) -> bool:

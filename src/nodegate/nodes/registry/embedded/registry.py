@@ -209,7 +209,9 @@ class SqliteRegistry(SqliteStore, Registry):
         self._parsed = Memo[str, Node | str]()
 
     def __repr__(self) -> str:
-        return f"<SqliteRegistry {self._path}{' closed' if self._closed else ''}>"
+        if self._closed:
+            return f"<SqliteRegistry {self._path} closed>"
+        return f"<SqliteRegistry {self._path}>"
 
     async def read(self) -> Inventory:
         """Read all nodes; invalid records are reported in `faults`."""

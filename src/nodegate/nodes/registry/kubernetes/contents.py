@@ -12,7 +12,7 @@ from typing import Literal
 
 from nodegate.common.errors import Conflict, Malformed, NotFound
 from nodegate.common.model import Instant
-from nodegate.common.ports import Entry
+from nodegate.common.ports import Entry, version_of
 from nodegate.nodes.registry.recovery.store import Repair, Write
 
 FORMAT = 1
@@ -82,7 +82,8 @@ class Contents:
         tombstones = dict(self.tombstones)
         newest = 0
         for key, value, version in changes:
-            if version <= (entries[key].version if key in entries else tombstones.get(key, 0)):
+            known_version = entries[key].version if key in entries else tombstones.get(key, 0)
+            if version <= known_version:
                 continue
             newest = max(newest, version)
             if value is None:
@@ -114,7 +115,7 @@ class Contents:
 
 
 def _check_version(key: str, entry: Entry | None, expected: int | None) -> None:
-    found = 0 if entry is None else entry.version
+    found = version_of(entry)
     if expected not in {None, found}:
         raise Conflict(f"{key} was changed meanwhile (version {found}, not {expected}); read it again")
 

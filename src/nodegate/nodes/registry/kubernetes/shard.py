@@ -66,7 +66,12 @@ class Shard:
         self._changed = changed
         self._name = object_name(cluster, part)
         self._labels = {CLUSTER_LABEL: cluster}
-        self._kind, self._field = ("Secret", "data") if resource == "secrets" else ("ConfigMap", "binaryData")
+        if resource == "secrets":
+            self._kind = "Secret"
+            self._field = "data"
+        else:
+            self._kind = "ConfigMap"
+            self._field = "binaryData"
         self._collection = f"/api/v1/namespaces/{namespace}/{resource}"
         self._path = f"{self._collection}/{self._name}"
         self._title = f"{self._kind} {namespace}/{self._name}"
@@ -165,8 +170,9 @@ class Shard:
                     return known
             document = await api.request("GET", self._path)
             data = (document.get(self._field) or {}).get(DATA_KEY)
-            contents = await asyncio.to_thread(decode, b64decode(data)) if data else Contents()
-            return _stored(document, contents)
+            if not data:
+                return _stored(document, Contents())
+            return _stored(document, await asyncio.to_thread(decode, b64decode(data)))
         except NotFound:
             return _Stored("", Contents())
         except Malformed as error:

@@ -67,7 +67,9 @@ def import_steps(
     faults: list[Fault] = []
     for number, given in enumerate(nodes):
         node = given.node()
-        known = by_id.get(node.id) or (by_url.get(node.url) if given.id is None else None)
+        known = by_id.get(node.id)
+        if known is None and given.id is None:
+            known = by_url.get(node.url)
         if known is None:
             faults += kind_faults(node, document, ("nodes", number))
             steps.append(ImportStep(outcome=ImportStatus.ADDED, node=node))
@@ -98,13 +100,10 @@ def _update_step(known: Node, given: NodeDocument, *, update: bool) -> ImportSte
     if known.intent is Intent.REMOVE:
         changes.setdefault("intent", wanted["intent"])
     names = tuple(name for name in FIELDS if name in changes)
-    if not changes or not update:
-        return ImportStep(
-            outcome=ImportStatus.DIFFERS if changes else ImportStatus.UNCHANGED,
-            node=known,
-            former=known,
-            changes=names,
-        )
+    if not changes:
+        return ImportStep(outcome=ImportStatus.UNCHANGED, node=known, former=known, changes=names)
+    if not update:
+        return ImportStep(outcome=ImportStatus.DIFFERS, node=known, former=known, changes=names)
     if known.source is not Source.REGISTRY and names != ("intent",):
         raise BadDocument.at("list", f"{_DECLARED[known.source]}: change it there", key=names[0])
     return ImportStep(outcome=ImportStatus.UPDATED, node=revise(known, changes), former=known, changes=names)
@@ -176,4 +175,6 @@ def format_nodes(nodes: Iterable[Node], format: Format) -> str:
 def _without_defaults(document: dict[str, Any]) -> dict[str, Any]:
     """Omit default values and put the options last, as an operator would."""
     written = {name: value for name, value in document.items() if value != _DEFAULTS.get(name)}
-    return written | ({"options": written.pop("options")} if "options" in written else {})
+    if "options" in written:
+        written["options"] = written.pop("options")
+    return written

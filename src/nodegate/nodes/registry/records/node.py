@@ -158,9 +158,11 @@ def kind_faults(node: Node, document: Document, key: KeyPath = ()) -> list[Fault
         return []  # cannot be checked; the node is down, and its reason explains why
     faults = []
     for message in messages:
-        option = _option_named_first(message, node.options)
-        detail = message[len(option) :].lstrip(" :") if option else message
-        faults.append(document.fault((*key, "options", *([option] if option else [])), detail))
+        if option := _option_named_first(message, node.options):
+            detail = message[len(option) :].lstrip(" :")
+            faults.append(document.fault((*key, "options", option), detail))
+        else:
+            faults.append(document.fault((*key, "options"), message))
     return faults
 
 

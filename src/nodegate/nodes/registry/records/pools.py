@@ -72,10 +72,13 @@ def upstream_paths(nodes: Iterable[Node], before: Mapping[str, str]) -> dict[str
         if node.key is None:  # a node with a key always has its own path
             weight = _FILE_NODE_VOTES if node.source is Source.FILE else 1
             counts.setdefault(node.pool, Counter())[url_path(node.url)] += weight
-    return {
-        pool: before[pool] if before.get(pool) in paths else max(sorted(paths), key=paths.__getitem__)
-        for pool, paths in counts.items()
-    }
+    chosen = {}
+    for pool, paths in counts.items():
+        if before.get(pool) in paths:
+            chosen[pool] = before[pool]
+        else:
+            chosen[pool] = max(sorted(paths), key=paths.__getitem__)
+    return chosen
 
 
 def enforce_pool_kinds(

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.ports import Clock, Entry, Listing
+from nodegate.common.ports import Clock, Entry, Listing, version_of
 from nodegate.nodes.registry.recovery import checkpoints, rules
 from nodegate.nodes.registry.recovery.copy import Copy
 from nodegate.nodes.registry.recovery.open_report import OpenReport
@@ -42,7 +42,9 @@ class Comparison:
     async def verified_entry(self, key: str, entry: Entry | None) -> Entry | None:
         """Return the store's `entry` for `key`, or a newer one if it lacked a change."""
         known = self._copy.get(key)
-        if await self._accept({} if known is None else {key: known}, {} if entry is None else {key: entry}):
+        copied = {} if known is None else {key: known}
+        stored = {} if entry is None else {key: entry}
+        if await self._accept(copied, stored):
             return entry
         return (await self._resolve(prefix_of(key))).entries.get(key)
 
@@ -139,8 +141,10 @@ class Comparison:
                 repairs.append(Repair(key=key, value=record.value, stamp=record.stamp, found=None))
             elif self._copy.get(key) is record:
                 # Without a checkpoint since it appeared, it may have been lost after all, and its writer restores it.
-                is_certain = progress.stored >= record.checkpoint
-                self._copy.set(key, rules.tombstone(record, self._clock.now()) if is_certain else None)
+                if progress.stored >= record.checkpoint:
+                    self._copy.set(key, rules.tombstone(record, self._clock.now()))
+                else:
+                    self._copy.set(key, None)
         return repairs
 
     async def read_checkpoint(self) -> tuple[Progress, int]:
@@ -149,4 +153,4 @@ class Comparison:
         key = self._copy.checkpoint_key
         entry = (await self._store.read_consistent(key)).entries.get(key)
         stored = checkpoints.parse(entry.value if entry else None).number
-        return Progress(written=written, stored=stored), entry.version if entry else 0
+        return Progress(written=written, stored=stored), version_of(entry)

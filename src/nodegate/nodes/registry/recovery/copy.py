@@ -188,7 +188,9 @@ def _read(db: sqlite3.Connection) -> tuple[Header | None, dict[str, Record]]:
         )
         for key, value, stamp, version, container, checkpoint, deleted_at in rows
     }
-    return None if row is None else Header.model_validate_json(row[0]), records
+    if row is None:
+        return None, records
+    return Header.model_validate_json(row[0]), records
 
 
 def _write(

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Conflict, NodegateError, NotFound, Unavailable
 from nodegate.common.model import Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock
+from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock, version_of
 from nodegate.nodes.registry.recovery import checkpoints, report, rules
 from nodegate.nodes.registry.recovery.checkpoints import Checkpoint
 from nodegate.nodes.registry.recovery.comparison import Comparison
@@ -249,7 +249,7 @@ class RecoveringKeys:
             entry = entries.get(key)
             if checkpoints.parse(entry.value if entry else None).number < checkpoints.parse(value).number:
                 with suppress(Conflict):
-                    await put_own(self._store, key, value.encode(), entry.version if entry else 0)
+                    await put_own(self._store, key, value.encode(), version_of(entry))
 
     def _peers_in(self, entries: Mapping[str, Entry]) -> dict[str, str]:
         return {
@@ -300,7 +300,9 @@ class RecoveringKeys:
         if self._synced_at is None:
             return True
         age = asyncio.get_running_loop().time() - self._synced_at
-        return age >= (MIN_SYNC_INTERVAL if peers_changed else MAX_SYNC_INTERVAL)
+        if peers_changed:
+            return age >= MIN_SYNC_INTERVAL
+        return age >= MAX_SYNC_INTERVAL
 
     async def read_report(self) -> Report | None:
         """Finish any recovery, and return the open report."""

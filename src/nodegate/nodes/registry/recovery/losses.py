@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.model import Loss
+from nodegate.common.ports import version_of
 from nodegate.nodes.registry.embedded.losses import format_ids
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from nodegate.nodes.registry.recovery.store import NODES_PREFIX, ROOT, prefix_of
@@ -53,7 +54,7 @@ async def revert(keys: RecoveringKeys, values: Mapping[str, bytes | None]) -> No
         entry = await keys.get(key)
         if not keys.report.is_as_written_back(key):
             continue
-        version = entry.version if entry else 0
+        version = version_of(entry)
         with suppress(Conflict, NotFound):
             if value is None:
                 await keys.delete(key, version=version)

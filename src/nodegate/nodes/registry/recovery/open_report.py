@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from nodegate.common.errors import Conflict, NotFound, Unavailable
-from nodegate.common.ports import Clock, Entry
+from nodegate.common.ports import Clock, Entry, version_of
 from nodegate.nodes.registry.recovery import report
 from nodegate.nodes.registry.recovery.copy import Copy
 from nodegate.nodes.registry.recovery.report import Report
@@ -27,16 +27,17 @@ class OpenReport:
 
     def older_values(self) -> dict[str, bytes | None]:
         """What the store had before the write-back, for the reported keys that have not been changed since."""
-        lost = self.current.keys if self.current else {}
-        return {key: each.older for key, each in lost.items() if self.is_as_written_back(key)}
+        if not self.current:
+            return {}
+        return {key: each.older for key, each in self.current.keys.items() if self.is_as_written_back(key)}
 
     def is_as_written_back(self, key: str) -> bool:
-        lost = self.current.keys.get(key) if self.current else None
-        known = self._copy.get(key)
-        if lost is None or (known is not None and known.stamp > lost.stamp):
+        if not self.current or (lost := self.current.keys.get(key)) is None:
             return False
-        current = None if known is None else known.value
-        return current != lost.older
+        known = self._copy.get(key)
+        if known is None:
+            return lost.older is not None
+        return known.stamp <= lost.stamp and known.value != lost.older
 
     async def close(self) -> None:
         """End the alert on all gateways."""
@@ -56,7 +57,7 @@ class OpenReport:
                 return
             value = await asyncio.to_thread(report.encode, new)
             with suppress(Conflict):
-                self.update(await put_own(self._store, report.KEY, value, entry.version if entry else 0))
+                self.update(await put_own(self._store, report.KEY, value, version_of(entry)))
                 return
         raise Unavailable("the report of the registry's data loss keeps changing")
 

@@ -45,7 +45,9 @@ class Report(_Model):
             else:
                 older = None if repair.found is None else repair.found.value
                 keys[repair.key] = LostKey(older=older, stamp=repair.stamp)
-        return Report(at=self.at, keys=keys) if self.complete else self
+        if not self.complete:
+            return self
+        return Report(at=self.at, keys=keys)
 
 
 def encode(report: Report) -> bytes:

@@ -42,8 +42,10 @@ def is_outdated(known: Record, entry: Entry, stamp: int | None, *, went_back: bo
     """True if the store's `entry`, which has this `stamp`, is older than the `known` record."""
     if entry.value == known.value:
         return False
+    if stamp is not None and known.value is None:
+        return stamp <= known.stamp
     if stamp is not None:
-        return stamp <= known.stamp if known.value is None else stamp < known.stamp
+        return stamp < known.stamp
     # Versions start again in an emptied store, so an old tombstone's may be higher than that of a new key.
     return entry.version <= known.version and (known.value is not None or went_back)
 

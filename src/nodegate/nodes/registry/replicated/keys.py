@@ -167,7 +167,8 @@ class ReplicatedKeys(SqliteStore):
                 KeyChange(key, value, version, _seen(db, key, version) if has_vectors else ())
                 for key, value, version, _ in rows
             )
-            return tuple(changes), rows[-1][3] if rows else after
+            last_number = rows[-1][3] if rows else after
+            return tuple(changes), last_number
 
         return await self.transact(work, write=False)
 
@@ -235,7 +236,9 @@ def _get(db: sqlite3.Connection, key: str) -> Entry | None:
     row = db.execute(
         "SELECT key, value, version FROM keys WHERE key = ? AND value IS NOT NULL", (key,)
     ).fetchone()
-    return None if row is None else Entry(*row)
+    if row is None:
+        return None
+    return Entry(*row)
 
 
 def _key_range(prefix: str) -> tuple[str, str]:
@@ -260,7 +263,8 @@ def _index(db: sqlite3.Connection, prefix: str) -> int:
 def _put(db: sqlite3.Connection, key: str, value: bytes | None, expected: int | None, now: float) -> int:
     """Change the key if it has the expected version; return the new version."""
     row = db.execute("SELECT version, value IS NULL FROM keys WHERE key = ?", (key,)).fetchone()
-    found, latest = (0, 0) if row is None else (0 if row[1] else row[0], row[0])
+    latest, is_deleted = row or (0, True)
+    found = 0 if is_deleted else latest
     if expected is not None and expected != found:
         raise Conflict(f"{key} was changed meanwhile (version {found}, not {expected}); read it again")
     part: int = db.execute("SELECT part FROM state").fetchone()[0]
@@ -273,8 +277,12 @@ def _put(db: sqlite3.Connection, key: str, value: bytes | None, expected: int | 
 def _seen(db: sqlite3.Connection, key: str, version: int) -> tuple[int, ...]:
     """The version vector of the key at `version`; empty if a release without vectors has written it."""
     row = db.execute("SELECT seen FROM vectors WHERE key = ?", (key,)).fetchone()
-    seen = tuple(json.loads(row[0])) if row else ()
-    return seen if version in seen else ()
+    if row is None:
+        return ()
+    seen = tuple(json.loads(row[0]))
+    if version not in seen:
+        return ()
+    return seen
 
 
 def _is_concurrent(change: KeyChange, version: int) -> bool:

@@ -40,7 +40,8 @@ def nodes_of(
         for endpoint in one.get("endpoints") or ():
             target = endpoint.get("targetRef") or {}
             address = endpoint["addresses"][0]
-            target = target if target.get("kind") == "Pod" else {}
+            if target.get("kind") != "Pod":
+                target = {}
             name = f"{target.get('name') or address.replace(':', '-').strip('-')}.{metadata.get('namespace', '')}"
             pod = pods.setdefault(target.get("uid") or name, _Pod(name, address))
             pod.terminating |= (endpoint.get("conditions") or {}).get("terminating") is True
@@ -50,5 +51,7 @@ def nodes_of(
     # A StatefulSet's pod has the same name as its predecessor, which may still be terminating.
     for pod in sorted(pods.values(), key=lambda pod: (pod.name, not pod.terminating)):
         node = node_at(pod.name, pod.address, pod.ports, pod.labels, port=port, kind=kind)
-        nodes[node["id"]] = {**node, "intent": "drain"} if pod.terminating else node
+        if pod.terminating:
+            node["intent"] = "drain"
+        nodes[node["id"]] = node
     return list(nodes.values())

@@ -74,11 +74,14 @@ def _boolean(text: str, *, marks: bool) -> bool:
 
 def _readings(text: str) -> dict[str, Decimal]:
     """The values that `text` can mean, by decimal separator."""
-    found = {point: match for point, syntax in _NOTATIONS.items() if (match := syntax.fullmatch(text))}
-    return {
-        point: Decimal(re.sub(r"\D", "", match[1]) + (f".{match[2]}" if match[2] else "") + (match[3] or ""))
-        for point, match in found.items()
-    }
+    readings = {}
+    for point, syntax in _NOTATIONS.items():
+        if match := syntax.fullmatch(text):
+            number = re.sub(r"\D", "", match[1])
+            if match[2]:
+                number += f".{match[2]}"
+            readings[point] = Decimal(number + (match[3] or ""))
+    return readings
 
 
 def _count(text: str) -> int:

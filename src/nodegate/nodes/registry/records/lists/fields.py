@@ -105,7 +105,8 @@ def url_of(address: str, *, secure: bool = False) -> str:
     found = _HOST_PORT.fullmatch(address)
     if found is None:
         return address
-    return f"{'https' if secure or found[1] == '443' else 'http'}://{address}"
+    scheme = "https" if secure or found[1] == "443" else "http"
+    return f"{scheme}://{address}"
 
 
 def _value(name: str, value: object) -> object:

@@ -81,7 +81,10 @@ def _with_key(fields: dict[str, Any]) -> dict[str, Any]:
         for name in ("url", "ws_url")
         if variable and name in fields
     }
-    return fields | urls | {"key": key} | ({"headers": headers} if headers else {})
+    moved = fields | urls | {"key": key}
+    if headers:
+        moved["headers"] = headers
+    return moved
 
 
 def _with_login(url: object, login: Mapping[str, Any]) -> object:
@@ -94,12 +97,17 @@ def _with_login(url: object, login: Mapping[str, Any]) -> object:
 def _table(data: object, *path: str) -> dict[str, Any]:
     """A copy of the mapping at `path`; empty if there is none."""
     for name in path:
-        data = data.get(name) if isinstance(data, Mapping) else None
+        if not isinstance(data, Mapping):
+            return {}
+        data = data.get(name)
     return dict(data) if isinstance(data, Mapping) else {}
 
 
 def _list(data: Mapping[str, Any], name: str) -> list[Any]:
-    return value if isinstance(value := data.get(name), list) else []
+    value = data.get(name)
+    if not isinstance(value, list):
+        return []
+    return value
 
 
 def _tables(data: Mapping[str, Any], *path: str) -> Iterator[tuple[KeyPath, dict[str, Any]]]:

@@ -72,7 +72,8 @@ def read_yaml(text: str, file: str) -> Listing:
         ) from error
 
     def lines(name: str | None) -> list[int]:
-        return [item.start_mark.line + 1 for item in _node_at(root, () if name is None else (name,)).value]
+        path = () if name is None else (name,)
+        return [item.start_mark.line + 1 for item in _node_at(root, path).value]
 
     if isinstance(data, dict) and not any(name in data for name in _LIST_KEYS):
         upstreams = read_upstreams(data, lambda path: _node_at(root, path).start_mark.line + 1)
@@ -109,7 +110,8 @@ def _listing(data: object, file: str, lines: Callable[[str | None], list[int]]) 
         if name is None and "nodes" not in data and "url" in fields_of(data)[0]:
             return Listing([Entry(data, 1)])
         if name is None:
-            raise BadDocument.at(file, "should be a list" if "nodes" in data else "is missing", key="nodes")
+            problem = "should be a list" if "nodes" in data else "is missing"
+            raise BadDocument.at(file, problem, key="nodes")
         ignored = tuple(str(other) for other in data if other != name)
         data = data[name]
     if not isinstance(data, list):
@@ -270,7 +272,8 @@ def _haproxy(text: str, file: str) -> Listing:
         if first == "default-server":
             shared += words
         elif first != "server":
-            defaults = shared if section == "defaults" else defaults
+            if section == "defaults":
+                defaults = shared
             section = first
             shared = [] if first == "defaults" else list(defaults)
         elif len(words) > 1 and section not in {"peers", "ring"}:
@@ -305,4 +308,6 @@ def _server(address: str, words: Iterable[str]) -> tuple[dict[str, object], list
 def _bracketed(address: str) -> str:
     """Normalise an HAProxy address, in which the port follows the last colon even without brackets."""
     host, colon, port = re.sub(r"^(?:ipv[46]|tcp[46]?)@", "", address).rpartition(":")
-    return f"{bracketed(host)}:{port}" if colon else address
+    if not colon:
+        return address
+    return f"{bracketed(host)}:{port}"

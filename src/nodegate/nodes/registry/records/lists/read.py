@@ -74,7 +74,10 @@ def _read_plain(text: str, file: str) -> Listing:
                 f"write KIND URL, such as `iri http://192.0.2.1:14265`, not {line.strip()!r}",
                 line=number,
             )
-        entries.append(Entry({"kind": words[0], "url": url} if len(words) == 2 else url, number))
+        if len(words) == 2:
+            entries.append(Entry({"kind": words[0], "url": url}, number))
+        else:
+            entries.append(Entry(url, number))
     return Listing(entries)
 
 
