@@ -18,9 +18,10 @@ from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings
 from nodegate.core.policy.active import Policies
 from nodegate.core.policy.key_requirement import key_notes
-from nodegate.core.views.api_keys import Dimension, IssuedKey, KeyRow, UsageDocument
+from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
+from nodegate.core.views.key_usage import Dimension, UsageDocument
 from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
 from nodegate.core.views.registrations import (
     RegistrationBanRow,

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import dataclass, fields
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any
 
 import typer
@@ -12,8 +11,8 @@ from typer import Argument, Option
 
 from nodegate.cli.common import output
 from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
+from nodegate.cli.key_usage import key_name, usage
 from nodegate.common.errors import BadDocument
-from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.core.views import api_keys as views
 
 keys = typer.Typer(
@@ -23,7 +22,6 @@ keys = typer.Typer(
 
 NONE = "none"
 """The value that lifts a restriction."""
-CHART_WIDTH = 40
 
 Name = Annotated[str, Argument(metavar="NAME", help="The key's name, as `nodegate keys list` shows it.")]
 
@@ -128,23 +126,8 @@ def _expiry(text: str) -> datetime:
     return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
-def _day(text: str | None, option: str) -> date | None:
-    try:
-        if text is not None and (seconds := span_seconds(text)):
-            return (datetime.now(UTC) - timedelta(seconds=seconds)).date()
-        return None if text is None else date.fromisoformat(text)
-    except (ValueError, OverflowError):
-        raise BadDocument.at(
-            option, f"{text!r} is not a day: write 2030-01-31, or 7d for a week ago"
-        ) from None
-
-
 def _path(name: str) -> tuple[str, str]:
-    if KEY_PREFIX in name:  # it must not get into a URL
-        raise BadDocument.at(
-            "NAME", "that is a secret, not a key's name; `nodegate keys list` shows how each secret ends"
-        )
-    return "keys", name
+    return "keys", key_name(name)
 
 
 def _print_secret(issued: views.IssuedKey, options: JsonOptions) -> None:
@@ -270,53 +253,4 @@ def revoke(*, name: Name, options: JsonOptions) -> None:
     options.report(options.call(views.KeyRow, "DELETE", *_path(name)), f"{name} is revoked")
 
 
-@keys.command("usage")
-def usage(
-    *,
-    name: Annotated[str | None, Argument(metavar="NAME", help="Only this key.")] = None,
-    since: Annotated[
-        str | None,
-        Option(
-            metavar="DAY",
-            help="First day: a date such as 2030-01-31, or 7d for a week ago (default: the first of the month).",
-        ),
-    ] = None,
-    until: Annotated[str | None, Option(metavar="DAY", help="Last day (default: today, in UTC).")] = None,
-    by: Annotated[
-        str, Option(metavar="FIELDS", help="Comma-separated fields to group by.")
-    ] = "day,key,method",
-    chart: Annotated[bool, Option("--chart", help="Add a bar chart of the calls.")] = False,
-    as_csv: Annotated[bool, Option("--csv", help="Print CSV.")] = False,
-    options: JsonOptions,
-) -> None:
-    """Show calls and compute units by day, key and method, for the whole cluster."""
-    groups = [each.strip() for each in by.split(",")]
-    if not set(groups) <= set(views.DIMENSIONS):
-        raise BadDocument.at("--by", f"{by!r} is not a list of day, key and method")
-    period = {"since": _day(since, "--since"), "until": _day(until, "--until")}
-    document = options.call(
-        views.UsageDocument, "GET", "usage", key=name and _path(name)[1], by=groups, **period
-    )
-    if as_csv:
-        sys.stdout.write(views.usage_csv(document))
-    elif not options.printed(document):
-        _print_usage(document, chart=chart)
-
-
-def _print_usage(document: views.UsageDocument, *, chart: bool) -> None:
-    highest = max((row.calls for row in document.rows), default=1)
-    rows = [
-        (
-            *(getattr(row, name) for name in document.by),
-            output.number(row.calls),
-            output.number(row.units),
-            *(["█" * max(1, round(CHART_WIDTH * row.calls / highest))] if chart else []),
-        )
-        for row in document.rows
-    ]
-    if rows:
-        names = (*map(str.upper, document.by), "CALLS", "UNITS", *([""] if chart else []))
-        output.show(output.Listing(names, rows, right=("CALLS", "UNITS")))
-    output.note(
-        f"{sum(row.calls for row in document.rows):,} calls from {document.since} to {document.until} (UTC)"
-    )
+keys.command("usage")(usage)

@@ -187,6 +187,10 @@ class KeyRecord(BaseModel):
             pools=settings.pools,
             methods=settings.methods,
             origins=settings.origins,
+            address_per_10s=settings.address_per_10s or 0,
+            address_per_1m=settings.address_per_1m or 0,
+            units_per_day=settings.units_per_day or 0,
+            units_per_month=settings.units_per_month or 0,
         )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, timedelta
 from typing import NamedTuple
 
 KEY_PREFIX = "ngk_"
@@ -13,9 +13,15 @@ KEY_PREFIX = "ngk_"
 ALL_METHODS = ""
 """The method under which all calls of a key are counted."""
 
+NOTIFICATIONS = "notifications-"
+"""The start of the source of a `UsagePart` that counts notifications instead of calls."""
+
+POOL_SEPARATOR = "@"
+"""Precedes the pool at the end of a `UsagePart`'s source."""
+
 
 class EnforcedKey(NamedTuple):
-    """The fields are in the order of `StoredKey` in `haproxy/guard/keys/table.zig`. Times are seconds since the epoch; 0
+    """A key for the guard (`haproxy/guard/keys/table.zig`). Times are seconds since the epoch; 0
     and empty mean none. A second hash is that of the secret before a rotation."""
 
     name: str
@@ -31,13 +37,24 @@ class EnforcedKey(NamedTuple):
     pools: tuple[str, ...]
     methods: tuple[str, ...]
     origins: tuple[str, ...]
+    address_per_10s: int = 0
+    address_per_1m: int = 0
+    units_per_day: int = 0
+    units_per_month: int = 0
 
 
 class CallTotals(NamedTuple):
-    """A key's calls on one day and in that day's month."""
+    """A key's calls on one day and in that day's month, and their compute units."""
 
     day: int = 0
     month: int = 0
+    day_units: int = 0
+    month_units: int = 0
+
+    def exhausts(self, key: EnforcedKey) -> bool:
+        """Whether this usage has reached one of the key's quotas."""
+        quotas = (key.calls_per_day, key.calls_per_month, key.units_per_day, key.units_per_month)
+        return any(0 < quota <= used for quota, used in zip(quotas, self, strict=True))
 
 
 class UsageCount(NamedTuple):
@@ -51,9 +68,32 @@ class UsageCount(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UsagePart:
-    """What one gateway has counted on one day, in UTC, for some keys and methods. `source` is unique in the cluster and starts
-    with the id of the counter file. Counts only grow, so a part can be copied any number of times."""
+    """What one gateway has counted on one day, in UTC, for some keys and methods. Counts only grow, so a part can be copied
+    any number of times.
+
+    `source` is unique in the cluster: `[notifications-]FILE-NUMBER[@POOL]`, with the id of the counter file. The pool is
+    there, and not in the counts, so that gateways of release 0.4.0 can store and share every part with calls."""
 
     day: date
     source: str
     counts: Sequence[UsageCount]
+
+    @property
+    def has_notifications(self) -> bool:
+        return self.source.startswith(NOTIFICATIONS)
+
+
+class MonthlyCount(NamedTuple):
+    """The whole cluster's usage in a month. `pool` is empty if it is unknown."""
+
+    key: str
+    pool: str
+    method: str
+    calls: int
+    units: int
+    notifications: int
+
+
+def next_month(day: date) -> date:
+    """The first day of the month after that of `day`."""
+    return (day.replace(day=28) + timedelta(4)).replace(day=1)

@@ -1,11 +1,7 @@
-"""Documents about API keys and their usage."""
+"""Documents about API keys."""
 
 from __future__ import annotations
 
-import csv
-import io
-import re
-from datetime import date
 from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -14,9 +10,8 @@ from nodegate.common.model import Instant
 from nodegate.common.model.api_keys import CallTotals
 from nodegate.core.api_keys import KeyRecord, KeySettings, Limits, State
 from nodegate.core.views.formats import iso
-
-Dimension = Literal["day", "key", "method"]
-DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "method")
+from nodegate.core.views.key_usage import DIMENSIONS as DIMENSIONS  # noqa: PLC0414
+from nodegate.core.views.key_usage import usage_csv as usage_csv  # noqa: PLC0414
 
 
 class _View(BaseModel):
@@ -103,25 +98,6 @@ class IssuedKey(_View):
     key: KeyRow
 
 
-class UsageRow(_View):
-    """Calls that were admitted, and their cost. A field is null if the usage is not grouped by it."""
-
-    day: date | None = None
-    key: str | None = None
-    method: str | None = None
-    calls: int
-    units: int
-
-
-class UsageDocument(_View):
-    """The usage of the whole cluster from one day to another, both included, in UTC."""
-
-    since: date
-    until: date
-    by: tuple[Dimension, ...]
-    rows: tuple[UsageRow, ...]
-
-
 def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
     in_grace = record.revoked_at is None and record.previous_expires_at > now
     return KeyRow.model_construct(  # validating 10,000 keys again would take a third of a second
@@ -134,6 +110,8 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
         previous_expires_at=iso(Instant(record.previous_expires_at)) if in_grace else None,
         calls_today=totals.day,
         calls_this_month=totals.month,
+        units_today=totals.day_units,
+        units_this_month=totals.month_units,
     )
 
 
@@ -149,26 +127,3 @@ def describe_rate_limits(limits: Limits) -> tuple[str, ...]:
 
 def of_quota(calls: int, quota: int | None) -> str:
     return f"{calls:,}" if quota is None else f"{calls:,} of {quota:,}"
-
-
-def usage_csv(usage: UsageDocument) -> str:
-    """The usage as CSV. Names cannot start a formula; those that a spreadsheet would convert, as it does `007`, `TRUE` or
-    `mar-1`, get a leading apostrophe."""
-    text = io.StringIO()
-    columns = (*usage.by, "calls", "units")
-    writer = csv.writer(text)
-    writer.writerow(columns)
-    writer.writerows([_cell(getattr(row, name)) for name in columns] for row in usage.rows)
-    return text.getvalue()
-
-
-_CONVERTED = re.compile(
-    r"(?i)[^a-z_].*|true|false|(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?"
-    r"|sep(?:t|tember)?|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)[-.]?[0-9][-.0-9]*"
-)
-
-
-def _cell(value: object) -> object:
-    if isinstance(value, str) and _CONVERTED.fullmatch(value):
-        return f"'{value}"
-    return value

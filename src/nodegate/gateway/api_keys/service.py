@@ -7,7 +7,7 @@ import secrets
 import string
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import date, timedelta
+from datetime import date
 from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
@@ -20,23 +20,19 @@ from nodegate.core.api_keys import (
     KeyRecord,
     KeySettings,
     day_of,
-    first_retained_day,
     has_lost_access,
 )
 from nodegate.core.policy.values import ApiKey, key_hash
-from nodegate.core.views.api_keys import Dimension, IssuedKey, KeyRow, UsageDocument, key_row
-from nodegate.gateway.api_keys.shared_usage import SharedUsage
+from nodegate.core.views.api_keys import IssuedKey, KeyRow, key_row
+from nodegate.core.views.key_usage import Dimension, UsageDocument
+from nodegate.gateway.api_keys.meter import UsageMeter
 from nodegate.gateway.api_keys.store import KeyStore
-from nodegate.gateway.api_keys.usage import UsageStore
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 
 UPDATE_INTERVAL = 2.0
 """Seconds between two collections of the usage. The counters are in a file, so nothing is lost if the daemon dies."""
-
-SHUTDOWN_TIMEOUT = 2.0
-"""Seconds for sharing the last usage."""
 
 _SECRET_CHARS = string.ascii_letters + string.digits
 _SECRET_LENGTH = 32
@@ -58,14 +54,15 @@ class ApiKeyService:
             emit=context.alerting.emit,
             changed=self._wake.set,
         )
-        self._usage = UsageStore(context.directory / "key-usage.db")
-        days = USAGE_DAYS if context.settings.registry.kubernetes else None
-        self._shared_usage = (
-            None if shared is None else SharedUsage(self._usage, shared, self._clock, days=days)
+        self._meter = UsageMeter(
+            context.directory / "key-usage.db",
+            self._files,
+            shared,
+            clock=self._clock,
+            shared_days=USAGE_DAYS if context.settings.registry.kubernetes else None,
+            changed=self._wake.set,
         )
-        self._collecting = asyncio.Lock()
         self._publishing = asyncio.Lock()
-        self._others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
         self._published: Mapping[str, KeyRecord] = {}
         self._cleaned_on: date | None = None
@@ -73,22 +70,22 @@ class ApiKeyService:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        shared = self._shared_usage and self._shared_usage.fault
+        shared = self._meter.shared and self._meter.shared.fault
         return (*self._faults.values(), *self._store.faults.values(), *([shared] if shared else []))
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         jobs = {"API keys": self._enforce_forever, "API key usage": self._collect_forever}
-        if self._shared_usage is None:
+        if self._meter.shared is None:
             return jobs
         return {
             **jobs,
             "shared API keys": self._store.follow,
-            "shared API key usage": self._shared_usage.follow,
+            "shared API key usage": self._meter.shared.follow,
         }
 
     async def start(self) -> None:
         """Give the guard the keys and their usage so far. Errors become `faults`."""
-        await self._attempt("the usage of API keys cannot be stored", self._collect)
+        await self._attempt("the usage of API keys cannot be stored", self._meter.collect)
         await self._attempt("API keys cannot be updated", self._publish)
 
     async def sync(self) -> None:
@@ -97,14 +94,8 @@ class ApiKeyService:
         await self._publish()
 
     async def close(self) -> None:
-        """Share the last usage, since a container's state directory may not outlive it, and close the files."""
-        if self._shared_usage is not None:
-            with suppress(NodegateError, TimeoutError):
-                async with asyncio.timeout(SHUTDOWN_TIMEOUT):
-                    await self._collect()
-                    await self._shared_usage.sync(self._today)
+        await self._meter.close()
         await self._store.close()
-        await self._usage.close()
 
     # Reading
 
@@ -142,11 +133,10 @@ class ApiKeyService:
         since = since or until.replace(day=1)
         if since > until:
             raise BadDocument.at("request", f"{since} is after {until}", key="since")
-        await self._collect()
-        rows = await self._usage.rows(since, until, key, by)
-        if key is not None and not rows:
+        report = await self._meter.report(since, until, key, by)
+        if key is not None and not report.rows:
             await self.row(key)
-        return UsageDocument(since=since, until=until, by=tuple(by), rows=rows)
+        return report
 
     # Changing
 
@@ -239,8 +229,7 @@ class ApiKeyService:
 
     async def _totals(self, *, or_none: bool = False) -> Mapping[str, CallTotals]:
         try:
-            await self._collect()
-            return await self._usage.totals(self._today)
+            return await self._meter.totals()
         except Unavailable:
             if or_none:
                 return {}
@@ -256,34 +245,24 @@ class ApiKeyService:
     async def _collect_forever(self) -> None:
         while True:
             await asyncio.sleep(UPDATE_INTERVAL)
-            await self._attempt("the usage of API keys cannot be stored", self._collect)
+            await self._attempt("the usage of API keys cannot be stored", self._meter.collect)
             await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
+            with suppress(NodegateError):  # it is reported above, or by the reconciler
+                await self._close_exhausted_tunnels()
 
-    async def _collect(self) -> None:
-        """Copy the counter files to the database, and sum what today's file does not include. Raises Unavailable."""
-        async with self._collecting:
-            today = self._today
-            current = ""
-            for day, file in self._files.counter_files().items():
-                try:
-                    source, parts = await asyncio.to_thread(self._files.read_counters, day, file)
-                    await self._usage.merge(parts)
-                except BaseException:
-                    self._files.forget_reads()
-                    raise
-                if day == today:
-                    current = source
-                elif day < today - timedelta(1):
-                    file.unlink(missing_ok=True)
-                    self._files.forget_reads()
-            others = today, await self._usage.totals(today, without=current)
-            if others != self._others:
-                self._others = others
-                self._wake.set()
+    async def _close_exhausted_tunnels(self) -> None:
+        """What passes through them is not counted, so they must end with the quota."""
+        totals = await self._meter.collected_totals()
+        records = self._store.records
+        exhausted = {
+            name for name, used in totals.items() if name in records and used.exhausts(records[name].enforced)
+        }
+        if exhausted:
+            await self._files.close_tunnels(exhausted)
 
     async def _clean_up(self) -> None:
         if (today := self._today) != self._cleaned_on:
-            await self._usage.forget_before(first_retained_day(today))
+            await self._meter.forget_expired()
             await self._store.forget_obsolete()
             self._cleaned_on = today
 
@@ -307,7 +286,7 @@ class ApiKeyService:
     async def _publish(self) -> None:
         async with self._publishing:
             await self._store.load()
-            day, others = self._others
+            day, others = self._meter.others
             records = dict(self._store.records)
             await self._files.publish([each.enforced for each in records.values()], others, day)
             self._published = records
@@ -346,4 +325,6 @@ def _policy_row(name: str, key: ApiKey, totals: CallTotals) -> KeyRow:
         state="revoked" if key.disabled else "active",
         calls_today=totals.day,
         calls_this_month=totals.month,
+        units_today=totals.day_units,
+        units_this_month=totals.month_units,
     )

@@ -2,6 +2,9 @@
 
 Every gateway copies all parts, so its queries need no other gateway, and the usage of a gateway that is gone stays. A gateway
 writes the parts of which it has higher counts than the store: normally only its own, and all if the store has lost them.
+
+The totals of each past month are shared in the same way, under `nodegate/key-usage/MONTH/NUMBER`. They outlive the days in a
+store that has room for only some.
 """
 
 from __future__ import annotations
@@ -9,14 +12,16 @@ from __future__ import annotations
 import asyncio
 import json
 import zlib
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
-from typing import Literal
+from itertools import count
+from typing import Any, Literal
 
 from pydantic import TypeAdapter, ValidationError
 
 from nodegate.common.errors import Conflict, NodegateError, NotFound
-from nodegate.common.model.api_keys import UsageCount, UsagePart
+from nodegate.common.model.api_keys import MonthlyCount, UsageCount, UsagePart
 from nodegate.common.ports import Clock, Entry, KeyValues
 from nodegate.core.api_keys import day_of, first_retained_day
 from nodegate.gateway.api_keys.usage import UsageStore
@@ -32,12 +37,19 @@ EXPIRED_DAYS = 62
 MAX_PART_BYTES = 4 * 2**20
 """Uncompressed."""
 
-_VALUE = TypeAdapter(tuple[Literal[1], list[UsageCount]])
-"""The format's version and the counts, as JSON before compression."""
+MONTH_VALUES = 16
+"""The number of values over which a month's totals are spread, by key. Part of the stored format."""
+
+# A value is the format's number and the counts, as JSON before compression. Release 0.4.0 ignores all formats but the first.
+_CALLS = 1
+_NOTIFICATIONS = 2
+_MONTH = 3
+_PART_VALUE = TypeAdapter(tuple[Literal[1, 2], list[UsageCount]])
+_MONTH_VALUE = TypeAdapter(tuple[Literal[3], list[MonthlyCount]])
 
 
 class SharedUsage:
-    """With `days`, the store has only that many days, up to today; older usage stays on each gateway."""
+    """With `days`, the store has only that many days, up to today, and only monthly totals of the time before."""
 
     def __init__(
         self, usage: UsageStore, shared: KeyValues, clock: Clock, *, days: int | None = None
@@ -48,20 +60,35 @@ class SharedUsage:
         self._clock = clock
         self._known: dict[str, tuple[int, int]] = {}  # by key: the version last seen, and its sum
         self._lock = asyncio.Lock()
+        self._copied_since = date.max  # all usage from this day on has been read at least once
         self.fault: str | None = None
 
+    def has_copied(self, since: date) -> bool:
+        """Whether this gateway has what the others have shared from that day on."""
+        return self.fault is None and self._copied_since <= since
+
     async def follow(self) -> None:
-        """Sync today and yesterday at each interval, and all other days in turn: at first quickly, later one per interval."""
+        """Sync today and yesterday at each interval, and all other days and past months in turn: at first quickly, later
+        one of each per interval."""
         age = 2
-        is_first_round = True
-        while True:
+        for turn in count():
             today = day_of(self._clock.now())
-            oldest = (today - self._first_day(today)).days + EXPIRED_DAYS
+            oldest = (today - self.first_day(today)).days + EXPIRED_DAYS
+            months = list(_past_months(today))
+            is_first_round = self._copied_since > date.min
             older = range(age, min(oldest + 1, age + (100 if is_first_round else 1)))
+            if self._copied_since < date.max:
+                months = [months[turn % len(months)]]
             try:
                 for days in (0, 1, *older):
                     await self.sync(today - timedelta(days))
-                age, is_first_round = (older.stop, is_first_round) if older.stop <= oldest else (2, False)
+                for month in months:
+                    await self.sync_month(month)
+                age = older.stop
+                self._copied_since = min(self._copied_since, today - timedelta(age - 1))
+                if age > oldest:
+                    age = 2
+                    self._copied_since = date.min
                 self.fault = None
             except NodegateError as error:
                 self.fault = f"the usage of API keys cannot be shared with other gateways: {error}"
@@ -72,15 +99,16 @@ class SharedUsage:
         async with self._lock:
             prefix = f"{PREFIX}{day}/"
             entries = (await self._shared.below(prefix)).entries
-            if day < self._first_day(day_of(self._clock.now())):
-                for key in entries:
-                    with suppress(NotFound):
-                        await self._shared.delete(key)
-                    self._known.pop(key, None)
-                return
+            today = day_of(self._clock.now())
+            is_retained = day >= first_retained_day(today)
             for key, entry in entries.items():
-                if self._known.get(key, (0, 0))[0] != entry.version:
+                if is_retained and self._is_new(entry):
                     await self._copy(day, key.removeprefix(prefix), entry)
+            if day < self.first_day(today):
+                if entries and is_retained:
+                    await self._sync_month(day)
+                await self._delete(list(entries))
+                return
             for source, calls in (await self._usage.sums(day)).items():
                 key = prefix + source
                 version, stored = self._known[key] if key in entries else (0, 0)
@@ -89,27 +117,84 @@ class SharedUsage:
                     with suppress(Conflict):  # another gateway has just restored it
                         self._known[key] = await self._shared.put(key, value, version=version), calls
 
-    def _first_day(self, today: date) -> date:
+    async def sync_month(self, month: date) -> None:
+        """Exchange the totals of the month with this day. Raises Unavailable."""
+        async with self._lock:
+            await self._sync_month(month)
+
+    def first_day(self, today: date) -> date:
+        """The oldest day that the store keeps."""
         if self._days is None:
             return first_retained_day(today)
         return today - timedelta(self._days - 1)
 
+    async def _sync_month(self, month: date) -> None:
+        prefix = f"{PREFIX}{month:%Y-%m}/"
+        entries = (await self._shared.below(prefix)).entries
+        if month < first_retained_day(day_of(self._clock.now())):
+            await self._delete(list(entries))
+            return
+        for entry in filter(self._is_new, entries.values()):
+            counts = await asyncio.to_thread(_decode, _MONTH_VALUE, entry.value)
+            await self._usage.merge_month(month, counts)
+            self._known[entry.key] = entry.version, _month_sum(counts)
+        if await self._usage.month_sum(month) <= sum(self._known[key][1] for key in entries):
+            return
+        values: dict[str, list[MonthlyCount]] = {}
+        for each in await self._usage.month(month):
+            values.setdefault(f"{prefix}{zlib.crc32(each.key.encode()) % MONTH_VALUES}", []).append(each)
+        for key, counts in values.items():
+            version, stored = self._known[key] if key in entries else (0, 0)
+            if (total := _month_sum(counts)) > stored:
+                value = await asyncio.to_thread(_encode, _MONTH, counts)
+                with suppress(Conflict):  # another gateway has just written it
+                    self._known[key] = await self._shared.put(key, value, version=version), total
+
+    def _is_new(self, entry: Entry) -> bool:
+        return self._known.get(entry.key, (0, 0))[0] != entry.version
+
     async def _copy(self, day: date, source: str, entry: Entry) -> None:
         counts = await asyncio.to_thread(decode, entry.value)
         await self._usage.merge([UsagePart(day=day, source=source, counts=counts)] if counts else [])
-        self._known[entry.key] = entry.version, sum(count.calls for count in counts)
+        self._known[entry.key] = entry.version, sum(each.calls for each in counts)
+
+    async def _delete(self, keys: Sequence[str]) -> None:
+        for key in keys:
+            with suppress(NotFound):
+                await self._shared.delete(key)
+            self._known.pop(key, None)
+
+
+def _past_months(today: date) -> Iterator[date]:
+    """The first day of each month before this one, down to two that have expired."""
+    month = today.replace(day=1)
+    while month > first_retained_day(today) - timedelta(32):
+        month = (month - timedelta(1)).replace(day=1)
+        yield month
+
+
+def _month_sum(counts: Sequence[MonthlyCount]) -> int:
+    return sum(each.calls + each.notifications for each in counts)
 
 
 def encode(part: UsagePart) -> bytes:
-    return zlib.compress(json.dumps([1, part.counts], separators=(",", ":")).encode())
+    return _encode(_NOTIFICATIONS if part.has_notifications else _CALLS, part.counts)
 
 
 def decode(value: bytes) -> list[UsageCount]:
+    return _decode(_PART_VALUE, value)
+
+
+def _encode(form: int, counts: Sequence[object]) -> bytes:
+    return zlib.compress(json.dumps([form, counts], separators=(",", ":")).encode())
+
+
+def _decode(form: TypeAdapter[Any], value: bytes) -> list[Any]:
     """The counts in a value. A damaged one has none, so the gateways that have a copy replace it."""
     try:
-        _, counts = _VALUE.validate_json(zlib.decompressobj().decompress(value, MAX_PART_BYTES))
+        _, counts = form.validate_json(zlib.decompressobj().decompress(value, MAX_PART_BYTES))
     except (zlib.error, ValidationError):
         return []
-    if all(0 <= number < 2**50 for count in counts for number in count[2:]):
-        return counts
+    if all(0 <= field < 2**50 for each in counts for field in each if isinstance(field, int)):
+        return list(counts)
     return []

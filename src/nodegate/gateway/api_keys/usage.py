@@ -1,4 +1,6 @@
-"""The usage of API keys by day and method, in SQLite: this gateway's, and a copy of that of all others."""
+"""The usage of API keys by day, pool and method, and its monthly totals, in SQLite: this gateway's, and a copy of that of all others."""
+
+# ruff: noqa: S608 -- statements are built from our own words only
 
 from __future__ import annotations
 
@@ -6,12 +8,19 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple, Self
 
 from nodegate.common.errors import Unsafe
-from nodegate.common.model.api_keys import ALL_METHODS, CallTotals, UsageCount, UsagePart
+from nodegate.common.model.api_keys import (
+    NOTIFICATIONS,
+    CallTotals,
+    MonthlyCount,
+    UsageCount,
+    UsagePart,
+    next_month,
+)
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
-from nodegate.core.views.api_keys import Dimension, UsageRow
+from nodegate.core.views.key_usage import Dimension, UsageRow
 
 MAX_ROWS = 400_000
 """Per query: 10,000 keys on each day of a month, and a margin."""
@@ -31,23 +40,124 @@ _TABLES = """
 # "nodu". FULL, because a counter file is deleted once it is stored here.
 _FORM = DatabaseSpec(name="API key usage", application=0x6E6F6475, schema=1, tables=_TABLES)
 
+_POOL = "iif(instr({0}, '@'), substr({0}, instr({0}, '@') + 1), '')"
+"""The pool in a source; empty if it has none."""
+
+# Triggers keep the sums of the days in `months`. Its `shared_` columns are the totals that the cluster has, which are higher
+# if this gateway lacks days.
+_MONTHS = f"""
+    CREATE TABLE notifications (
+        day TEXT NOT NULL, source TEXT NOT NULL, key TEXT NOT NULL, method TEXT NOT NULL,
+        calls INTEGER NOT NULL, units INTEGER NOT NULL,
+        PRIMARY KEY (day, source, key, method)
+    ) WITHOUT ROWID;
+    CREATE TABLE months (
+        month TEXT NOT NULL, key TEXT NOT NULL, pool TEXT NOT NULL, method TEXT NOT NULL,
+        calls INTEGER DEFAULT 0, units INTEGER DEFAULT 0, notifications INTEGER DEFAULT 0,
+        shared_calls INTEGER DEFAULT 0, shared_units INTEGER DEFAULT 0, shared_notifications INTEGER DEFAULT 0,
+        PRIMARY KEY (month, key, pool, method)
+    ) WITHOUT ROWID;
+    INSERT INTO months (month, key, pool, method, calls, units)
+    SELECT substr(day, 1, 7), key, {_POOL.format("source")}, method, sum(calls), sum(units)
+    FROM counts WHERE method != '' GROUP BY 1, 2, 3, 4;
+"""
+_TRIGGER = """
+    CREATE TRIGGER {table}_{event} AFTER {event} ON {table} WHEN new.method != '' BEGIN
+        INSERT INTO months (month, key, pool, method, {column}, units)
+        VALUES (substr(new.day, 1, 7), new.key, {pool}, new.method, {calls}, {units})
+        ON CONFLICT DO UPDATE SET {column} = {column} + excluded.{column}, units = units + excluded.units;
+    END;
+"""
+_CHANGES = {
+    "insert": {"calls": "new.calls", "units": "new.units"},
+    "update": {"calls": "new.calls - old.calls", "units": "new.units - old.units"},
+}
+_TRIGGERS = "".join(
+    _TRIGGER.format(table=table, column=column, event=event, pool=_POOL.format("new.source"), **change)
+    for table, column in (("counts", "calls"), ("notifications", "notifications"))
+    for event, change in _CHANGES.items()
+)
+
 _MERGE_COUNT = """
-    INSERT INTO counts VALUES (?, ?, ?, ?, ?, ?)
+    INSERT INTO {table} VALUES (?, ?, ?, ?, ?, ?)
     ON CONFLICT DO UPDATE SET calls = excluded.calls, units = excluded.units WHERE excluded.calls > calls
 """
-_SUM_PART = "INSERT OR REPLACE INTO parts SELECT day, source, sum(calls) FROM counts WHERE day = ? AND source = ? GROUP BY 1, 2"
-_TOTALS = """
-    SELECT key, sum(calls) FROM counts WHERE day BETWEEN ? AND ? AND method = '' AND source NOT LIKE ? GROUP BY key
+_MERGE_MONTH = """
+    INSERT INTO months VALUES (?, ?, ?, ?, 0, 0, 0, ?, ?, ?) ON CONFLICT DO UPDATE SET
+        shared_calls = max(shared_calls, excluded.shared_calls), shared_units = max(shared_units, excluded.shared_units),
+        shared_notifications = max(shared_notifications, excluded.shared_notifications)
 """
+_SUM_PART = "INSERT OR REPLACE INTO parts SELECT day, source, sum(calls) FROM counts WHERE day = ? AND source = ? GROUP BY 1, 2"
+_SUMS = """
+    SELECT source, calls FROM parts WHERE day = ?
+    UNION ALL SELECT source, sum(calls) FROM notifications WHERE day = ? GROUP BY source
+"""
+_TOTALS = """
+    SELECT key, sum(calls), sum(units) FROM counts
+    WHERE day BETWEEN ? AND ? AND method = '' AND source NOT LIKE ? GROUP BY key
+"""
+_OF_MONTHS = """
+    SELECT key, pool, method, max(calls, shared_calls) AS calls, max(units, shared_units) AS units,
+        max(notifications, shared_notifications) AS notifications
+    FROM months WHERE month BETWEEN ? AND ?
+"""
+_OF_DAYS = f"""
+    SELECT {{day}} key, {_POOL.format("source")} AS pool, method, {{numbers}} FROM {{table}} WHERE day BETWEEN ? AND ?
+"""
+_WITHOUT_DAY = """
+    SELECT month, sum(shared_calls - calls) FROM months
+    WHERE month BETWEEN ? AND ? AND shared_calls > calls AND ? IN ('', key) GROUP BY month
+"""
+
+_NOTHING = (0, 0)
+
+
+class Period(NamedTuple):
+    """A period as spans with their first and last day: one of whole `months`, if it has any, and those of other `days`."""
+
+    months: list[tuple[date, date]]
+    days: list[tuple[date, date]]
+
+    @classmethod
+    def split(cls, since: date, until: date, today: date, *, by_day: bool) -> Self:
+        """The current month is whole from today on. Monthly totals are of no use to a report `by_day`."""
+        if by_day or since > today:
+            return cls([], [(since, until)])
+        first = since if since.day == 1 else next_month(since)
+        end = next_month(today) if until >= today else (until + timedelta(1)).replace(day=1)
+        if first >= end:
+            return cls([], [(since, until)])
+        days = []
+        if since < first:
+            days.append((since, first - timedelta(1)))
+        if end <= until:
+            days.append((end, until))
+        return cls([(first, end - timedelta(1))], days)
+
+
+class _UsageFile(SqliteFile):
+    def _connect(self) -> sqlite3.Connection:
+        """Add the monthly totals to a file that lacks them. The schema's number stays, because release 0.4.0 can still use
+        the file after a rollback, and the triggers then keep the totals right."""
+        db = super()._connect()
+        try:
+            if not db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'months'").fetchone():
+                db.executescript(f"BEGIN IMMEDIATE; {_MONTHS} {_TRIGGERS} COMMIT;")
+        except BaseException:
+            db.close()
+            raise
+        return db
 
 
 class UsageStore(SqliteStore):
-    """The file at `path`, which is created with the first usage. All methods raise Unavailable."""
+    """The file at `path`, which is created with the first usage. A month is given by any of its days. All methods raise
+    Unavailable."""
 
     def __init__(self, path: Path) -> None:
-        super().__init__(SqliteFile(path, _FORM), "key-usage")
+        super().__init__(_UsageFile(path, _FORM), "key-usage")
         self._path = path
-        self._earlier: tuple[date, Mapping[str, int]] | None = None  # the month's calls before that day
+        # A day, and each key's calls and units in its month before that day.
+        self._earlier: tuple[date, Mapping[str, tuple[int, int]]] | None = None
 
     async def merge(self, parts: Sequence[UsagePart]) -> None:
         """Store the parts. Counts never decrease, so the order of calls does not matter."""
@@ -55,7 +165,8 @@ class UsageStore(SqliteStore):
         def work(db: sqlite3.Connection) -> None:
             for part in parts:
                 where = (part.day.isoformat(), part.source)
-                db.executemany(_MERGE_COUNT, ((*where, *count) for count in part.counts))
+                merge = _MERGE_COUNT.format(table=_table_of(part.source))
+                db.executemany(merge, ((*where, *count) for count in part.counts))
                 db.execute(_SUM_PART, where)
                 if self._earlier is not None and part.day < self._earlier[0]:
                     self._earlier = None
@@ -65,51 +176,78 @@ class UsageStore(SqliteStore):
 
     async def sums(self, day: date) -> dict[str, int]:
         """The sum of each of the day's parts, by source."""
-        return dict(await self._select("SELECT source, calls FROM parts WHERE day = ?", day))
+        return dict(await self._select(_SUMS, day, day))
 
     async def part(self, day: date, source: str) -> UsagePart:
-        sql = "SELECT key, method, calls, units FROM counts WHERE day = ? AND source = ?"
+        sql = f"SELECT key, method, calls, units FROM {_table_of(source)} WHERE day = ? AND source = ?"
         counts = [UsageCount(*row) for row in await self._select(sql, day, source)]
         return UsagePart(day=day, source=source, counts=counts)
 
+    async def merge_month(self, month: date, counts: Sequence[MonthlyCount]) -> None:
+        """Store monthly totals that the cluster has. They never decrease either."""
+        if counts:
+            rows = ((_month_name(month), *count) for count in counts)
+            await self.transact(lambda db: db.executemany(_MERGE_MONTH, rows))
+
+    async def month(self, month: date) -> list[MonthlyCount]:
+        name = _month_name(month)
+        return list(map(MonthlyCount._make, await self._select(_OF_MONTHS, name, name)))
+
+    async def month_sum(self, month: date) -> int:
+        """All calls and notifications of a month."""
+        name = _month_name(month)
+        found = await self._select(f"SELECT sum(calls + notifications) FROM ({_OF_MONTHS})", name, name)
+        return sum(total or 0 for (total,) in found)
+
     async def totals(self, today: date, without: str = "") -> dict[str, CallTotals]:
-        """Each key's calls today and in this month, except those in the counter file with the id `without`."""
+        """Each key's usage today and in this month, except that in the counter file with the id `without`."""
 
         def work(db: sqlite3.Connection) -> dict[str, CallTotals]:
             if self._earlier is None or self._earlier[0] != today:
-                days = (today.replace(day=1).isoformat(), (today - timedelta(1)).isoformat())
-                self._earlier = today, dict(db.execute(_TOTALS, (*days, "")))
+                self._earlier = today, _sum_by_key(db, today.replace(day=1), today - timedelta(1), "")
             before = self._earlier[1]
-            now = dict(db.execute(_TOTALS, (today.isoformat(), today.isoformat(), f"{without}-%")))
-            return {
-                key: CallTotals(now.get(key, 0), now.get(key, 0) + before.get(key, 0))
-                for key in {*now, *before}
-            }
+            now = _sum_by_key(db, today, today, f"{without}-%")
+            totals = {}
+            for key in {*now, *before}:
+                calls, units = now.get(key, _NOTHING)
+                earlier_calls, earlier_units = before.get(key, _NOTHING)
+                totals[key] = CallTotals(calls, calls + earlier_calls, units, units + earlier_units)
+            return totals
 
         if not self._path.exists():
             return {}
         return await self.transact(work, write=False)
 
-    async def rows(
-        self, since: date, until: date, key: str | None, by: Sequence[Dimension]
-    ) -> tuple[UsageRow, ...]:
+    async def rows(self, period: Period, key: str | None, by: Sequence[Dimension]) -> tuple[UsageRow, ...]:
         """The usage of one key or all, grouped and sorted `by` at least one dimension. Raises Unsafe beyond `MAX_ROWS`."""
+        selects = [(_OF_MONTHS, list(map(_month_name, span))) for span in period.months]
+        selects += [(sql, list(map(str, span))) for span in period.days for sql in _day_selects(by)]
+        if key is not None:
+            selects = [(f"{sql} AND key = ?", [*values, key]) for sql, values in selects]
         groups = ", ".join(by)
-        sql = (
-            f"SELECT {groups}, sum(calls), sum(units) FROM counts WHERE day BETWEEN ? AND ? "  # noqa: S608 -- our own words
-            f"AND method {'!=' if 'method' in by else '='} ? {'' if key is None else 'AND key = ?'} "
-            f"GROUP BY {groups} ORDER BY {groups} LIMIT {MAX_ROWS + 1}"
+        columns = groups.replace("pool", "nullif(pool, '')")
+        union = " UNION ALL ".join(sql for sql, _ in selects)
+        found = await self._select(
+            f"SELECT {columns}, sum(calls), sum(units), sum(notifications) FROM ({union}) "
+            f"GROUP BY {groups} ORDER BY {groups} LIMIT {MAX_ROWS + 1}",
+            *(value for _, values in selects for value in values),
         )
-        found = await self._select(sql, since, until, ALL_METHODS, *([] if key is None else [key]))
         if len(found) > MAX_ROWS:
             raise Unsafe(f"the usage has more than {MAX_ROWS:,} rows: choose fewer days, or one key")
-        names = (*by, "calls", "units")
+        names = (*by, "calls", "units", "notifications")
         return await self._run(lambda: tuple(UsageRow(**dict(zip(names, row, strict=True))) for row in found))
 
+    async def calls_without_day(self, since: date, until: date, key: str | None) -> list[tuple[str, int]]:
+        """The months of a period whose totals have more calls than their days, and how many more."""
+        return await self._select(_WITHOUT_DAY, _month_name(since), _month_name(until), key or "")
+
     async def forget_before(self, day: date) -> None:
+        """`day` is the first of a month."""
+
         def work(db: sqlite3.Connection) -> None:
-            db.execute("DELETE FROM counts WHERE day < ?", (day.isoformat(),))
-            db.execute("DELETE FROM parts WHERE day < ?", (day.isoformat(),))
+            for table in ("counts", "parts", "notifications"):
+                db.execute(f"DELETE FROM {table} WHERE day < ?", (day.isoformat(),))
+            db.execute("DELETE FROM months WHERE month < ?", (_month_name(day),))
 
         if self._path.exists():
             await self.transact(work)
@@ -120,3 +258,25 @@ class UsageStore(SqliteStore):
         return await self.transact(
             lambda db: db.execute(sql, tuple(map(str, values))).fetchall(), write=False
         )
+
+
+def _month_name(day: date) -> str:
+    return day.isoformat()[:7]
+
+
+def _table_of(source: str) -> str:
+    return "notifications" if source.startswith(NOTIFICATIONS) else "counts"
+
+
+def _sum_by_key(db: sqlite3.Connection, since: date, until: date, without: str) -> dict[str, tuple[int, int]]:
+    rows = db.execute(_TOTALS, (since.isoformat(), until.isoformat(), without))
+    return {key: (calls, units) for key, calls, units in rows}
+
+
+def _day_selects(by: Sequence[Dimension]) -> tuple[str, str]:
+    """The queries for the calls and the notifications of some days. Without `day`, they have the columns of `_OF_MONTHS`."""
+    day = "day," if "day" in by else ""
+    # The keys' totals are far fewer rows.
+    methods = "method != ''" if "method" in by or "pool" in by else "method = ''"
+    calls = _OF_DAYS.format(day=day, table="counts", numbers="calls, units, 0 AS notifications")
+    return f"{calls} AND {methods}", _OF_DAYS.format(day=day, table="notifications", numbers="0, 0, calls")

@@ -2,9 +2,10 @@
 
 `api-keys` has tab-separated fields, and lists are separated by spaces. Its first line has a digest of the rest, the format
 (1), today and the first day of the next month (in days since the epoch), and the number of keys. Each further line has an
-`EnforcedKey`, and the `CallTotals` that today's counter file does not include.
+`EnforcedKey`, and the `CallTotals` that today's counter file does not include (`_line`).
 
-`key-usage-DAY.v1` has that day's counters: a random id, the number of records, and the records.
+`key-usage-DAY.v1` has that day's counters: a random id, the number of records, and the records. `Record` in
+`guard/keys/counters.zig` describes them.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from __future__ import annotations
 import asyncio
 import re
 import struct
-from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from datetime import date, timedelta
 from functools import lru_cache
@@ -21,7 +22,15 @@ from hashlib import sha256
 from pathlib import Path
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model.api_keys import CallTotals, EnforcedKey, UsageCount, UsagePart
+from nodegate.common.model.api_keys import (
+    NOTIFICATIONS,
+    POOL_SEPARATOR,
+    CallTotals,
+    EnforcedKey,
+    UsageCount,
+    UsagePart,
+    next_month,
+)
 from nodegate.common.systemfile.private import write_private
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.contract.paths import Paths
@@ -32,11 +41,13 @@ from nodegate.haproxy.runtime.store import make_private
 from nodegate.haproxy.runtime.tables import read_counter
 
 PART_RECORDS = 5000
-"""Records in one `UsagePart`. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
+"""Records in one `UsagePart`, at most. Compressed, they take 60 KiB, and under 400 even with random names of the greatest length."""
 
 _EPOCH = date(1970, 1, 1)
 _HEADER = struct.Struct("=QQ")
-_RECORD = struct.Struct("=QQQ64s64s")
+_RECORD = struct.Struct("=QQII64s64s")
+_NOTIFICATIONS_MARK = "~"
+_NO_CALLS = CallTotals()
 _COUNTER_FILE = re.compile(r"key-usage-([0-9]{1,6})\.v1")
 _STREAM = re.compile(r"^(0x[0-9a-f]+): \[[^]]*\] id=([0-9]+) ", re.MULTILINE)
 
@@ -58,13 +69,8 @@ class KeyFiles:
                 await self._runtime.send(["nodegate keys"])
 
     def _write(self, keys: Collection[EnforcedKey], others: Mapping[str, CallTotals], today: date) -> bool:
-        next_month = (today.replace(day=28) + timedelta(4)).replace(day=1)
-        lines = [f"\t1\t{(today - _EPOCH).days}\t{(next_month - _EPOCH).days}\t{len(keys)}\n"]
-        for key in keys:
-            day, month = others.get(key.name, (0, 0))
-            lines.append(
-                f"{_line(key)}\t{day * bool(key.calls_per_day)}\t{month * bool(key.calls_per_month)}\n"
-            )
+        lines = [f"\t1\t{(today - _EPOCH).days}\t{(next_month(today) - _EPOCH).days}\t{len(keys)}\n"]
+        lines += (_line(key, others.get(key.name, _NO_CALLS)) for key in keys)
         text = "".join(lines).encode()
         digest = sha256(text).hexdigest()[:16].encode()
         file = self._paths.api_keys
@@ -89,14 +95,14 @@ class KeyFiles:
         number, count = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (0, 0)
         records = memoryview(data)[_HEADER.size :]
         records = records[: min(count, len(records) // _RECORD.size) * _RECORD.size]
-        parts = []
+        parts: list[UsagePart] = []
         size = PART_RECORDS * _RECORD.size
         for start in range(0, len(records), size):
             chunk = records[start : start + size]
             source = f"{number:016x}-{start // size}"
             if self._digests.get(source) != (digest := sha256(chunk).digest()):
                 self._digests[source] = digest
-                parts.append(UsagePart(day=day, source=source, counts=_counts(_RECORD.iter_unpack(chunk))))
+                parts += _parts(day, source, chunk, records)
         return f"{number:016x}", parts
 
     def forget_reads(self) -> None:
@@ -114,9 +120,27 @@ class KeyFiles:
             await self._runtime.send([f"shutdown session {stream}" for stream in ids])
 
 
+def _line(key: EnforcedKey, others: CallTotals) -> str:
+    """New columns go last, where workers of earlier releases ignore them. Usage without a quota is left out, so that it
+    does not change the file."""
+    columns = (
+        _first_columns(key),
+        others.day * bool(key.calls_per_day),
+        others.month * bool(key.calls_per_month),
+        key.units_per_day,
+        key.units_per_month,
+        others.day_units * bool(key.units_per_day),
+        others.month_units * bool(key.units_per_month),
+        key.address_per_10s,
+        key.address_per_1m,
+    )
+    return "\t".join(map(str, columns)) + "\n"
+
+
 @lru_cache(maxsize=65_536)
-def _line(key: EnforcedKey) -> str:
-    return "\t".join(" ".join(field) if isinstance(field, tuple) else str(field) for field in key)
+def _first_columns(key: EnforcedKey) -> str:
+    fields = key[: EnforcedKey._fields.index("origins") + 1]
+    return "\t".join(" ".join(field) if isinstance(field, tuple) else str(field) for field in fields)
 
 
 def _start_of(file: Path, size: int) -> bytes:
@@ -125,18 +149,32 @@ def _start_of(file: Path, size: int) -> bytes:
     return b""
 
 
-def _counts(records: Iterable[tuple[int, int, int, bytes, bytes]]) -> list[UsageCount]:
-    """Sum the records by key and method: two processes may each have added one."""
-    calls = Counter[tuple[bytes, bytes]]()
-    units = Counter[tuple[bytes, bytes]]()
-    for called, cost, ready, key, method in records:
-        if ready and called:
-            calls[key, method] += called
-            units[key, method] += cost
-    return [
-        UsageCount(_name(key), _name(method), count, units[key, method])
-        for (key, method), count in calls.items()
-    ]
+def _parts(day: date, source: str, chunk: memoryview, records: memoryview) -> list[UsagePart]:
+    """The counts in a `chunk` of a file's `records`, by pool. Two processes may each have added the same record."""
+    pools = {0: ""}
+    sums: defaultdict[str, dict[tuple[str, str], UsageCount]] = defaultdict(dict)
+    for calls, units, ready, pool, key, method in _RECORD.iter_unpack(chunk):
+        if not ready or not (calls or units):
+            continue
+        if pool not in pools:
+            pools[pool] = _pool_suffix(records, pool)
+        part = source + pools[pool]
+        count = UsageCount(_name(key), _name(method), calls, units)
+        if count.method.startswith(_NOTIFICATIONS_MARK):
+            part = NOTIFICATIONS + part
+            count = UsageCount(count.key, count.method.removeprefix(_NOTIFICATIONS_MARK), units, 0)
+        if twin := sums[part].get(count[:2]):
+            count = count._replace(calls=count.calls + twin.calls, units=count.units + twin.units)
+        sums[part][count[:2]] = count
+    return [UsagePart(day=day, source=part, counts=list(counts.values())) for part, counts in sums.items()]
+
+
+def _pool_suffix(records: memoryview, number: int) -> str:
+    """The end of a source, for the pool that the record with this number names. Records are counted from 1."""
+    if number * _RECORD.size > len(records):
+        return ""
+    *_, pool = _RECORD.unpack_from(records, (number - 1) * _RECORD.size)
+    return POOL_SEPARATOR + _name(pool)
 
 
 def _name(padded: bytes) -> str:

@@ -18,6 +18,7 @@ from nodegate.web.api import (
     clients,
     errors,
     events,
+    key_usage,
     keys,
     nodes,
     policy,
@@ -54,7 +55,19 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
     unauthorized: dict[int | str, dict[str, Any]] = {
         401: {"model": errors.ErrorDocument, "description": "no token, or a wrong one"},
     }
-    for module in (nodes, policy, clients, keys, cache, requests, registrations, events, system, reload):
+    for module in (
+        nodes,
+        policy,
+        clients,
+        keys,
+        key_usage,
+        cache,
+        requests,
+        registrations,
+        events,
+        system,
+        reload,
+    ):
         app.include_router(module.router, dependencies=bearer, responses=unauthorized)
     app.include_router(system.open_router)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)

@@ -1,11 +1,10 @@
-"""`/api/v1/keys` and `/api/v1/usage`: clients' API keys, and what they have used."""
+"""`/api/v1/keys`: clients' API keys."""
 
 from __future__ import annotations
 
-from datetime import date
-from typing import Annotated, Literal
+from typing import Annotated
 
-from fastapi import APIRouter, Depends, Query
+from fastapi import APIRouter, Depends
 from pydantic import ConfigDict, Field
 from starlette.responses import Response
 
@@ -13,13 +12,9 @@ from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys
 from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings
 from nodegate.core.views.api_keys import (
-    DIMENSIONS,
-    Dimension,
     IssuedKey,
     KeyRow,
     KeysDocument,
-    UsageDocument,
-    usage_csv,
 )
 from nodegate.web.api.bodies import Body, StrictRoute
 from nodegate.web.api.change_warning import warn_of_unconfirmed
@@ -31,7 +26,7 @@ _responses = documented(
         403: "the key belongs to a policy, or there are too many keys",
         404: "there is no such key",
         409: "the name is taken, or the key was changed at the same time",
-        422: "an invalid name, setting or period",
+        422: "an invalid name or setting",
         503: "the store cannot be reached",
     }
 )
@@ -118,26 +113,3 @@ async def revoke_key(context: Context, response: Response, keys: Keys, name: str
     row = await keys.revoke(name)
     await warn_of_unconfirmed(response, context, f"key/{name}")
     return row
-
-
-@router.get(
-    "/usage", summary="Usage of API keys", response_model=UsageDocument, responses=_responses(404, 422, 503)
-)
-async def usage(
-    keys: Keys,
-    *,
-    key: Annotated[str | None, Query(max_length=64, description="only this key")] = None,
-    since: Annotated[date | None, Query(description="default: the first of the month of `until`")] = None,
-    until: Annotated[date | None, Query(description="the last day; default: today, in UTC")] = None,
-    by: Annotated[list[Dimension] | None, Query(description="what to group by; default: all three")] = None,
-    format: Literal["json", "csv"] = "json",
-) -> Response:
-    """Calls and units by day, key and method, summed over the cluster."""
-    document = await keys.usage(
-        since, until, key, [each for each in DIMENSIONS if each in (by or DIMENSIONS)]
-    )
-    if format == "json":
-        return Response(document.model_dump_json(), media_type="application/json")
-    name = f"usage-{document.since}-{document.until}.csv"
-    headers = {"content-disposition": f'attachment; filename="{name}"'}
-    return Response(usage_csv(document), media_type="text/csv", headers=headers)

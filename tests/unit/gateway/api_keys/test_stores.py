@@ -17,11 +17,12 @@ import pytest
 from nodegate.common.model import Instant
 from nodegate.common.model.api_keys import CallTotals, UsageCount, UsagePart
 from nodegate.core.api_keys import KeyRecord, KeySettings, first_retained_day, has_lost_access
-from nodegate.core.views.api_keys import KeyRow, UsageDocument, UsageRow, usage_csv
+from nodegate.core.views.api_keys import KeyRow
+from nodegate.core.views.key_usage import UsageDocument, UsageRow, usage_csv
 from nodegate.gateway.api_keys import shared_usage, store
 from nodegate.gateway.api_keys.shared_usage import SharedUsage
 from nodegate.gateway.api_keys.store import KeyStore
-from nodegate.gateway.api_keys.usage import UsageStore
+from nodegate.gateway.api_keys.usage import Period, UsageStore
 from nodegate.haproxy.runtime.key_files import PART_RECORDS
 from nodegate.monitoring.telemetry.events import Event
 from nodegate.monitoring.telemetry.key_metrics import MAX_LABELLED_KEYS, KeyCollector
@@ -174,11 +175,11 @@ async def test_usage_is_summed_once_whatever_the_order_of_copies(
     for each in (*parts, part(date(2030, 2, 28), "d-0", 1000), *reversed(parts)):
         await usage.merge([each])
         await usage.totals(TODAY)
-    assert await usage.totals(TODAY) == {"acme": CallTotals(35, 235)}
-    assert await usage.totals(TODAY, without="a") == {"acme": CallTotals(30, 230)}
-    assert await usage.rows(date(2030, 2, 28), TODAY, "acme", ["method"]) == (
-        UsageRow(method="m", calls=1235, units=2470),
-    )
+    assert await usage.totals(TODAY) == {"acme": CallTotals(35, 235, 70, 470)}
+    assert await usage.totals(TODAY, without="a") == {"acme": CallTotals(30, 230, 60, 460)}
+    assert await usage.rows(
+        Period.split(date(2030, 2, 28), TODAY, TODAY, by_day=False), "acme", ["method"]
+    ) == (UsageRow(method="m", calls=1235, units=2470),)
 
 
 async def test_usage_outlives_its_gateway_and_the_shared_store_and_expires_after_13_months(
@@ -196,7 +197,7 @@ async def test_usage_outlives_its_gateway_and_the_shared_store_and_expires_after
     await shared.put(*listing.entries, b"damaged")
     await b.sync(TODAY)
     await c.sync(TODAY)
-    assert await stores[2].totals(TODAY) == {"acme": CallTotals(7, 7)}
+    assert await stores[2].totals(TODAY) == {"acme": CallTotals(7, 7, 14, 14)}
     for clock.day, kept in ((date(2031, 4, 30), True), (date(2031, 5, 1), False)):
         await c.sync(TODAY)
         await stores[2].forget_before(first_retained_day(clock.day))

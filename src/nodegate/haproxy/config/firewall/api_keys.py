@@ -37,15 +37,24 @@ def _for_pool(sample: str, converter: str) -> str:
 
 def moving_lines() -> Iterator[Words]:
     """Move a key from the Authorization header or the URL to X-Api-Key, the only place that the relay and the cache know."""
+    yield from extraction_lines()
+    yield from header_lines()
+
+
+def extraction_lines() -> Iterator[Words]:
+    """Take a key out of the Authorization header and the URL."""
     has_authorization = cond("req.hdr(authorization)", "-m", "found")
-    in_header = if_found(Var.AUTHORIZATION_KEY)
-    in_url = if_found(Var.URL_KEY)
     yield set_var(Var.AUTHORIZATION_KEY, _for_pool("req.hdrs", "authorization_key"), *has_authorization)
-    yield words("http-request", "del-header", "Authorization", "if", *in_header)
-    yield words("http-request", "set-header", HEADER, f"%[var({Var.AUTHORIZATION_KEY})]", "if", *in_header)
+    yield words("http-request", "del-header", "Authorization", "if", *if_found(Var.AUTHORIZATION_KEY))
     yield set_var(Var.URL_KEY, _for_pool("pathq", "url_key"))
-    yield words("http-request", "set-pathq", f"%[{_for_pool('pathq', 'url_without_key')}]", "if", *in_url)
-    yield words("http-request", "set-header", HEADER, f"%[var({Var.URL_KEY})]", "if", *in_url)
+    without_key = f"%[{_for_pool('pathq', 'url_without_key')}]"
+    yield words("http-request", "set-pathq", without_key, "if", *if_found(Var.URL_KEY))
+
+
+def header_lines() -> Iterator[Words]:
+    """Put the key that `extraction_lines` have taken into X-Api-Key."""
+    for key in (Var.AUTHORIZATION_KEY, Var.URL_KEY):
+        yield words("http-request", "set-header", HEADER, f"%[var({key})]", "if", *if_found(key))
 
 
 def redaction_line() -> Words:

@@ -14,7 +14,8 @@ CLUSTER_LABEL = "nodegate/cluster"
 MAX_GATEWAYS = 64
 """The number of Leases for membership."""
 USAGE_DAYS = 31
-"""Days for which the usage of API keys is shared: enough for monthly quotas. Each day of the month has its own shard."""
+"""Days for which the usage of API keys is shared: enough for monthly quotas. Each day of the month has its own shard,
+and the totals of past months are spread over all of them."""
 
 Resource = Literal["configmaps", "secrets"]
 

@@ -1,0 +1,99 @@
+"""Reports on the usage of API keys, and their periods. Days and months are in UTC."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from datetime import date, timedelta
+from functools import lru_cache
+from typing import Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from nodegate.common.errors import BadDocument
+from nodegate.common.model.api_keys import next_month
+from nodegate.core.api_keys import first_retained_day
+
+Dimension = Literal["day", "key", "pool", "method"]
+ALL_DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "pool", "method")
+DIMENSIONS: tuple[Dimension, ...] = ("day", "key", "method")
+"""The default grouping."""
+BILL_DIMENSIONS: tuple[Dimension, ...] = ("key", "pool", "method")
+"""The default grouping for a month."""
+
+LAST_MONTH = "last"
+
+_MONTH = re.compile(r"[1-9][0-9]{3}-(0[1-9]|1[0-2])")
+
+
+class _View(BaseModel):
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+
+class UsageRow(_View):
+    """Calls that were served, and their cost. A field is null if the usage is not grouped by it."""
+
+    day: date | None = None
+    key: str | None = None
+    pool: str | None = Field(None, description="also null for what release 0.4.0 or earlier has counted")
+    method: str | None = None
+    calls: int
+    units: int
+    notifications: int = Field(0, description="sent to the subscriptions that the method has opened")
+
+
+class UsageDocument(_View):
+    """The usage of the whole cluster from one day to another, both included, in UTC."""
+
+    since: date
+    until: date
+    by: tuple[Dimension, ...]
+    rows: tuple[UsageRow, ...]
+    incomplete: tuple[str, ...] = Field((), description="why usage may be missing; empty if none is")
+
+
+def month_period(text: str, today: date) -> tuple[date, date]:
+    """The first and last day of a month such as `2030-01`, or of `LAST_MONTH`. Raises BadDocument."""
+    if text == LAST_MONTH:
+        last = today.replace(day=1) - timedelta(1)
+        return last.replace(day=1), last
+    if not _MONTH.fullmatch(text):
+        raise BadDocument.at(
+            "request", f"{text!r} is not a month: write {today:%Y-%m}, or {LAST_MONTH}", key="month"
+        )
+    first = date.fromisoformat(f"{text}-01")
+    oldest = first_retained_day(today)
+    if not oldest <= first <= today:
+        message = f"there is no usage for {text}: it is kept from {oldest:%Y-%m} to {today:%Y-%m}"
+        raise BadDocument.at("request", message, key="month")
+    return first, next_month(first) - timedelta(1)
+
+
+def usage_csv(usage: UsageDocument, *, notifications: bool = False) -> str:
+    """The usage as CSV, with a last column for `notifications` if wanted or if it is grouped by pool. Names cannot start a
+    formula; those that a spreadsheet would convert, as it does `007`, `TRUE` or `mar-1`, get a leading apostrophe."""
+    columns = [*usage.by, "calls", "units"]
+    rows = usage.rows
+    if notifications or "pool" in usage.by:
+        columns.append("notifications")
+    else:
+        rows = tuple(row for row in rows if row.calls)
+    text = io.StringIO()
+    writer = csv.writer(text)
+    writer.writerow(columns)
+    writer.writerows([_cell(getattr(row, name)) for name in columns] for row in rows)
+    return text.getvalue()
+
+
+_CONVERTED = re.compile(
+    r"(?i)[^a-z_].*|true|false|(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?"
+    r"|sep(?:t|tember)?|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?)[-.]?[0-9][-.0-9]*"
+)
+
+
+@lru_cache(maxsize=1024)
+def _cell(value: object) -> object:
+    if isinstance(value, str) and _CONVERTED.fullmatch(value):
+        return f"'{value}"
+    return value
