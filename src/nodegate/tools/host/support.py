@@ -146,7 +146,7 @@ def node_unit(named: str | None) -> str | None:
     except Unknown:  # no systemd
         return None
     if found is not None and found["there"]:
-        return found["unit"]
+        return str(found["unit"])
     return None
 
 

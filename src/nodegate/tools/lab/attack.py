@@ -205,7 +205,7 @@ async def _old_reference(target: Target) -> str:
             attached = [value_of(transaction.field(each, "timestamp")) for each in trytes]
             if not hashes:
                 return OLD_REFERENCE
-            return min(zip(attached, hashes, strict=True))[1]
+            return str(min(zip(attached, hashes, strict=True))[1])
     except (KeyError, TypeError, ValueError, Malformed):
         return OLD_REFERENCE
     except (OSError, EOFError) as error:

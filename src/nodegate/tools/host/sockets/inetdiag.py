@@ -165,7 +165,7 @@ def _owed(data: bytes, offset: int, length: int, waiting: int) -> int:
         if kind == INET_DIAG_INFO and size >= 4 + _TIMES.size:
             sent, last_received, received, segments = _TIMES.unpack_from(data, offset + 4)
             if received and (last_received < sent or waiting or not segments):
-                return last_received
+                return int(last_received)
             return -1
         offset += size + 3 & ~3 or 4
     return -1
