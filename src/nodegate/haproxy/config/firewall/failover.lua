@@ -204,13 +204,16 @@ do
 
   -- HAProxy's retry discards the current response, and stays within the lane. But a usable response must be kept unless
   -- another is better. And a lookup by hash goes to the lane of the least-pruned nodes, while a new block may reach a pruned
-  -- node first. For both, this leaves the best nodes of `ids` in txn.side_lookup, which monotonic.lua then asks.
+  -- node first. And a batch that was retried for one lookup may have lost the results of others, which its earlier node has.
+  -- For all three, this leaves the best nodes of `ids` in txn.side_lookup, which monotonic.lua then asks.
   local function choose_side_lookup(txn, ids, is_usable)
     local nodes = {}
+    local tried = tried_by(txn)
     for id in string.gmatch(ids, "%d+") do
       for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL))) do
         local is_candidate = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
-        if is_candidate and #nodes < MAX_NODES.behind - 1 and (is_usable or not is_up(txn, server.name)) then
+        local was_discarded = tried[server.name] == "behind" and has_batch(txn)
+        if is_candidate and #nodes < MAX_NODES.behind - 1 and (is_usable or was_discarded or not is_up(txn, server.name)) then
           table.insert(nodes, id .. " " .. server.name)
         end
       end
