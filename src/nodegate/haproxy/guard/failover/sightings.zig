@@ -58,7 +58,6 @@ pub const Response = struct {
                 if (sighting.found_on == 0) sighting.found_on = self.server;
                 self.recordAbsent(&sighting);
             } else {
-                if (result == .receipt) self.detectReorg(sighting, result.receipt);
                 self.recordFound(&sighting);
             }
             self.state.sightings.getOrAdd(item.key, self.now).* = sighting;
@@ -72,12 +71,6 @@ pub const Response = struct {
         if (self.request.shape != .write) return;
         sighting.written_to = self.server;
         sighting.written_at = self.now;
-    }
-
-    /// A new transaction can get into a block at a height that lacked it only by a reorg.
-    fn detectReorg(self: Response, sighting: Sighting, block: block_history.Block) void {
-        if (sighting.written_to == 0 or block.height > sighting.absent_at or self.pool.branches.isWinner(block)) return;
-        self.pool.learnReorg(self.pool.byId(self.server) orelse return, block, self.now);
     }
 
     fn recordAbsent(self: Response, sighting: *Sighting) void {
