@@ -197,6 +197,7 @@ do
   local function call_again(txn, socket, node)
     local body = txn:get_var(Var.RESEND)
     local request = { body = body ~= "" and body or nil, target = txn:get_var(Var.TARGET), accept = txn:get_var(Var.ACCEPT) }
+    request.traceparent = match(txn:get_var(Var.DECISION), '"traceparent":"([%x-]+)"')
     local response = call_node(socket, txn:get_var(Var.POOL), node, request, RESEND_TIMEOUT_MS)
     return response and { node = node, status = response.status, text = response.body or "", headers = response.headers }
   end
