@@ -17,7 +17,9 @@ import pytest
 from nodegate.common.model import ChangeKind, Heights, PoolView, Retention
 from nodegate.common.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.relay.announcements import announce_block
 from nodegate.tools.lab.transaction import GENESIS, with_fields
 from support.dataplane_support import Request, http, resting, server
 from support.policy_rig import PolicyRig
@@ -171,6 +173,53 @@ def on_branch(digit: str, found: object, height: int = HEAD) -> Callable[[Reques
     """A node whose head has a hash of this digit, and that has the result `found` for any lookup."""
     head = {"hash": "0x" + digit * 64, "number": hex(height)}
     return responding(lambda call: {"result": head if "Block" in call["method"] else found})
+
+
+async def test_the_late_announcement_of_a_rewind_does_not_hide_the_blocks_that_a_node_has_since() -> None:
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        for digit, height in (("a", HEAD), ("b", HEAD - 4)):
+            pool.reset(*[on_branch(digit, None, height)] * 3)
+            for client in (OWN_CLIENT, other_client):
+                await pool.call(LATEST, by=client, Cache_Control="no-cache")
+        behind = on_branch("b", None, HEAD - 4)
+        pool.reset(behind, on_branch("c", {"status": "0x1"}, HEAD - 3), behind)
+        await pool.call(LATEST, by=other_client, Cache_Control="no-cache")
+
+        source = pool.nodes[1].name
+        source_id = server_ids(node.name for node in pool.nodes)[source]
+        await announce_block(
+            pool.rig.driver.paths.reads_socket,
+            "main",
+            height=HEAD - 5,
+            hashes="d" * 12,
+            clients=[],
+            server=f"{source_id} {source}",
+            is_reorg=True,
+        )
+        assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+async def test_a_batch_that_is_retried_for_one_lookup_keeps_what_its_first_node_has_found() -> None:
+    def finding(number: int | None) -> Callable[[Request], bytes]:
+        def result(call: dict[str, Any]) -> dict[str, object]:
+            is_found = number is not None and call["params"][0] == hash_of(number)
+            return {"result": {"status": "0x1"} if is_found else None}
+
+        return responding(result)
+
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
+        other_client = await client_of(pool, 1, encoded(rpc("net_peerCount")))
+        pool.reset(finding(None), finding(2), finding(None))
+        await pool.call(receipt(2), by=other_client)
+
+        # The second node has since dropped the transaction for which the batch is retried there.
+        pool.reset(finding(1), finding(None), finding(None))
+        responses = await pool.call([receipt(1, call_id=1), receipt(2, call_id=2)], by=client)
+        assert [each["result"] for each in responses] == [{"status": "0x1"}, None]
 
 
 async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg() -> None:

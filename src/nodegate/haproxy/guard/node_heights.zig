@@ -482,10 +482,18 @@ pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
         pool.forked_until = now +| fork_ms;
         return;
     };
-    // The relay may be later than a response.
-    const is_known = block.hash != 0 and node.history.reorg_at > 0 and node.history.contained(block, pool.last_stamp);
-    if (!is_known) pool.learnReorg(node, block, now);
+    if (!hasSeenReorg(pool, node, block, now)) pool.learnReorg(node, block, now);
     pools.setHeights(name, pool.usableHeights(now));
+}
+
+/// True if responses have already shown the reorg to `block`. The relay is seconds late with a rewind, which it confirms
+/// first. The node's blocks above `block` are then new ones, and must not be forgotten.
+fn hasSeenReorg(pool: *const Pool, node: *const Node, block: Block, now: i64) bool {
+    if (block.hash == 0 or node.history.reorg_at == 0) return false;
+    if (node.history.contained(block, pool.last_stamp)) return true;
+    const is_rewind_recent = pool.rewound_at > block_history.stampAt(now -| fork_ms);
+    const has_followed = is_rewind_recent and node.history.reorg_at >= pool.rewound_at;
+    return has_followed and node.history.top().height > block.height and !pool.branches.isNewRival(block);
 }
 
 fn numbers(comptime count: usize, fields: *std.mem.SplitIterator(u8, .scalar)) error{Invalid}![count]u64 {
