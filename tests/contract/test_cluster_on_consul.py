@@ -101,7 +101,7 @@ async def test_a_gateway_that_starts_later_adopts_the_active_policy(client: Cons
         await until_has(local, document().text)
 
 
-async def test_who_has_not_seen_the_others_document_cannot_replace_it(client: ConsulClient) -> None:
+async def test_a_gateway_cannot_replace_a_document_that_it_has_not_seen(client: ConsulClient) -> None:
     (one, _) = shared(client, "a")
     (two, second) = shared(client, "b")
     await one.put("iri", document())
@@ -113,7 +113,7 @@ async def test_who_has_not_seen_the_others_document_cannot_replace_it(client: Co
         await one.put("iri", None)
 
 
-async def test_what_haproxy_refuses_reaches_nobody(client: ConsulClient) -> None:
+async def test_a_policy_that_haproxy_refuses_is_not_published(client: ConsulClient) -> None:
     one, local = shared(client, "a")
     local.refusal = "no"
     with pytest.raises(Refused):
@@ -152,7 +152,7 @@ async def test_a_kind_that_comes_later_gets_its_policy(client: ConsulClient) -> 
         assert two.shared_faults == ()
 
 
-async def test_a_damaged_record_is_said_and_can_be_replaced(client: ConsulClient) -> None:
+async def test_a_damaged_record_is_reported_and_can_be_replaced(client: ConsulClient) -> None:
     one, local = shared(client, "a")
     async with running(one.follow):
         await KeyValues(client).put("nodegate/policies/iri", b"\xff nonsense")
@@ -230,7 +230,7 @@ async def test_a_ban_holds_here_at_once_and_is_written_when_consul_is_back(consu
             await until(lambda: not one.bans.faults, what="nothing is left to write")
 
 
-async def test_what_is_long_over_is_removed_from_consul(client: ConsulClient) -> None:
+async def test_long_expired_bans_are_removed_from_consul(client: ConsulClient) -> None:
     clock = SetClock()
     walls = Wall(client, "a", clock), Wall(client, "b", clock)
     await walls[0].bans.ban("192.0.2.7", 60)

@@ -64,14 +64,14 @@ async def test_an_error_has_status_200_and_its_cause_in_data(url: str) -> None:
     assert again.document["error"]["data"] == "tx already exists in cache"
 
 
-async def test_a_batch_has_at_most_ten_calls_and_a_single_response_is_no_array(url: str) -> None:
+async def test_a_batch_has_at_most_ten_calls_and_a_single_response_is_not_an_array(url: str) -> None:
     calls = [call("health", number) for number in range(11)]
     assert len((await request("POST", url, json=calls[:10])).document) == 10
     assert (await request("POST", url, json=calls)).document["error"]["code"] == -32600
     assert (await request("POST", url, json=calls[:1])).document == {"jsonrpc": "2.0", "id": 0, "result": {}}
 
 
-async def test_blocks_form_a_chain_and_an_unknown_hash_is_no_error(url: str) -> None:
+async def test_blocks_form_a_chain_and_an_unknown_hash_is_not_an_error(url: str) -> None:
     height = await height_of(url) - 1
     block = await result(url, "block", height=str(height))
     assert re.fullmatch("[0-9A-F]{64}", block["block_id"]["hash"])

@@ -163,7 +163,7 @@ async def test_all_nodes_are_listed_and_again_after_each_change(place: Place) ->
                 pass
 
 
-async def test_what_cannot_be_read_is_an_error_and_no_empty_list(place: Place) -> None:
+async def test_an_unreadable_source_is_an_error_and_not_an_empty_list(place: Place) -> None:
     (source,) = make_sources(Settings(sources=(place.settings,)))
     place.show(["10.0.0.1"])
     async with aclosing(source.lists()) as lists:

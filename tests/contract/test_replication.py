@@ -93,7 +93,7 @@ async def until_all_have(copies: list[Copy], key: str, value: bytes | None) -> N
         await until(lambda copy=copy: copy.has(key, value), what=f"{copy.name} has {key} = {value!r}")
 
 
-async def test_what_one_gateway_writes_or_deletes_counts_on_all(copies: list[Copy]) -> None:
+async def test_writes_and_deletes_on_one_gateway_replicate_to_all(copies: list[Copy]) -> None:
     one, two, three = copies
     async with one.at_work(), two.at_work(), three.at_work():
         await one.keys.put("x", b"1")
@@ -108,7 +108,7 @@ async def test_what_one_gateway_writes_or_deletes_counts_on_all(copies: list[Cop
         assert not any(copy.replication.faults for copy in copies)
 
 
-async def test_who_was_away_gets_what_he_missed_before_he_decides_anything(copies: list[Copy]) -> None:
+async def test_a_returning_gateway_catches_up_before_it_acts(copies: list[Copy]) -> None:
     one, two, _ = copies
     node = await one.registry.put(a_node())
     async with one.at_work():
@@ -132,7 +132,9 @@ async def test_of_two_words_on_one_thing_the_later_one_counts_everywhere(copies:
         await until_all_have([one, two], "x", b"late")
 
 
-async def test_whoever_has_seen_a_word_can_replace_it_though_his_clock_is_behind(tmp_path: Path) -> None:
+async def test_a_gateway_that_has_seen_an_entry_can_replace_it_although_its_clock_is_behind(
+    tmp_path: Path,
+) -> None:
     ahead = ReplicatedKeys(tmp_path / "ahead", FixedClock(2e9))
     behind = ReplicatedKeys(tmp_path / "behind", FixedClock(1e9))
     try:

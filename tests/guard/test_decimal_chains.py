@@ -161,7 +161,7 @@ def test_a_head_with_another_hash_expires_the_entries_although_both_hashes_begin
 
 @pytest.mark.parametrize("heights", ["hex", "decimal"])
 @pytest.mark.parametrize(("head_hash", "fields"), [("best", "blocks;best"), (None, "blocks;")])
-def test_hashes_are_read_from_responses_only_if_a_node_can_be_asked_for_its_own(
+def test_hashes_are_read_from_responses_only_if_a_node_can_be_queried_for_its_own(
     heights: str, head_hash: str | None, fields: str
 ) -> None:
     changes = {

@@ -131,7 +131,7 @@ def test_a_bad_entry_is_refused_with_its_file_line_and_key(toml: str, line: int,
         evm_guard(toml)
 
 
-def test_texts_that_a_client_makes_up_do_not_displace_a_frequent_unmatched_error() -> None:
+def test_messages_that_a_client_makes_up_do_not_displace_a_frequent_unmatched_error() -> None:
     def error(message: str) -> UnmatchedError:
         return UnmatchedError(node_id="n", code=-32000, message=message, data="")
 

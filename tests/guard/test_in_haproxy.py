@@ -124,7 +124,7 @@ def test_an_oversized_chunked_body_is_not_validated_however_it_is_chunked(haprox
         assert line.startswith(("large", "no|body-size|413|"))  # HAProxy knows how long the present chunk is
 
 
-def test_a_large_head_leaves_no_room_for_a_cut_body_to_pass(haproxy: InHAProxy) -> None:
+def test_a_large_head_is_refused_and_cannot_let_a_truncated_body_through(haproxy: InHAProxy) -> None:
     head = b"POST / HTTP/1.1\r\nhost: x\r\n" + b"".join(b"x-%d: %b\r\n" % (n, b"p" * 900) for n in range(8))
     body = INFO + b" " * 90_000
     client = InHAProxy.client_of(haproxy)

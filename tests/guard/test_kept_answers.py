@@ -24,7 +24,7 @@ OWN = b"cache-control: No-Cache\r\n"
 """With this a client gets what a node says."""
 
 
-def answers(kind: str = "evm", toml: str = "") -> Answers:
+def new_cache(kind: str = "evm", toml: str = "") -> Answers:
     """Those under the shipped policy with `toml` over it, of a pool whose nodes are at block 5."""
     policy = load_policy(kind, parse(toml, file="policy.toml")).policy if toml else shipped(kind)
     made = Answers(policy)
@@ -71,12 +71,12 @@ def batch(*texts: bytes) -> bytes:
         (b"", None),
     ],
 )  # fmt: skip
-def test_only_a_whole_and_good_answer_to_the_call_is_given_again(said: bytes, given: str | None) -> None:
-    kept = answers(toml=OPEN)
-    first = kept.ask(READ)
+def test_only_a_complete_successful_response_to_the_call_is_cached(said: bytes, given: str | None) -> None:
+    cache = new_cache(toml=OPEN)
+    first = cache.ask(READ)
     assert first.word == "first"
-    kept.keep(first, said)
-    found = kept.ask(READ.replace(b"7", b'"x"'))
+    cache.keep(first, said)
+    found = cache.ask(READ.replace(b"7", b'"x"'))
     if given is None:
         assert found.word == "first"
     else:
@@ -84,7 +84,7 @@ def test_only_a_whole_and_good_answer_to_the_call_is_given_again(said: bytes, gi
 
 
 def test_a_command_is_answered_by_the_whole_text_unless_the_node_does_not_know() -> None:
-    kept = answers("iri")
+    cache = new_cache("iri")
     info = b'{"command": "getNodeInfo"}'
     height = b'"latestSolidSubtangleMilestoneIndex": 5'
     for said in (
@@ -94,20 +94,20 @@ def test_a_command_is_answered_by_the_whole_text_unless_the_node_does_not_know()
         b'{"a":1',
         b"{}",
     ):
-        kept.keep(kept.ask(info), said)
-        assert kept.ask(info).word == "first", said
-    kept.keep(kept.ask(info), b'{"appName": "IRI", %s}' % height)
-    assert kept.ask(b'{"command":"getNodeInfo"}').json == {
+        cache.keep(cache.ask(info), said)
+        assert cache.ask(info).word == "first", said
+    cache.keep(cache.ask(info), b'{"appName": "IRI", %s}' % height)
+    assert cache.ask(b'{"command":"getNodeInfo"}').json == {
         "appName": "IRI",
         "latestSolidSubtangleMilestoneIndex": 5,
     }
 
 
-def test_a_rest_answer_is_for_all_who_ask_the_same_host_for_the_same_form() -> None:
-    kept = answers("hornet", "[methods.treasury]\ncache = 60\n")
+def test_a_rest_response_is_shared_by_requests_with_the_same_host_and_representation() -> None:
+    cache = new_cache("hornet", "[methods.treasury]\ncache = 60\n")
 
     def ask(headers: bytes, path: str = "/api/core/v2/treasury") -> Lookup:
-        return kept.ask(b"", headers=headers, method="treasury", path=path)
+        return cache.ask(b"", headers=headers, method="treasury", path=path)
 
     headers = b"host: a\r\naccept: */*\r\nuser-agent: x\r\n\r\n"
     typed = b"content-type: application/json; charset=UTF-8\r\n"
@@ -117,9 +117,9 @@ def test_a_rest_answer_is_for_all_who_ask_the_same_host_for_the_same_form() -> N
         typed + b"set-cookie: a=b\r\n",
         typed + b"vary: cookie\r\n",
     ):
-        kept.keep(ask(headers), b"[]", headers=said)
+        cache.keep(ask(headers), b"[]", headers=said)
         assert ask(headers).word == "first", said
-    kept.keep(ask(headers), b'[{"amount": "1"}]', headers=typed + b"vary: Origin\r\ndate: x\r\n")
+    cache.keep(ask(headers), b'[{"amount": "1"}]', headers=typed + b"vary: Origin\r\ndate: x\r\n")
     assert ask(headers.replace(b"x", b"y")).json == [{"amount": "1"}]
     for other in (headers.replace(b"*/*", b"text/html"), headers.replace(b"host: a", b"host: b")):
         assert ask(other).word == "first"
@@ -145,9 +145,9 @@ ACCEPTS_GZIP = b"accept-encoding: gzip\r\n"
     ids=["gzip", "truncated", "twice", "undeclared", "bomb", "false size", "not gzip", "brotli"],
 )
 def test_a_compressed_response_is_cached_if_it_is_intact_gzip(body: bytes, headers: bytes, word: str) -> None:
-    kept = answers()
-    kept.keep(kept.ask(rpc("eth_chainId")), body, headers=headers)
-    assert kept.ask(rpc("eth_chainId")).word == word
+    cache = new_cache()
+    cache.keep(cache.ask(rpc("eth_chainId")), body, headers=headers)
+    assert cache.ask(rpc("eth_chainId")).word == word
 
 
 @pytest.mark.parametrize(
@@ -164,20 +164,20 @@ def test_a_compressed_response_is_cached_if_it_is_intact_gzip(body: bytes, heade
         ("", "identity"),
     ],
 )
-def test_nodes_are_asked_for_gzip_only_if_the_client_accepts_it(accepted: str, encoding: str) -> None:
-    miss = answers().ask(rpc("eth_chainId"), headers=f"accept-encoding: {accepted}\r\n".encode())
+def test_gzip_is_requested_from_nodes_only_if_the_client_accepts_it(accepted: str, encoding: str) -> None:
+    miss = new_cache().ask(rpc("eth_chainId"), headers=f"accept-encoding: {accepted}\r\n".encode())
     assert miss.line.split(b"|")[2].decode() == encoding
 
 
 def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_or_not(seed: int) -> None:
-    kept = answers(toml=OPEN)
+    cache = new_cache(toml=OPEN)
     random = Random(seed)
     before = faults()
     values = [
         random.randbytes(size // 2).hex() for size in (0, 500, 2044, 2048, 8192, 18_000, 70_000, 400_000)
     ]
     for number, value in enumerate(values):
-        kept.keep(kept.ask(rpc("read", number)), result(value), filled=True)
+        cache.keep(cache.ask(rpc("read", number)), result(value), filled=True)
     for _ in range(60):
         numbers = random.choices(range(len(values)), k=random.choice([1, 1, 2, 9]))
         calls = [rpc("read", number, id=f"{random.random()}") for number in numbers]
@@ -186,8 +186,8 @@ def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_
             for call, number in zip(calls, numbers, strict=True)
         ]
         headers = random.choice([b"", ACCEPTS_GZIP])
-        hit = kept.ask(batch(*calls) if len(calls) > 1 else calls[0], headers=headers)
-        body = kept.read(hit, random.choice([101, 4096, 32_768]))
+        hit = cache.ask(batch(*calls) if len(calls) > 1 else calls[0], headers=headers)
+        body = cache.read(hit, random.choice([101, 4096, 32_768]))
         size = sum(len(values[number]) for number in numbers)
         if headers and size > 2048:
             assert len(body) < 0.7 * size
@@ -198,37 +198,37 @@ def test_hits_of_any_size_are_the_nodes_results_with_the_callers_ids_compressed_
 
 
 def test_a_response_that_is_being_sent_outlives_its_entry_and_slow_clients_hold_bounded_memory() -> None:
-    kept = answers(toml=OPEN + "[cache]\nmax_answers = 1\n")
+    cache = new_cache(toml=OPEN + "[cache]\nmax_answers = 1\n")
     value = "1" * 8_000_000
     hits = []
     for number in range(14):
-        kept.keep(kept.ask(rpc("read", number)), result(value), filled=True)
-        hits.append(kept.ask(rpc("read", number)))
+        cache.keep(cache.ask(rpc("read", number)), result(value), filled=True)
+        hits.append(cache.ask(rpc("read", number)))
     assert [hits[0].word, hits[-1].word] == ["hit", "first"]
-    assert json.loads(kept.read(hits[0]))["result"] == value
-    kept.now += 61_000  # the other clients have left
-    kept.keep(hits[-1], result(value), filled=True)
-    assert json.loads(kept.read(kept.ask(rpc("read", 13))))["result"] == value
+    assert json.loads(cache.read(hits[0]))["result"] == value
+    cache.now += 61_000  # the other clients have left
+    cache.keep(hits[-1], result(value), filled=True)
+    assert json.loads(cache.read(cache.ask(rpc("read", 13))))["result"] == value
 
 
 def test_a_response_beyond_the_buffer_moves_its_kind_of_call_to_the_fill_route_until_one_fits() -> None:
-    kept = answers(toml=OPEN)
+    cache = new_cache(toml=OPEN)
     large = result("1" * 100_000)
-    first, second, third = (kept.ask(rpc("read", 1)) for _ in range(3))
+    first, second, third = (cache.ask(rpc("read", 1)) for _ in range(3))
     assert not first.fills
-    kept.keep(first, large[:15_000])
-    kept.end(first)
-    second = kept.again(second)
-    third = kept.again(third)
+    cache.keep(first, large[:15_000])
+    cache.end(first)
+    second = cache.again(second)
+    third = cache.again(third)
     assert (second.word, second.fills, third.word) == ("first", True, "later")
-    kept.keep(second, large, filled=True)
-    assert json.loads(kept.read(kept.again(third))) == json.loads(large)
+    cache.keep(second, large, filled=True)
+    assert json.loads(cache.read(cache.again(third))) == json.loads(large)
     # The fill route is full, so the leader has used the lane. Waiters must not try one after the other.
-    first, second = (kept.ask(rpc("read", 2)) for _ in range(2))
-    kept.keep(first, large[:15_000])
-    assert (first.fills, kept.again(second).word) == (True, "alone")
-    kept.keep(kept.ask(rpc("read", 3)), result("1"), filled=True)
-    assert not kept.ask(rpc("read", 4)).fills
+    first, second = (cache.ask(rpc("read", 2)) for _ in range(2))
+    cache.keep(first, large[:15_000])
+    assert (first.fills, cache.again(second).word) == (True, "alone")
+    cache.keep(cache.ask(rpc("read", 3)), result("1"), filled=True)
+    assert not cache.ask(rpc("read", 4)).fills
 
 
 HASH = "0x" + "ef" * 32
@@ -254,42 +254,42 @@ OTHER_HASH = "0x" + "cd" * 32
 def test_a_result_about_another_chain_block_or_transaction_is_not_shared_and_moves_no_head(
     call: bytes, right: object, wrong: object
 ) -> None:
-    kept = answers()
-    kept.trust(chain=10)
-    first = kept.ask(call)
-    waiter = kept.ask(call)
-    kept.keep(first, result(wrong))
-    again = kept.ask(call)
-    assert (again.word, again.head, kept.again(waiter).word) == ("first", 5, "later")
-    kept.keep(again, result(right))
-    assert kept.ask(call).json["result"] == right
+    cache = new_cache()
+    cache.trust(chain=10)
+    first = cache.ask(call)
+    waiter = cache.ask(call)
+    cache.keep(first, result(wrong))
+    again = cache.ask(call)
+    assert (again.word, again.head, cache.again(waiter).word) == ("first", 5, "later")
+    cache.keep(again, result(right))
+    assert cache.ask(call).json["result"] == right
 
 
 def test_a_distrusted_nodes_entries_and_head_go_and_those_of_other_nodes_and_pools_stay() -> None:
-    kept = answers(toml=OPEN)
-    other_pool = answers(toml=OPEN)
+    cache = new_cache(toml=OPEN)
+    other_pool = new_cache(toml=OPEN)
     number = rpc("eth_blockNumber")
-    for pool, node in ((kept, "1"), (kept, "2"), (other_pool, "2")):
+    for pool, node in ((cache, "1"), (cache, "2"), (other_pool, "2")):
         pool.keep(pool.ask(rpc("read", node)), result(pool.pool), node=node)
-    kept.keep(kept.ask(number), result("0x8"), node="2")
-    in_flight = kept.ask(rpc("read", "3"))
-    kept.trust(distrusted="2,7")
-    kept.keep(in_flight, result("x"), node="2")
-    kept.keep(kept.ask(number), result("0x9"), node="2")
-    assert [kept.ask(rpc("read", node)).word for node in "123"] == ["hit", "first", "first"]
-    assert kept.ask(number).head == 5
+    cache.keep(cache.ask(number), result("0x8"), node="2")
+    in_flight = cache.ask(rpc("read", "3"))
+    cache.trust(distrusted="2,7")
+    cache.keep(in_flight, result("x"), node="2")
+    cache.keep(cache.ask(number), result("0x9"), node="2")
+    assert [cache.ask(rpc("read", node)).word for node in "123"] == ["hit", "first", "first"]
+    assert cache.ask(number).head == 5
     assert other_pool.ask(rpc("read", "2")).json["result"] == other_pool.pool
-    kept.trust()
-    kept.keep(kept.ask(rpc("read", "4")), result("x"), node="2")
-    assert kept.ask(rpc("read", "4")).word == "hit"
+    cache.trust()
+    cache.keep(cache.ask(rpc("read", "4")), result("x"), node="2")
+    assert cache.ask(rpc("read", "4")).word == "hit"
 
 
 def test_an_implausible_height_is_not_cached_and_moves_no_head() -> None:
-    kept = answers()
+    cache = new_cache()
     number = rpc("eth_blockNumber")
-    kept.probe(5)
-    kept.keep(kept.ask(number), result("0xffffffff"))
-    again = kept.ask(number)
+    cache.probe(5)
+    cache.keep(cache.ask(number), result("0xffffffff"))
+    again = cache.ask(number)
     assert (again.word, again.head) == ("first", 5)
 
 
@@ -297,41 +297,41 @@ PRICE = rpc("eth_call", {"to": "0x" + "a" * 40, "data": "0x50d25bcd"}, "latest")
 
 
 def test_a_state_read_lasts_as_long_as_the_head_except_for_a_client_that_sent_a_transaction() -> None:
-    kept = answers()
-    kept.keep(kept.ask(PRICE), result("0x1"))
-    kept.now += 11_000
-    kept.write("writer")
-    assert [kept.ask(PRICE).word, kept.ask(PRICE, client="writer").word] == ["hit", "alone"]
+    cache = new_cache()
+    cache.keep(cache.ask(PRICE), result("0x1"))
+    cache.now += 11_000
+    cache.write("writer")
+    assert [cache.ask(PRICE).word, cache.ask(PRICE, client="writer").word] == ["hit", "alone"]
     receipt = {"transactionHash": HASH, "blockNumber": "0x6"}
-    kept.keep(kept.ask(rpc("eth_getTransactionReceipt", HASH), client="other"), result(receipt))
-    assert kept.ask(PRICE).word == "first"
+    cache.keep(cache.ask(rpc("eth_getTransactionReceipt", HASH), client="other"), result(receipt))
+    assert cache.ask(PRICE).word == "first"
 
 
 def test_new_clients_share_the_head_as_soon_as_responses_show_that_all_nodes_have_it() -> None:
-    kept = answers()
+    cache = new_cache()
     number = rpc("eth_blockNumber")
-    kept.see(5, level=False, affine=True)
-    kept.probe(5, 4)
+    cache.see(5, level=False, affine=True)
+    cache.probe(5, 4)
     words = []
     for client, node in zip("abcd", "1211", strict=True):
-        lookup = kept.ask(number, client=client)
+        lookup = cache.ask(number, client=client)
         words.append(lookup.word)
-        kept.keep(lookup, result("0x6"), node=node)
+        cache.keep(lookup, result("0x6"), node=node)
     assert words == ["first", "first", "first", "hit"]
 
 
 def test_a_state_read_is_cached_only_from_a_node_that_had_the_head_when_it_arrived() -> None:
-    kept = answers()
-    kept.see(6, level=False)
-    kept.probe(6, 5)
-    kept.keep(kept.ask(PRICE), result("old"), node="2")
-    early = kept.ask(PRICE)
-    kept.now += 5
-    kept.probe(6, 6)
-    kept.keep(early, result("old"), node="2")
-    late = kept.ask(PRICE)
-    kept.keep(late, result("new"), node="2")
-    assert [early.word, late.word, kept.ask(PRICE).json["result"]] == ["first", "first", "new"]
+    cache = new_cache()
+    cache.see(6, level=False)
+    cache.probe(6, 5)
+    cache.keep(cache.ask(PRICE), result("old"), node="2")
+    early = cache.ask(PRICE)
+    cache.now += 5
+    cache.probe(6, 6)
+    cache.keep(early, result("old"), node="2")
+    late = cache.ask(PRICE)
+    cache.keep(late, result("new"), node="2")
+    assert [early.word, late.word, cache.ask(PRICE).json["result"]] == ["first", "first", "new"]
 
 
 def written(random: Random) -> tuple[bytes, str, Any]:
@@ -350,58 +350,58 @@ def written(random: Random) -> tuple[bytes, str, Any]:
     return text.encode(), json.dumps(params), id
 
 
-def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: int) -> None:
-    kept = answers(toml=OPEN)
+def test_every_client_gets_the_response_to_its_own_call_with_its_own_id(seed: int) -> None:
+    cache = new_cache(toml=OPEN)
     random = Random(seed)
     hits = 0
     for _ in range(3000):
         calls = [written(random) for _ in range(random.choice([1, 1, 2, 5]))]
         several = len(calls) > 1 or random.random() < 0.2
-        lookup = kept.ask(batch(*(text for text, _, _ in calls)) if several else calls[0][0])
+        lookup = cache.ask(batch(*(text for text, _, _ in calls)) if several else calls[0][0])
         said = [{"jsonrpc": "2.0", "id": id, "result": asked} for _, asked, id in calls]
         if lookup.word == "hit":
             hits += 1
             assert lookup.json == (said if several else said[0])
         elif lookup.word:
             random.shuffle(said)
-            kept.keep(lookup, json.dumps(said if several else said[0]).encode())
+            cache.keep(lookup, json.dumps(said if several else said[0]).encode())
     assert hits > 1000
 
 
 def test_equal_calls_wait_for_the_first_and_one_takes_the_turn_of_a_client_that_left() -> None:
-    kept = answers()
+    cache = new_cache()
     call = rpc("eth_chainId")
-    first, second, third = (kept.ask(call) for _ in range(3))
+    first, second, third = (cache.ask(call) for _ in range(3))
     assert [each.word for each in (first, second, third)] == ["first", "later", "later"]
-    assert kept.again(second).word == "later"
-    kept.end(first, left=True)
-    second = kept.again(second)
-    third = kept.again(third)
+    assert cache.again(second).word == "later"
+    cache.end(first, left=True)
+    second = cache.again(second)
+    third = cache.again(third)
     assert [second.word, third.word] == ["first", "later"]
     # Both see that it is gone, and one of them asks.
-    third, fourth = kept.again(third, gone=True), kept.again(third, gone=True)
+    third, fourth = cache.again(third, gone=True), cache.again(third, gone=True)
     assert [third.word, fourth.word] == ["first", "later"]
-    kept.end(first)  # no longer its turn
-    assert kept.again(fourth).word == "later"
-    kept.keep(third, result("0x1"))
-    assert kept.again(fourth).json == {"jsonrpc": "2.0", "id": 1, "result": "0x1"}
+    cache.end(first)  # no longer its turn
+    assert cache.again(fourth).word == "later"
+    cache.keep(third, result("0x1"))
+    assert cache.again(fourth).json == {"jsonrpc": "2.0", "id": 1, "result": "0x1"}
 
 
-def test_who_waits_for_an_answer_that_is_not_kept_asks_a_node() -> None:
-    kept = answers()
+def test_a_coalesced_request_goes_to_a_node_if_the_response_is_not_cacheable() -> None:
+    cache = new_cache()
     call = rpc("eth_chainId")
-    first = kept.ask(call)
-    later = kept.ask(call)
-    kept.keep(first, b"busy")
-    assert kept.again(later).word == "alone"
-    first = kept.ask(call)
-    later = kept.ask(call)
-    kept.end(first)
-    assert kept.again(later).word == "alone"
+    first = cache.ask(call)
+    later = cache.ask(call)
+    cache.keep(first, b"busy")
+    assert cache.again(later).word == "alone"
+    first = cache.ask(call)
+    later = cache.ask(call)
+    cache.end(first)
+    assert cache.again(later).word == "alone"
 
 
-def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -> None:
-    kept = answers()
+def test_a_new_head_invalidates_head_entries_and_a_new_chain_invalidates_all() -> None:
+    cache = new_cache()
     number = rpc("eth_blockNumber")
     chain = rpc("eth_chainId")
 
@@ -409,128 +409,128 @@ def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -> None
         """What is said of two equal calls each, when nodes are at block 6."""
         found = []
         for call, said in ((number, "0x6"), (chain, "0x1")):
-            lookup = kept.ask(call)
+            lookup = cache.ask(call)
             found.append(lookup.word)
             if lookup.word != "hit":
-                kept.keep(lookup, result(said))
-            lookup = kept.ask(call)
-            kept.end(lookup)
+                cache.keep(lookup, result(said))
+            lookup = cache.ask(call)
+            cache.end(lookup)
             found.append(lookup.word)
         return found
 
     assert words() == ["first", "hit", "first", "hit"]
-    kept.see(6)
+    cache.see(6)
     assert words() == ["hit", "hit", "hit", "hit"]  # the head has been returned before
-    kept.see(7)
+    cache.see(7)
     assert words() == ["first", "first", "hit", "hit"]  # the node is behind
-    kept.see(6, generation=2)
+    cache.see(6, generation=2)
     assert words() == ["first", "hit", "first", "hit"]
 
 
 def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen() -> None:
-    kept = answers()
+    cache = new_cache()
     number = rpc("eth_blockNumber")
-    kept.keep(kept.ask(number), result("0x5"))
-    assert kept.ask(number).word == "hit"
-    own = kept.ask(number, headers=OWN)
+    cache.keep(cache.ask(number), result("0x5"))
+    assert cache.ask(number).word == "hit"
+    own = cache.ask(number, headers=OWN)
     assert own.word == "own"
-    kept.keep(own, result("0x6"))
-    lookup = kept.ask(number)
+    cache.keep(own, result("0x6"))
+    lookup = cache.ask(number)
     assert lookup.word == "first"
-    later = kept.ask(number)
-    kept.announce(7)
-    kept.keep(lookup, result("0x6"))  # a request from before may still get it
-    assert [kept.again(later).word, kept.ask(number).word] == ["hit", "first"]
-    kept.see(5)  # what nodegate saw is older than what clients know
-    assert kept.ask(number, headers=OWN).head == 7
-    kept.announce(5000)
-    kept.see(5)  # a node made its height up
-    assert kept.ask(number, headers=OWN).head == 5
+    later = cache.ask(number)
+    cache.announce(7)
+    cache.keep(lookup, result("0x6"))  # a request from before may still get it
+    assert [cache.again(later).word, cache.ask(number).word] == ["hit", "first"]
+    cache.see(5)  # what nodegate saw is older than what clients know
+    assert cache.ask(number, headers=OWN).head == 7
+    cache.announce(5000)
+    cache.see(5)  # a node made its height up
+    assert cache.ask(number, headers=OWN).head == 5
 
 
-def test_who_sent_a_transaction_asks_a_node_and_all_get_what_it_says() -> None:
-    kept = answers()
+def test_a_transactions_sender_bypasses_the_cache_and_its_response_refreshes_it_for_all() -> None:
+    cache = new_cache()
     number = rpc("eth_blockNumber")
-    kept.keep(kept.ask(number), result("0x5"))
+    cache.keep(cache.ask(number), result("0x5"))
     chain = rpc("eth_chainId")
-    kept.keep(kept.ask(chain), result("0x1"))
-    kept.write()
-    assert [kept.ask(call).word for call in (number, batch(number, chain), chain)] == [
+    cache.keep(cache.ask(chain), result("0x1"))
+    cache.write()
+    assert [cache.ask(call).word for call in (number, batch(number, chain), chain)] == [
         "alone",
         "alone",
         "hit",
     ]
-    assert kept.ask(number, client="192.0.2.2").word == "hit"
-    kept.keep(kept.ask(number), result("0x6"))
-    assert kept.ask(number, client="192.0.2.2").json["result"] == "0x6"
-    kept.now += 60_000
-    assert kept.ask(batch(number, chain)).word == "alone"  # its time is over
-    kept.keep(kept.ask(number), result("0x6"))
-    assert kept.ask(number).word == "hit"
+    assert cache.ask(number, client="192.0.2.2").word == "hit"
+    cache.keep(cache.ask(number), result("0x6"))
+    assert cache.ask(number, client="192.0.2.2").json["result"] == "0x6"
+    cache.now += 60_000
+    assert cache.ask(batch(number, chain)).word == "alone"  # its time is over
+    cache.keep(cache.ask(number), result("0x6"))
+    assert cache.ask(number).word == "hit"
 
 
-def test_a_batch_is_divided_for_its_answers_where_calls_are_paid_for() -> None:
-    kept = answers()
+def test_a_batch_is_split_for_its_cache_hits_where_calls_are_paid_for() -> None:
+    cache = new_cache()
     chain = rpc("eth_chainId")
     number = rpc("eth_blockNumber", id=2)
     balance = rpc("eth_getBalance", "0x" + "1" * 40, "latest", id=3)
     pending = rpc("eth_getTransactionCount", "0x" + "1" * 40, "pending", id=4)
-    assert kept.divide(batch(chain, balance), mixed=True) == ""
-    kept.see(5, paid=True)
-    assert kept.divide(batch(chain, balance), mixed=True) == "00"  # so that the first one is kept
-    assert kept.divide(batch(chain, number), mixed=False) == ""
-    kept.keep(kept.ask(chain), result("0x1"))
-    assert kept.divide(batch(pending, chain, balance, chain), mixed=True) == "0101"
-    assert kept.divide(batch(chain, number), mixed=False) == "10"
-    assert kept.divide(batch(chain, chain), mixed=False) == ""  # all are answered as they are
-    assert kept.divide(batch(chain, balance), mixed=True, headers=OWN) == ""
-    kept.write()
-    assert kept.divide(batch(chain, balance), mixed=True) == ""
-    assert kept.divide(batch(chain, balance), mixed=True, client="192.0.2.2") == "10"
+    assert cache.divide(batch(chain, balance), mixed=True) == ""
+    cache.see(5, paid=True)
+    assert cache.divide(batch(chain, balance), mixed=True) == "00"  # so that the first one is kept
+    assert cache.divide(batch(chain, number), mixed=False) == ""
+    cache.keep(cache.ask(chain), result("0x1"))
+    assert cache.divide(batch(pending, chain, balance, chain), mixed=True) == "0101"
+    assert cache.divide(batch(chain, number), mixed=False) == "10"
+    assert cache.divide(batch(chain, chain), mixed=False) == ""  # all are answered as they are
+    assert cache.divide(batch(chain, balance), mixed=True, headers=OWN) == ""
+    cache.write()
+    assert cache.divide(batch(chain, balance), mixed=True) == ""
+    assert cache.divide(batch(chain, balance), mixed=True, client="192.0.2.2") == "10"
 
 
 def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_nodes_know() -> None:
-    kept = answers()
+    cache = new_cache()
     number = rpc("eth_blockNumber")
-    kept.see(5, affine=True)
-    kept.keep(kept.ask(number, near="0"), result("0x5"), node="2")
-    assert [kept.ask(number, near=near).word for near in ("0", "2", "3")] == ["hit", "hit", "first"]
-    kept.write("w")
-    kept.keep(
-        kept.ask(number, near="0", client="w"), result("0x6"), node="2"
+    cache.see(5, affine=True)
+    cache.keep(cache.ask(number, near="0"), result("0x5"), node="2")
+    assert [cache.ask(number, near=near).word for near in ("0", "2", "3")] == ["hit", "hit", "first"]
+    cache.write("w")
+    cache.keep(
+        cache.ask(number, near="0", client="w"), result("0x6"), node="2"
     )  # not all nodes know that block yet
-    assert [kept.ask(number, near=near).word for near in ("2", "0")] == ["hit", "first"]
-    kept.see(6, level=False, affine=True)
-    mine = kept.ask(number, near="0", client="a")
-    kept.keep(mine, result("0x6"), node="3")
-    assert [kept.ask(number, near="0", client=who).word for who in ("a", "b")] == ["hit", "first"]
-    assert kept.ask(number, near="3").word == "hit"
+    assert [cache.ask(number, near=near).word for near in ("2", "0")] == ["hit", "first"]
+    cache.see(6, level=False, affine=True)
+    mine = cache.ask(number, near="0", client="a")
+    cache.keep(mine, result("0x6"), node="3")
+    assert [cache.ask(number, near="0", client=who).word for who in ("a", "b")] == ["hit", "first"]
+    assert cache.ask(number, near="3").word == "hit"
 
 
-def test_an_answer_ends_after_its_time_or_a_block_and_an_old_one_is_given_while_a_node_is_asked() -> None:
-    kept = answers()
+def test_an_entry_expires_by_time_or_block_and_is_served_stale_during_revalidation() -> None:
+    cache = new_cache()
     price = rpc("eth_gasPrice")
     chain = rpc("eth_chainId")
-    kept.see(5, block=250)
+    cache.see(5, block=250)
     for call in (price, chain):
-        kept.keep(kept.ask(call), result("0x1"))
-    kept.now += 249
-    assert kept.ask(price).word == "hit"
-    kept.now += 1
-    assert kept.ask(price).word == "first"
-    kept.now += 60_000
-    assert [kept.ask(chain).word for _ in range(3)] == ["first", "stale", "stale"]
-    kept.now += 60_000
-    assert kept.ask(chain).word == "later"
+        cache.keep(cache.ask(call), result("0x1"))
+    cache.now += 249
+    assert cache.ask(price).word == "hit"
+    cache.now += 1
+    assert cache.ask(price).word == "first"
+    cache.now += 60_000
+    assert [cache.ask(chain).word for _ in range(3)] == ["first", "stale", "stale"]
+    cache.now += 60_000
+    assert cache.ask(chain).word == "later"
 
 
-def test_what_is_kept_has_a_bound_and_what_nobody_asks_for_goes_first() -> None:
-    kept = answers(toml=OPEN + "[cache]\nmax_answers = 3\nmax_bytes = 1000\n")
+def test_the_cache_is_bounded_and_evicts_unused_entries_first() -> None:
+    cache = new_cache(toml=OPEN + "[cache]\nmax_answers = 3\nmax_bytes = 1000\n")
 
     def read(number: int, size: int = 1) -> str:
-        lookup = kept.ask(rpc("read", number))
+        lookup = cache.ask(rpc("read", number))
         if lookup.word == "first":
-            kept.keep(lookup, result("1" * size))
+            cache.keep(lookup, result("1" * size))
         return lookup.word
 
     assert [read(number) for number in (1, 2, 3, 1, 4, 1, 2)] == ["first"] * 3 + [
@@ -543,19 +543,19 @@ def test_what_is_kept_has_a_bound_and_what_nobody_asks_for_goes_first() -> None:
     assert [read(6, 975), read(6), read(1)] == ["first", "hit", "first"]
 
 
-def test_answers_are_deleted_by_method_and_text_and_all_of_them_also_on_their_way() -> None:
-    kept = answers()
+def test_entries_are_purged_by_method_or_text_and_a_full_purge_includes_those_in_flight() -> None:
+    cache = new_cache()
     hash = "0x" + "aB" * 32
     calls = {"eth_chainId": rpc("eth_chainId"), "eth_getBlockByHash": rpc("eth_getBlockByHash", hash, False)}
     for call in calls.values():
-        kept.keep(kept.ask(call), result({"hash": hash}))
-    assert kept.forget("eth_chainId", "0xab") == 0
-    assert kept.forget("eth_getBlockByHash", "0xABab") == 1
-    on_its_way = kept.ask(calls["eth_getBlockByHash"])
-    assert [kept.ask(call).word for call in calls.values()] == ["hit", "later"]
-    assert kept.forget() >= 1
-    kept.keep(on_its_way, result({"hash": hash}))
-    assert [kept.ask(call).word for call in calls.values()] == ["first", "first"]
+        cache.keep(cache.ask(call), result({"hash": hash}))
+    assert cache.forget("eth_chainId", "0xab") == 0
+    assert cache.forget("eth_getBlockByHash", "0xABab") == 1
+    on_its_way = cache.ask(calls["eth_getBlockByHash"])
+    assert [cache.ask(call).word for call in calls.values()] == ["hit", "later"]
+    assert cache.forget() >= 1
+    cache.keep(on_its_way, result({"hash": hash}))
+    assert [cache.ask(call).word for call in calls.values()] == ["first", "first"]
 
 
 def cut(random: Random, text: bytes) -> bytes:
@@ -565,21 +565,21 @@ def cut(random: Random, text: bytes) -> bytes:
     return text[:first] + piece + text[last:]
 
 
-def test_whatever_is_asked_or_said_no_fault_ends_the_work(seed: int) -> None:
+def test_no_request_or_response_makes_the_cache_panic(seed: int) -> None:
     random = Random(seed)
-    kinds = [answers(toml=OPEN), answers("iri")]
+    kinds = [new_cache(toml=OPEN), new_cache("iri")]
     before = faults()
     for _ in range(3000):
-        kept = random.choice(kinds)
+        cache = random.choice(kinds)
         body = (
             batch(*(written(random)[0] for _ in range(random.randrange(4))))
-            if kept is kinds[0]
+            if cache is kinds[0]
             else b'{"command":"getNodeInfo"}'
         )
-        lookup = kept.ask(cut(random, body), near=random.choice(["", "0", "1"]))
+        lookup = cache.ask(cut(random, body), near=random.choice(["", "0", "1"]))
         said = cut(random, batch(result([1, {"a": None}]), result("x", id="7")))
-        kept.keep(lookup._replace(line=cut(random, lookup.line)) if random.random() < 0.3 else lookup, said)
-        kept.keep(lookup, cut(random, gzip.compress(said)), headers=GZIP)
-        kept.again(lookup._replace(line=cut(random, lookup.line)), gone=random.random() < 0.5)
-        kept.end(lookup)
+        cache.keep(lookup._replace(line=cut(random, lookup.line)) if random.random() < 0.3 else lookup, said)
+        cache.keep(lookup, cut(random, gzip.compress(said)), headers=GZIP)
+        cache.again(lookup._replace(line=cut(random, lookup.line)), gone=random.random() < 0.5)
+        cache.end(lookup)
     assert faults() == before

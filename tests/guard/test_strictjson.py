@@ -48,7 +48,7 @@ def same(value: Value, wanted: Any) -> bool:
 
 @settings(max_examples=200)
 @given(value=_VALUES, ascii_only=st.booleans(), indent=st.sampled_from([None, 1]))
-def test_what_it_takes_is_what_the_standard_library_reads(
+def test_accepted_json_is_parsed_as_the_standard_library_parses_it(
     value: Any, ascii_only: bool, indent: int | None
 ) -> None:
     text = json.dumps(value, ensure_ascii=ascii_only, indent=indent).encode()

@@ -48,7 +48,7 @@ def test_there_is_a_release() -> None:
 
 
 @of_each_release
-def test_nothing_that_was_promised_is_gone_and_nobody_is_asked_for_more(release: Path) -> None:
+def test_no_released_interface_is_gone_or_has_new_requirements(release: Path) -> None:
     promised = set((release / "surface.txt").read_text("utf-8").splitlines())
     now = set(surface())
     gone = {line for line in promised - now if ASKS not in line}
@@ -91,7 +91,7 @@ async def test_a_state_directory_opens_whole(release: Path) -> None:
 
 @pytest.mark.scenario
 @of_each_release
-async def test_a_gateway_on_consul_starts_from_what_it_kept_while_consul_is_away(release: Path) -> None:
+async def test_a_gateway_on_consul_starts_from_its_local_cache_while_consul_is_down(release: Path) -> None:
     knew = json.loads((release / "consul.json").read_text("utf-8"))
     async with life.on_consul(f"127.0.0.1:{free_port()}") as gateway:
         unpack(release / "consul.tar.xz", gateway)
@@ -101,7 +101,7 @@ async def test_a_gateway_on_consul_starts_from_what_it_kept_while_consul_is_away
 
 @pytest.mark.scenario
 @of_each_release
-async def test_what_a_release_wrote_into_consul_is_understood(release: Path) -> None:
+async def test_the_records_that_a_release_wrote_into_consul_are_read(release: Path) -> None:
     knew = json.loads((release / "consul.json").read_text("utf-8"))
     consul_binary()
     with ConsulAgent() as agent:

@@ -120,7 +120,7 @@ def nobody_noticed(clients: Iterable[Client]) -> None:
         assert (client.seen["back"], client.seen["null"]) == (0, 0), (client.seen, client.nodes)
 
 
-async def test_who_has_to_move_does_not_land_on_a_node_that_is_behind() -> None:
+async def test_a_client_that_has_to_move_does_not_land_on_a_lagging_node() -> None:
     async with Lab(LEVEL) as lab:
         await lab.start(4, "evm")
         async with Gateway(lab.nodes, toml=PATIENT) as gateway:
@@ -143,7 +143,7 @@ async def test_who_has_to_move_does_not_land_on_a_node_that_is_behind() -> None:
             )
 
 
-async def test_drains_new_nodes_a_reload_and_a_killed_nodegate_show_nobody_an_older_block() -> None:
+async def test_drains_new_nodes_a_reload_and_a_killed_daemon_show_no_client_an_older_block() -> None:
     async with Lab(LEVEL) as lab:
         await lab.start(5, "evm")
         new = lab.nodes[4]

@@ -173,7 +173,7 @@ async def test_a_node_going_down_and_recovering_notifies_once_each_by_mail_webho
     assert kinds == ["node-down", "alert-firing", "node-up", "alert-resolved"]
 
 
-async def test_what_a_receiver_could_not_take_waits_over_a_restart_and_arrives_once_when_it_is_back() -> None:
+async def test_an_undelivered_notification_survives_a_restart_and_is_delivered_once() -> None:
     hook = Hook(free_port(), status=500)
     async with quick_lab() as lab, listening(hook):
         await lab.start(3)

@@ -30,7 +30,7 @@ def replace_by_text(file: Path) -> None:
     file.write_text("this is not a database\n" * 1000)
 
 
-async def test_while_another_program_writes_orders_are_refused_in_words_and_nothing_else_suffers() -> None:
+async def test_while_another_program_locks_the_registry_only_writes_fail_with_a_clear_error() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes) as gateway:

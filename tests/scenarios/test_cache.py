@@ -104,7 +104,7 @@ def written(random: Random) -> tuple[bytes, str]:
     return text.encode(), json.dumps([id, params])
 
 
-async def test_whoever_asks_gets_the_answer_to_the_own_question_with_the_own_id(seed: int) -> None:
+async def test_every_client_gets_the_response_to_its_own_call_with_its_own_id(seed: int) -> None:
     random = Random(seed)
     async with PolicyRig(OPEN, kind="evm") as rig:
         node = await rig.serve(answer=result(lambda asked: asked["params"]))
@@ -133,7 +133,7 @@ WRITTEN = [
 """Answers in forms that a proxy could damage."""
 
 
-async def test_an_answer_means_the_same_when_it_is_given_again() -> None:
+async def test_a_cached_response_is_equivalent_to_the_original() -> None:
     async with PolicyRig(OPEN, kind="evm") as rig:
 
         def answer(request: Request) -> bytes:
@@ -149,7 +149,7 @@ async def test_an_answer_means_the_same_when_it_is_given_again() -> None:
         assert len(node.requests) == len(WRITTEN) + 1  # the last one cannot be kept
 
 
-async def test_answers_are_the_same_where_lua_stands_between_haproxy_and_the_library(
+async def test_cached_responses_are_the_same_through_the_lua_binding(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     text = program.source().replace("guard.register()", "false")
@@ -186,7 +186,7 @@ GOOD = b'{"jsonrpc":"2.0","id":1,"result":{"hash":"%s","size":"0x1"}}' % ID.enco
     ],
     ids=["error", "nothing", "other id", "text for a number", "cut off", "packed", "other hash", "10 MB", "status", "lost"],
 )  # fmt: skip
-async def test_what_is_no_whole_and_good_answer_is_for_one_client_alone(answer: bytes) -> None:
+async def test_an_incomplete_or_failed_response_is_not_cached(answer: bytes) -> None:
     async with PolicyRig("", kind="evm") as rig:
         replies = [answer, answer, http(GOOD)]
         node = await rig.serve(answer=lambda _: replies.pop(0) if len(replies) > 1 else None)
@@ -237,7 +237,7 @@ def block(number: str) -> bytes:
     return rpc("eth_getBlockByNumber", number, False)
 
 
-async def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -> None:
+async def test_a_new_head_invalidates_head_entries_and_a_new_chain_invalidates_all() -> None:
     async with PolicyRig(HEADS, kind="evm") as rig:
         height = 5
         node = await rig.serve(
@@ -280,7 +280,7 @@ async def test_an_answer_of_the_head_ends_with_it_and_another_chain_ends_all() -
         assert node.requests[-1].body == number
 
 
-async def test_who_sends_a_transaction_gets_a_head_as_new_as_its_receipt_and_then_all_do() -> None:
+async def test_a_transactions_sender_gets_a_head_as_new_as_its_receipt_and_then_all_clients_do() -> None:
     async with PolicyRig(BEHIND + kept("eth_blockNumber"), kind="evm") as rig:
         height = 5
         await rig.serve(answer=result(lambda _: hex(height)))
@@ -337,7 +337,7 @@ async def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen(
         assert [await head("192.0.2.1"), await head("192.0.2.4")] == [7, 7]
 
 
-async def test_an_older_answer_is_given_while_a_node_is_asked_again_and_costs_less() -> None:
+async def test_a_stale_entry_is_served_during_revalidation_and_hits_cost_less() -> None:
     toml = "[methods.getNodeInfo]\ncache = 1\nstale = 60\ncost = 100\n"
     async with PolicyRig(toml) as rig:
         node = await rig.serve(
@@ -376,7 +376,7 @@ def each_result(request: Request) -> bytes:
     return http(json.dumps(answers[::-1]).encode())
 
 
-async def test_a_batch_is_answered_when_there_is_an_answer_for_each_of_its_calls() -> None:
+async def test_a_batch_is_served_from_the_cache_if_all_its_calls_are_cached() -> None:
     async with PolicyRig(kept("eth_gasPrice", "eth_blobBaseFee"), kind="evm") as rig:
         node = await rig.serve(answer=each_result)
         await see(rig, 0)
@@ -405,7 +405,7 @@ async def test_a_batch_is_answered_when_there_is_an_answer_for_each_of_its_calls
 REST = "[methods.treasury]\ncache = 60\n"
 
 
-async def test_a_rest_answer_is_for_all_who_ask_for_the_same_in_the_same_form() -> None:
+async def test_a_rest_response_is_shared_by_requests_for_the_same_resource_and_representation() -> None:
     async with PolicyRig(REST, kind="hornet") as rig:
         more = ["Content-Type: application/json; charset=UTF-8\r\n"]
         node = await rig.serve(answer=lambda request: http(b'[{"amount":"1"}]', headers="".join(more)))
@@ -572,7 +572,7 @@ async def test_a_split_batch_and_a_large_block_are_compressed_even_if_the_node_d
             assert decoded(compressed) == plain.json
 
 
-async def test_a_client_that_does_not_read_its_large_response_holds_nobody_up() -> None:
+async def test_a_client_that_does_not_read_its_large_response_blocks_no_other_client() -> None:
     value = large_block(7_500_000)
     body = rpc("eth_getBlockByHash", ID, True)
     async with PolicyRig(kind="evm") as rig:
@@ -673,7 +673,7 @@ max_concurrent = 1000
 """
 
 
-async def test_hundreds_ask_while_the_head_moves_and_nobody_gets_another_answer_or_an_old_one() -> None:
+async def test_hundreds_of_clients_get_no_wrong_or_stale_response_while_the_head_moves() -> None:
     async with Lab(LabOptions(interval=Seconds(2.0), spread=Seconds(0.0))) as lab:
         await lab.start(2, "evm")
         async with Gateway(lab.nodes, toml=AFFINE, policy=MANY, strict=True) as gateway:

@@ -166,7 +166,7 @@ async def test_logs_that_all_nodes_truncate_are_not_stored_but_as_many_complete_
         assert not await is_stored(rig, get_logs(201, 299))
 
 
-async def test_logs_answer_only_the_range_that_they_were_fetched_for() -> None:
+async def test_cached_logs_serve_only_the_range_that_they_were_fetched_for() -> None:
     async with CacheRig() as rig:
         nodes = await pool_of(rig, "one", "two")
         for node in nodes:
@@ -191,7 +191,7 @@ async def test_the_parts_of_a_range_that_nodes_refuse_are_stored() -> None:
         await until(needs_one_call, what="the other parts are hits")
 
 
-async def test_a_node_is_no_evidence_for_logs_or_state_that_its_probes_have_not_found() -> None:
+async def test_a_node_cannot_confirm_logs_or_state_that_its_probes_have_not_found() -> None:
     async with CacheRig() as rig:
         await pool_of(rig, "one", "two")
         for first_logs in ({"one": 0}, {"one": 0, "two": 5}):
@@ -220,7 +220,7 @@ async def test_a_pool_of_one_node_stores_only_whole_blocks_and_only_until_it_has
         assert [await is_cached(rig, block(7)) for _ in range(2)] == [False, True]
 
 
-async def test_a_provider_is_never_asked_for_evidence() -> None:
+async def test_a_provider_is_never_queried_for_confirmation() -> None:
     async with CacheRig() as rig:
         rig.declared = {name: {"provider": Provider(requests_per_day=1000)} for name in ("one", "two")}
         nodes = await pool_of(rig, "one", "two")

@@ -81,7 +81,7 @@ async def test_libraries_get_errors_for_refused_calls_and_results_for_the_others
         assert answers["good"] == hex(CHAIN_ID), library
 
 
-async def test_a_client_finds_its_receipt_however_much_it_asks_at_once() -> None:
+async def test_a_client_finds_its_receipts_even_in_a_burst_of_requests() -> None:
     async with (
         Anvil("one") as one,
         Anvil("two") as two,

@@ -251,7 +251,7 @@ async def test_consul_is_gone_for_a_while_and_gateways_restart_meanwhile(cluster
         unharmed(cluster, streams)
 
 
-async def test_a_network_split_takes_nobody_out_and_heals_by_itself(cluster: Cluster) -> None:
+async def test_a_network_partition_ejects_no_node_and_heals_by_itself(cluster: Cluster) -> None:
     alone = await cluster.holder()
     others = [machine for machine in cluster.machines if machine is not alone]
     node = others[0].node

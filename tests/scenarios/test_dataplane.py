@@ -236,7 +236,7 @@ async def test_servers_can_be_added_after_others_were_deleted_and_after_a_reload
     assert await rig.names() == {item.name for item in nodes}
 
 
-async def test_servers_that_take_too_long_to_add_are_left_to_the_next_pass(
+async def test_servers_that_take_too_long_to_add_are_left_to_the_next_reconciliation(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = await rig.node("n")
@@ -311,7 +311,7 @@ async def test_an_idempotent_call_is_sent_to_another_node(rig: Rig, fault: bytes
         b'{"outer": {"command": "getNodeInfo"}}',
     ],
 )
-async def test_what_may_not_be_sent_twice_reaches_one_node_only(rig: Rig, body: bytes) -> None:
+async def test_a_non_idempotent_request_reaches_only_one_node(rig: Rig, body: bytes) -> None:
     bad = await rig.node("bad", lambda _: http(status=503))
     good = await rig.node("good")
     await rig.add(server(bad), server(good))
@@ -321,7 +321,7 @@ async def test_what_may_not_be_sent_twice_reaches_one_node_only(rig: Rig, body: 
     assert len(bad.requests) + len(good.requests) == 6
 
 
-async def test_a_nodes_500_is_the_clients_answer(rig: Rig) -> None:
+async def test_a_nodes_500_is_returned_to_the_client_without_a_retry(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
     for node in (one, two):
@@ -348,7 +348,7 @@ async def test_a_call_that_takes_too_long_is_given_to_one_node_only(command: str
         assert sum(len(node.requests) for node in nodes) == 1
 
 
-async def test_a_nodes_own_time_out_is_the_clients_answer(rig: Rig) -> None:
+async def test_a_nodes_own_504_is_returned_to_the_client_without_a_retry(rig: Rig) -> None:
     one = await rig.node("one")
     two = await rig.node("two")
     for node in (one, two):
@@ -368,7 +368,7 @@ async def test_large_bodies_pass_whole(rig: Rig) -> None:
     assert node.requests[0].body == body
 
 
-async def test_a_full_node_makes_requests_wait_and_then_fail_in_words() -> None:
+async def test_requests_queue_for_a_saturated_node_and_then_get_503() -> None:
     document = {"pools": {"main": {"queue_timeout": 0.2}}}
     async with Rig(document) as rig:
         node = await rig.node("n")
@@ -437,7 +437,7 @@ async def test_no_node_gives_clients_a_cookie_of_nodegates_own_pages(rig: Rig) -
         assert [one for one in response.headers.getall("Set-Cookie") if one] == ["a=nodegate_", "lang=de"]
 
 
-async def test_what_a_node_says_of_its_connection_is_not_passed_on(rig: Rig) -> None:
+async def test_a_nodes_keep_alive_header_is_not_forwarded(rig: Rig) -> None:
     node = await rig.node("n", lambda _: http(headers="Keep-Alive: timeout=500, max=100\r\nX-Kept: yes\r\n"))
     await rig.add(server(node))
     async with rig.client() as client:
@@ -446,7 +446,7 @@ async def test_what_a_node_says_of_its_connection_is_not_passed_on(rig: Rig) -> 
     assert "keep-alive" not in headers
 
 
-async def test_idle_connections_leave_room_for_new_clients() -> None:
+async def test_idle_connections_are_closed_to_leave_capacity_for_new_clients() -> None:
     async with Rig({"gateway": {"maxconn": 4}}) as rig, AsyncExitStack() as idle:
         node = await rig.node("n")
         await rig.add(server(node))
@@ -574,7 +574,7 @@ async def test_methods_that_belong_to_proxies_are_refused(rig: Rig, method: str)
     assert node.requests == []
 
 
-async def test_a_connection_that_is_never_used_is_no_bad_request(rig: Rig) -> None:
+async def test_an_unused_connection_is_not_logged_as_a_bad_request(rig: Rig) -> None:
     async with rig.client():
         pass
     async with rig.client() as client:
@@ -683,7 +683,7 @@ async def test_a_changed_certificate_is_served_without_a_reload_and_a_bad_one_is
         assert (await peer_certificate(rig.port))[0] == expected
 
 
-async def test_a_tls_node_serves_only_with_the_name_and_authority_it_must_have(
+async def test_a_tls_node_serves_only_with_the_expected_name_and_ca(
     tmp_path: Path,
 ) -> None:
     authority = Authority()
@@ -713,7 +713,7 @@ async def test_a_tls_node_serves_only_with_the_name_and_authority_it_must_have(
             assert (await client.send()).headers["x-nodegate-node"] == "unverified"
 
 
-async def test_an_https_node_that_nothing_could_verify_is_refused_in_words(rig: Rig) -> None:
+async def test_an_https_node_that_cannot_be_verified_is_refused_with_a_clear_error(rig: Rig) -> None:
     node = await rig.node("n")
     (refusal,) = await rig.do(ChangeKind.ADD, server(node, tls=True))
     assert "tls_verify = false" in refusal
@@ -765,7 +765,7 @@ async def test_a_reload_keeps_servers_and_states_and_costs_no_request(rig: Rig) 
     assert still == before.routing.servers
 
 
-async def test_a_server_that_a_reload_found_resting_can_be_made_ready(rig: Rig) -> None:
+async def test_a_server_that_was_in_maintenance_during_a_reload_can_be_made_ready(rig: Rig) -> None:
     node = await rig.node("n")
     await rig.add(server(node))
     await rig.do(ChangeKind.SET_STATE, resting(server(node)))
@@ -989,7 +989,7 @@ async def test_a_port_in_use_is_named_and_nothing_is_half_started() -> None:
         assert (await rig.driver.running()).routing.servers == {}
 
 
-async def test_listeners_that_haproxy_was_too_busy_to_hand_on_are_asked_for_again(
+async def test_listeners_that_a_busy_haproxy_did_not_hand_over_are_requested_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def too_late(_: Path) -> None:

@@ -42,7 +42,7 @@ def folder() -> Iterator[str]:
         yield made
 
 
-async def test_a_provider_stands_in_for_own_nodes_at_once_and_its_quota_is_kept(folder: str) -> None:
+async def test_traffic_fails_over_to_a_provider_at_once_and_stays_within_its_quota(folder: str) -> None:
     """The story itself fails when the provider gets more calls than its quota."""
     said = await run("demo", "--story", "providers", "--json", environ={"TMPDIR": folder}, within=800)
     assert said.code == 0, said

@@ -204,7 +204,7 @@ def test_without_the_right_to_sudo_it_says_so(pair: Pair) -> None:
     assert "sudo refused" in done.stdout
 
 
-def test_people_get_a_table_with_hints_and_a_silence_is_kept(pair: Pair, tmp_path: Path) -> None:
+def test_the_table_shows_hints_and_respects_silences(pair: Pair, tmp_path: Path) -> None:
     file = tmp_path / "doctor.toml"
     file.write_text(
         '[expect]\nunit = "node"\n[[silence]]\nrule = "ssh-port"\nreason = "moves soon"\nuntil = 2999-01-01\n'

@@ -209,7 +209,7 @@ FREEZING = (
 )  # fmt: skip
 
 
-async def test_the_worst_tags_of_one_service_touch_nobody_else(
+async def test_one_services_bad_tags_do_not_affect_other_services(
     agent: ConsulAgent, services: Services
 ) -> None:
     await services.register("good-1", "urlprefix-/good")
@@ -305,7 +305,7 @@ async def text_of(gateway: Gateway, path: str) -> str:
         return await answer.text()
 
 
-async def test_without_routes_the_api_answers_null_as_fabio_does(agent: ConsulAgent) -> None:
+async def test_without_routes_the_api_returns_null_as_fabio_does(agent: ConsulAgent) -> None:
     async with gateway_on(agent) as gateway:
         assert await text_of(gateway, "/api/routes") == "null"
         assert await text_of(gateway, "/api/routes?raw") == "\n"
@@ -374,7 +374,9 @@ async def test_nodes_move_to_consul_and_back(agent: ConsulAgent) -> None:
         assert again.json["unchanged"] == 4
 
 
-async def test_tagged_services_move_and_what_cannot_is_said(agent: ConsulAgent, services: Services) -> None:
+async def test_tagged_services_are_migrated_and_the_rest_is_reported(
+    agent: ConsulAgent, services: Services
+) -> None:
     await services.register(
         "web-1", "urlprefix-abc.example/a strip=/a", "urlprefix-/r redirect=301,http://x.example$path", "blue"
     )

@@ -212,7 +212,7 @@ async def test_access_rules_hold_for_the_connection_and_for_all_it_speaks_for(ri
     ],
 )
 @pytest.mark.parametrize("strict", [False, True])
-async def test_a_wrong_access_rule_lets_nobody_in(options: str, strict: bool) -> None:
+async def test_an_invalid_access_rule_denies_everyone(options: str, strict: bool) -> None:
     async with FabioRig({"fabio": {"strict": strict}}) as rig:
         found = await rig.serve(
             {"web-1": [f"urlprefix-/a {options}", "urlprefix-/b"], "other-1": ["urlprefix-/c"]}
@@ -421,7 +421,7 @@ async def test_forwarding_headers_are_ours_unless_the_sender_is_trusted(rig: Fab
     assert (await rig.get("abc.com/")).sent["x-forwarded-port"] == "80"
 
 
-async def test_a_trusted_proxys_word_is_kept_and_extended() -> None:
+async def test_a_trusted_proxys_forwarding_headers_are_preserved_and_extended() -> None:
     async with FabioRig({"fabio": {"trusted_proxies": ["127.0.0.0/8"]}}) as rig:
         await rig.serve({"web-1": ["urlprefix-/"]})
         sent = (
@@ -442,7 +442,7 @@ async def test_a_trusted_proxys_word_is_kept_and_extended() -> None:
 TRUSTING = {"fabio": {"trusted_proxies": ["127.0.0.0/8"]}}
 
 
-async def test_what_a_trusted_proxy_says_of_the_scheme_in_one_header_counts_for_the_other() -> None:
+async def test_the_scheme_in_either_header_of_a_trusted_proxy_applies_to_both() -> None:
     async with FabioRig(TRUSTING) as rig:
         await rig.serve(
             {"web-1": ["urlprefix-/"], "sec-1": ["urlprefix-/sec redirect=301,https://$host$path"]}
@@ -467,7 +467,7 @@ async def test_what_a_trusted_proxy_says_of_the_scheme_in_one_header_counts_for_
         assert (await rig.get("/sec/a", X_Forwarded_Proto="https")).node == "web-1"
 
 
-async def test_a_request_id_is_kept_of_a_trusted_proxy_only() -> None:
+async def test_a_request_id_is_preserved_only_from_a_trusted_proxy() -> None:
     for document, kept in ((TRUSTING, True), ({}, False)):
         async with FabioRig(document) as rig:
             await rig.serve({"web-1": ["urlprefix-/"]})
@@ -540,7 +540,7 @@ async def test_a_service_gets_the_client_address_even_if_another_pool_has_a_poli
     assert {found.sent["x-forwarded-for"], found.sent["x-real-ip"]} == {"127.0.0.1"}
 
 
-async def test_what_is_no_call_is_answered_without_an_id_also_where_proxies_name_requests() -> None:
+async def test_a_parse_error_has_a_null_id_even_when_the_proxy_sets_a_request_id() -> None:
     document = {"pools": {"main": {"kind": "evm"}}, "fabio": {"trusted_proxies": ["127.0.0.0/8"]}}
     async with FabioRig(document) as rig:
         rig.guarded = GuardedPools(

@@ -28,7 +28,7 @@ async def result(url: str, method: str, *params: object) -> Any:
     return answer["result"]
 
 
-async def test_what_geth_answers_arrives_as_it_is() -> None:
+async def test_geths_responses_arrive_unchanged() -> None:
     async with Geth("geth") as node:
         (account,) = await result(node.url, "eth_accounts")
         sent = await result(node.url, "eth_sendTransaction", {"from": account, "data": LOGGING})

@@ -76,7 +76,7 @@ async def refusal(call: Any) -> tuple[Any, str, dict[str, str]]:
     )
 
 
-async def test_streams_leave_room_for_calls_and_end_with_a_status_when_their_node_goes() -> None:
+async def test_streams_do_not_block_calls_and_end_with_a_status_when_their_node_fails() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(3, "rebased-grpc")
         async with Gateway(nodes, toml=AFFINE + "drain_timeout = 1.0\n", strict=True, policy=FEW) as gateway:
@@ -228,7 +228,7 @@ async def site() -> AsyncIterator[Pages]:
 @pytest.mark.npm
 @needs_npm("@connectrpc/connect-web")
 @needs_chromium
-async def test_the_usual_clients_and_a_page_get_answers_streams_and_refusals(site: Pages) -> None:
+async def test_common_clients_and_a_browser_get_responses_streams_and_refusals(site: Pages) -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(2, "rebased-grpc")
         async with Gateway(nodes, toml=AFFINE, strict=True) as gateway, AsyncExitStack() as stack:

@@ -72,7 +72,7 @@ async def ready(gateway: Gateway) -> bool:
     return await gateway.readyz() == 200
 
 
-async def test_whoever_comes_first_the_gateway_serves_and_an_upgrade_of_nodegate_is_not_noticed() -> None:
+async def test_the_gateway_serves_in_either_start_order_and_an_upgrade_of_nodegate_loses_no_request() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
         async with apart(lab) as (gateway, service):

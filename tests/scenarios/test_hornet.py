@@ -72,7 +72,7 @@ async def test_plug_ins_are_reached_on_the_nodes_that_have_them() -> None:
                 assert able.requests["mqtt/v1"] == 1
 
 
-async def test_what_one_node_has_pruned_comes_from_another() -> None:
+async def test_data_that_one_node_has_pruned_comes_from_another() -> None:
     async with calm_lab() as lab, ClientSession() as session:
         nodes = await lab.start(2, "hornet")
         newest = nodes[0].document()["height"]
@@ -120,7 +120,7 @@ async def test_a_token_leads_to_the_node_that_issued_it() -> None:
             assert await peers(issued_by(nodes[1].id)) == (503, "no-node")
 
 
-async def test_what_manages_a_node_is_out_of_reach_although_the_node_itself_would_let_anybody_in() -> None:
+async def test_admin_routes_are_blocked_although_the_node_itself_would_allow_them() -> None:
     requests = [
         ("GET", "/api/core/v2/peers?/health", "peers"),
         ("POST", "/api/core/v2/control/database/prune?/health", "prune"),
@@ -158,7 +158,7 @@ async def test_a_node_that_differs_from_the_others_loses_its_clients_and_says_wh
             await gateway.until_serving(*ids(nodes))
 
 
-async def test_a_pool_serves_on_while_the_coordinator_rests() -> None:
+async def test_a_pool_keeps_serving_while_the_coordinator_is_stalled() -> None:
     async with calm_lab() as lab, ClientSession() as session:
         nodes = await lab.start(3, "hornet")
         for node in nodes:

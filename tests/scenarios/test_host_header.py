@@ -54,7 +54,7 @@ async def two(rig: Rig) -> tuple[Node, Node]:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_each_node_gets_its_own_name_and_answers_and_metrics_say_its_id(version: str) -> None:
+async def test_each_node_gets_its_own_host_header_and_responses_and_metrics_show_its_id(version: str) -> None:
     program = haproxy(version)
     async with Rig({"gateway": {"haproxy": str(program)} if program else {}}) as rig:
         first, second = await two(rig)

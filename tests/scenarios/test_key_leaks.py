@@ -41,7 +41,7 @@ def copies_of(secret: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("binding", ["auto", "lua"])
 @pytest.mark.parametrize(("path", "secret"), [(f"/{SECRET}", SECRET), ("/", STORED)], ids=["used", "unused"])
-async def test_headers_with_a_key_are_redacted_and_others_are_kept(
+async def test_headers_with_a_key_are_redacted_and_others_are_unchanged(
     binding: str, path: str, secret: str
 ) -> None:
     copies = copies_of(secret)

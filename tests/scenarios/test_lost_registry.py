@@ -44,7 +44,7 @@ async def test_no_request_is_lost_with_the_registry_and_one_command_restores_it(
             unharmed(stream.report())
 
 
-async def test_what_an_operator_confirms_or_removes_goes_at_once_and_stays_away() -> None:
+async def test_nodes_that_an_operator_confirms_as_lost_or_removes_go_at_once_and_stay_gone() -> None:
     async with quick_lab() as lab:
         await lab.start(5)
         declared, *added = lab.nodes

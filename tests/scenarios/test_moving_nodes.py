@@ -119,7 +119,7 @@ async def _gone(gateway: Gateway, node: str) -> bool:
     return node not in await gateway.nodes()
 
 
-async def test_what_was_wanted_survives_a_kill_of_nodegate_and_of_haproxy() -> None:
+async def test_intents_survive_a_kill_of_nodegate_and_of_haproxy() -> None:
     async with quick_lab() as lab:
         await lab.start(4)
         async with Gateway(lab.nodes[:2]) as gateway:

@@ -36,7 +36,7 @@ async def test_two_gateways_serve_the_same_nodes_side_by_side() -> None:
             assert one.haproxies() == []
 
 
-async def test_a_second_nodegate_on_the_same_state_directory_refuses_in_words() -> None:
+async def test_a_second_nodegate_on_the_same_state_directory_fails_with_a_clear_error() -> None:
     async with quick_lab() as lab:
         await lab.start(1)
         async with Gateway(lab.nodes) as gateway:

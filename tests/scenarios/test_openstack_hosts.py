@@ -183,7 +183,7 @@ def test_the_resolver_finds_the_names_in_a_mounted_hosts_file(undercloud: Underc
     assert done.stdout.split()[:2] == [f"{undercloud.subnet}.30", "compute10"]
 
 
-def test_where_there_is_no_nova_ironic_knows_the_machines(cloud: Facts, file: Path) -> None:
+def test_without_nova_the_machines_are_listed_from_ironic(cloud: Facts, file: Path) -> None:
     from cloud.ironic import Ironic
 
     with Ironic(cloud) as ironic:

@@ -57,7 +57,7 @@ def test_a_server_is_started_once_found_again_and_stopped(provider: Provider) ->
     assert provider.call("stop").returncode == 0, "one that is gone is no error"
 
 
-def test_what_the_cloud_does_not_have_is_named(provider: Provider) -> None:
+def test_a_missing_cloud_resource_is_named_in_the_error(provider: Provider) -> None:
     done = provider.call("start", "--flavor", "enormous", "--network", provider.network)
     assert (done.returncode, done.stdout) == (6, "")
     assert "no flavour 'enormous'" in done.stderr

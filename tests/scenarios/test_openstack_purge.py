@@ -93,7 +93,7 @@ def document(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     return found
 
 
-def test_a_full_tenant_is_swept_and_nothing_of_anybody_else(
+def test_a_full_tenant_is_purged_and_other_tenants_are_untouched(
     cloud: Facts, tenant: Tenant, tmp_path: Path
 ) -> None:
     other = Tenant(cloud)
@@ -155,7 +155,7 @@ def test_exactly_what_was_reviewed_goes_even_after_an_interruption(tenant: Tenan
     assert (unknown.returncode, "no plan '0123456789abcdef' was made here" in unknown.stderr) == (6, True)
 
 
-def test_what_the_cloud_does_not_let_go_is_named_with_its_reason(
+def test_a_resource_that_cannot_be_deleted_is_reported_with_the_reason(
     cloud: Facts, tenant: Tenant, tmp_path: Path
 ) -> None:
     """Another project's port on a network of ours: Neutron refuses to delete the network."""
@@ -179,7 +179,7 @@ def test_what_the_cloud_does_not_let_go_is_named_with_its_reason(
     assert tenant.left() == {}
 
 
-def test_kept_protected_and_young_things_stay(tenant: Tenant, tmp_path: Path) -> None:
+def test_excluded_protected_and_recent_resources_stay(tenant: Tenant, tmp_path: Path) -> None:
     with cloud_of(tenant.rc) as connection:
         kept = connection.network.create_network(name="keep-me")
         connection.network.create_subnet(network_id=kept.id, name="kept", ip_version=4, cidr="10.51.0.0/24")
@@ -197,7 +197,7 @@ def test_kept_protected_and_young_things_stay(tenant: Tenant, tmp_path: Path) ->
 
 
 @pytest.mark.alone_in_cloud
-def test_a_cloud_that_stops_half_way_is_said_and_a_second_run_completes(
+def test_a_cloud_that_stops_responding_midway_is_reported_and_a_second_run_completes(
     cloud: Facts, tenant: Tenant, tmp_path: Path
 ) -> None:
     with cloud_of(tenant.rc) as connection, ThreadPoolExecutor(4) as pool:
@@ -242,7 +242,7 @@ def test_a_cloud_that_stops_half_way_is_said_and_a_second_run_completes(
         ("demo", {"OS_REGION_NAME": "two"}, (), 6, "the cloud has no region 'two'"),
     ],
 )
-def test_a_wrong_question_is_answered_clearly(
+def test_an_invalid_invocation_gets_a_clear_error(
     cloud: Facts,
     tmp_path: Path,
     user: str,

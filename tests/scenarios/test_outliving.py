@@ -147,7 +147,7 @@ while time.monotonic() < end: pass"""
             assert "hangs" not in gateway.log
 
 
-async def test_nodegate_killed_at_any_moment_of_its_start_harms_nobody() -> None:
+async def test_killing_nodegate_at_any_point_of_its_startup_fails_no_request() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes) as gateway:

@@ -17,7 +17,7 @@ async def until_all(gateway: Gateway, status: str, nodes: list[str]) -> dict[str
     return await gateway.nodes()
 
 
-async def test_when_three_of_five_fall_ill_the_floor_is_kept_and_the_plan_says_why() -> None:
+async def test_when_three_of_five_nodes_fail_the_minimum_keeps_serving_and_the_plan_says_why() -> None:
     async with quick_lab() as lab:
         await lab.start(5)
         async with Gateway(lab.nodes) as gateway:
@@ -70,7 +70,7 @@ async def test_the_last_ready_server_stays_although_it_is_ill_and_leaves_when_an
             unharmed(stream.report())
 
 
-async def test_a_pool_whose_nodes_are_all_ill_still_answers() -> None:
+async def test_a_pool_whose_nodes_are_all_unhealthy_still_serves() -> None:
     async with quick_lab() as lab:
         await lab.start(4)
         async with Gateway(lab.nodes) as gateway:

@@ -138,7 +138,7 @@ async def test_a_node_gets_no_more_of_a_batch_than_it_takes() -> None:
         assert sorted(sizes) == [7, 73, 100, 100]
 
 
-async def test_a_call_without_an_id_reaches_a_node_and_gets_no_answer() -> None:
+async def test_a_notification_reaches_a_node_and_gets_no_response() -> None:
     def silent(request: Request) -> bytes:
         return node(request) if b'"id"' in request.body else http(b"")
 

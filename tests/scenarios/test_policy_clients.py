@@ -67,7 +67,7 @@ async def preflight(url: str, headers: str) -> tuple[int, Mapping[str, str]]:
         return response.status, {name.lower(): value.lower() for name, value in response.headers.items()}
 
 
-async def test_a_wallet_in_a_browser_may_ask() -> None:
+async def test_a_wallet_in_a_browser_passes_cors() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes, strict=True) as gateway:

@@ -100,7 +100,7 @@ async def test_an_ipv6_address_that_holds_a_listed_ipv4_address_is_not_that_addr
         assert [(await rig.ask(by="::ffff:192.0.2.1")).status for _ in range(3)] == [200, 200, 200]
 
 
-async def test_an_address_that_holds_a_proxys_address_is_no_proxy() -> None:
+async def test_an_ipv6_address_that_embeds_a_proxys_address_is_not_trusted() -> None:
     async with PolicyRig() as rig:
         node = await rig.serve()
         assert (await rig.ask(by="203.0.113.7, 2002:7f00:1::1")).status == 200
@@ -140,7 +140,7 @@ async def test_a_nodes_own_cors_headers_are_not_forwarded(toml: str) -> None:
         assert allowed.headers["access-control-allow-origin"] == "https://wallet.example"
 
 
-async def test_browsers_may_ask_whether_they_may_send_a_key() -> None:
+async def test_a_cors_preflight_needs_no_key() -> None:
     toml = BEHIND + f'key_required = true\n[keys.app]\nhash = "{key_hash(b"secret")}"\n'
     async with PolicyRig(toml) as rig:
         node = await rig.serve()
@@ -197,7 +197,7 @@ async def test_no_spelling_of_a_number_makes_a_call_cheaper(count: str) -> None:
             assert (await rig.last_line())["cost"] == 1029
 
 
-async def test_a_rule_for_one_place_of_a_list_holds() -> None:
+async def test_a_rule_for_one_index_of_a_list_is_enforced() -> None:
     toml = '[methods.getBalances.args."addresses.0"]\npattern = "9[A-Z9]{80}"\n'
     async with PolicyRig(toml) as rig:
         await rig.serve()

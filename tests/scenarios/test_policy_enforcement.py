@@ -175,7 +175,7 @@ async def test_rates_count_per_method_for_one_client_and_for_all() -> None:
         assert (last.status, rule(last)) == (429, "rate-overall")
 
 
-async def test_requests_at_once_are_bounded_and_the_place_is_given_back() -> None:
+async def test_concurrent_requests_are_limited_and_the_slot_is_released() -> None:
     toml = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\nmax_concurrent = 2\n'
     async with PolicyRig(toml) as rig:
         node = await rig.serve()
@@ -189,7 +189,7 @@ async def test_requests_at_once_are_bounded_and_the_place_is_given_back() -> Non
         assert (await rig.ask()).status == 200
 
 
-async def test_who_has_used_least_goes_first_and_nobody_is_refused_for_being_busy() -> None:
+async def test_the_queue_is_fair_and_queued_clients_are_not_refused_or_banned() -> None:
     async with PolicyRig(BEHIND + "[classes.read]\nconcurrency = 1\n") as rig:
         node = await rig.serve()
         node.gate.clear()
@@ -336,7 +336,7 @@ async def test_the_client_is_the_last_that_a_trusted_proxy_names(forwarded: str,
         assert (await rig.last_line())["peer"] == "127.0.0.1"
 
 
-async def test_without_trusted_proxies_nobody_says_who_he_is() -> None:
+async def test_without_trusted_proxies_forwarded_addresses_are_ignored() -> None:
     async with PolicyRig(PRICED + "[budget]\nper_10s = 300\nper_1m = 3000\n") as rig:
         node = await rig.serve()
         statuses = [(await rig.ask(by=f"192.0.2.{number}")).status for number in range(4)]
@@ -383,7 +383,7 @@ async def test_a_stalled_lane_leaves_the_others_fast_and_says_so_itself() -> Non
         assert by_rule["timeout"]["node"] == "one"
 
 
-async def test_what_the_policy_calls_idempotent_is_tried_on_another_node() -> None:
+async def test_an_idempotent_method_is_retried_on_another_node() -> None:
     async with PolicyRig() as rig:
         await rig.serve("one", answer=lambda _: None)
         await rig.serve("two", answer=lambda _: http())
@@ -449,7 +449,9 @@ async def test_a_policy_with_errors_changes_nothing() -> None:
         assert (await rig.ask()).status == 200
 
 
-async def test_what_haproxy_does_not_take_is_rolled_back_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_policy_that_haproxy_rejects_is_rolled_back_completely(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with PolicyRig() as rig:
         await rig.serve()
         file = rig.state / "policies" / "iri.toml"
@@ -491,7 +493,7 @@ async def test_a_new_lane_says_that_it_needs_a_reload_and_gets_it() -> None:
         assert "pool_main:getNodeInfo" in (rig.state / "haproxy" / "haproxy.cfg").read_text()
 
 
-async def test_a_pass_that_began_before_a_new_policy_does_not_bring_the_old_one_back() -> None:
+async def test_a_reconciliation_that_began_before_a_new_policy_does_not_restore_the_old_one() -> None:
     async with PolicyRig(BEHIND + "[methods.getNodeInfo]\ncost = 5\n") as rig:
         await rig.serve()
         old = rig.shape

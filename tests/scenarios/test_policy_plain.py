@@ -160,7 +160,7 @@ async def test_a_budget_holds_to_the_unit(budget: str, name: str) -> None:
         assert (count.requests, count.cost_10s) == (6, 300)
 
 
-async def test_what_changes_at_run_time_holds_for_the_next_request_of_an_open_connection() -> None:
+async def test_a_runtime_change_applies_to_the_next_request_of_an_open_connection() -> None:
     async with PolicyRig("") as rig:
         await rig.serve()
         async with rig.client() as client:
@@ -187,7 +187,7 @@ async def test_what_changes_at_run_time_holds_for_the_next_request_of_an_open_co
             assert (await ask()).status == 200
 
 
-async def test_who_leaves_in_the_middle_of_a_body_has_a_line_too() -> None:
+async def test_a_client_that_disconnects_mid_body_is_logged_too() -> None:
     async with PolicyRig("") as rig:
         await rig.serve()
         async with rig.client() as client:
@@ -198,7 +198,7 @@ async def test_who_leaves_in_the_middle_of_a_body_has_a_line_too() -> None:
         assert [line[name] for name in ("pool", "method", "cost", "verdict")] == ["main", "-", 0, "refused"]
 
 
-async def test_an_answer_that_no_node_gave_names_its_rule_there_and_in_the_log() -> None:
+async def test_a_gateway_error_names_its_rule_in_the_response_and_in_the_log() -> None:
     async with PolicyRig("") as rig:
         node = await rig.serve()
         assert (await rig.ask(PLAIN_INFO, ME)).status == 200

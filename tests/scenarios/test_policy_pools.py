@@ -105,7 +105,7 @@ def _answer(request: Request) -> bytes:
     return http(json.dumps(answers if isinstance(asked, list) else answers[0]).encode())
 
 
-async def test_what_one_pools_document_opens_or_closes_stays_as_it_was_in_the_other(
+async def test_one_pools_policy_document_does_not_affect_another_pool(
     rig: tuple[TwoOfEach, dict[str, Node]],
 ) -> None:
     gateway, nodes = rig
@@ -168,7 +168,7 @@ async def test_a_budget_that_is_used_up_in_one_pool_is_whole_in_the_other(
     assert (await gateway.ask("main", call("getNodeInfo"))).status == 200
 
 
-async def test_what_is_applied_for_the_kind_holds_where_no_document_is_named(
+async def test_a_kinds_policy_applies_to_pools_without_their_own_document(
     rig: tuple[TwoOfEach, dict[str, Node]],
 ) -> None:
     gateway, _ = rig

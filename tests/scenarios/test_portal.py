@@ -199,7 +199,7 @@ async def test_the_page_under_a_path_of_the_gateway_with_approval_bans_and_a_bad
         assert "already exists" not in gateway.log
 
 
-async def test_what_is_wrong_is_said_in_words_and_nothing_is_sent(
+async def test_invalid_input_gets_a_clear_error_and_no_mail_is_sent(
     window: Tab, lab: Lab, node: NodeServer, mails: MailServer
 ) -> None:
     page = window.page

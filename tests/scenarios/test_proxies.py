@@ -25,7 +25,7 @@ QUICK_BAN = "[budget]\nban_after = 3\n"
 FEE_RECIPIENTS = "/eth/v1/validator/prepare_beacon_proposer"
 
 
-async def test_the_client_is_the_last_entry_that_is_no_trusted_proxy() -> None:
+async def test_the_client_is_the_last_entry_that_is_not_a_trusted_proxy() -> None:
     async with PolicyRig("", gateway=PROXY) as rig:
         node = await rig.serve()
         async with rig.client() as connection:  # one connection carries many clients
@@ -67,7 +67,7 @@ async def test_a_ban_hits_one_client_and_never_the_proxy() -> None:
         assert [rule(await rig.ask(by=each)) for each in ("192.0.2.1", "192.0.2.2", "")] == ["banned", "", ""]
 
 
-async def test_nobody_behind_a_trusted_proxy_is_local_and_the_relay_knows_the_client() -> None:
+async def test_no_client_behind_a_trusted_proxy_is_local_and_the_relay_knows_its_address() -> None:
     policy = "[methods.eth_call]\nrestricted = true\n"
     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_call", "params": [{"data": "0x"}]}
     async with (

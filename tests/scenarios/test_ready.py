@@ -13,7 +13,7 @@ from support.gateway import AFFINE, QUICK, Gateway, flowing, ids, quick_lab, unh
 pytestmark = pytest.mark.scenario
 
 
-async def test_readyz_is_503_before_the_first_pass_and_200_after_it() -> None:
+async def test_readyz_is_503_before_the_first_reconciliation_and_200_after_it() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         await lab.fault("iri-2", "hang")  # until it is healed nobody knows what is healthy

@@ -38,7 +38,7 @@ async def test_the_first_node_of_a_new_pool_reloads_haproxy_with_the_reason_and_
             assert "the static configuration changed" in logged
 
 
-async def test_changed_settings_are_taken_over_at_a_restart_and_nobody_notices() -> None:
+async def test_changed_settings_apply_at_a_restart_without_a_failed_request() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes) as gateway:
@@ -63,7 +63,7 @@ async def test_changed_settings_are_taken_over_at_a_restart_and_nobody_notices()
             assert gateway.haproxy_pids[0] == master
 
 
-async def test_a_pool_is_renamed_and_nobody_notices() -> None:
+async def test_a_pool_is_renamed_without_a_failed_request() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:

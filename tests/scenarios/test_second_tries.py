@@ -53,7 +53,7 @@ async def clients_of(rig: PolicyRig, nodes: list[Node]) -> list[str]:
     return [found[node.name] for node in nodes]
 
 
-async def test_a_read_that_waits_long_is_asked_at_a_second_node_and_at_no_third() -> None:
+async def test_a_slow_read_is_hedged_on_a_second_node_but_not_a_third() -> None:
     async with PolicyRig(SHORT, kind="evm") as rig:
         nodes = [await rig.serve(name) for name in ("one", "two", "three")]
         client, *_ = await clients_of(rig, nodes)
@@ -72,7 +72,7 @@ async def test_a_read_that_waits_long_is_asked_at_a_second_node_and_at_no_third(
         assert sorted(len(node.requests) for node in nodes) == [0, 1, 1]
 
 
-async def test_a_read_waits_on_where_no_other_node_has_room() -> None:
+async def test_a_slow_read_is_not_hedged_when_no_other_node_has_capacity() -> None:
     async with PolicyRig(SHORT + "[classes.read]\nconcurrency = 1\n", kind="evm") as rig:
         nodes = [await rig.serve(name) for name in ("one", "two")]
         clients = await clients_of(rig, nodes)
@@ -186,7 +186,7 @@ SEND = b'{"jsonrpc":"2.0","id":1,"method":"eth_sendRawTransaction","params":["0x
 
 @needs_anvil
 @pytest.mark.npm
-async def test_what_a_provider_refuses_is_taken_by_another_node_also_without_a_policy() -> None:
+async def test_a_request_that_a_provider_refuses_fails_over_even_without_a_policy() -> None:
     async with Anvil("own") as own, Anvil("hidden") as hidden, LabProvider(hidden.url, Terms()) as provider:
         toml = QUICK.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\nretries = 5\nchecks = "none"\n')
         async with Gateway([own], toml=toml) as gateway:

@@ -269,7 +269,7 @@ async def test_a_node_added_on_one_serves_through_all_and_an_intent_set_on_one_i
             await until_in_step(gateway, {drained: True, other: True})
 
 
-async def test_without_consul_too_what_is_said_on_one_counts_on_all_and_on_one_that_was_away(
+async def test_without_consul_changes_on_one_gateway_reach_all_including_one_that_was_down(
     tmp_path: Path,
 ) -> None:
     policy = tmp_path / "iri.toml"
@@ -359,7 +359,7 @@ ban_after = 0
 """
 
 
-async def test_a_budget_counts_what_a_client_asks_of_all_gateways_together(
+async def test_a_budget_counts_a_clients_requests_across_all_gateways(
     consul: ConsulAgent, tmp_path: Path
 ) -> None:
     units = 300

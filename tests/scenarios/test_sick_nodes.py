@@ -58,7 +58,7 @@ async def test_a_sick_node_is_out_with_the_reason_and_back_when_healed_and_no_cl
         ("half", {}, "close"),
     ],
 )
-async def test_clients_may_meet_a_fault_that_looks_like_an_answer_but_not_for_long(
+async def test_a_fault_that_looks_like_a_valid_response_reaches_clients_only_briefly(
     fault: str, parameters: dict[str, Any], words: str
 ) -> None:
     async with quick_lab() as lab:
@@ -134,7 +134,7 @@ async def test_two_of_five_nodes_that_die_at_once_cost_no_request_and_are_out() 
             unharmed(stream.report())
 
 
-async def test_nodes_list_shows_the_reason_in_words_and_in_json() -> None:
+async def test_nodes_list_shows_the_reason_as_text_and_as_json() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
         async with Gateway(lab.nodes) as gateway:

@@ -55,7 +55,7 @@ async def test_two_dead_nodes_of_five_are_not_well_and_a_healed_fleet_is() -> No
             await gateway.until_status(lambda status: status["state"] == "ok", "all is well again")
 
 
-async def test_a_pools_first_node_and_a_drained_one_are_no_events_and_a_dead_one_is() -> None:
+async def test_a_pools_first_node_and_a_drained_one_are_not_faults_but_a_dead_one_is() -> None:
     toml = AFFINE + '\n[pools.other]\nhosts = ["other.example.org"]\n'
     async with quick_lab() as lab, Gateway(toml=toml) as gateway:
         assert (await gateway.cli("status")).code == 0

@@ -77,7 +77,7 @@ async def ask(socket: ClientWebSocketResponse, document: object) -> Any:
     return answer
 
 
-async def test_answers_can_be_read_and_cookies_stay_with_their_clients() -> None:
+async def test_responses_are_readable_and_cookies_are_not_shared_between_clients() -> None:
     async with fronted() as (front, gateway, session):
         for _ in range(2):
             async with session.ws_connect(gateway.url) as socket:

@@ -79,7 +79,7 @@ async def test_the_second_tier_serves_only_while_own_nodes_cannot_and_no_request
             assert gateway.haproxy_pids == pids, "nothing was reloaded"
 
 
-async def test_who_sells_access_learns_of_a_request_what_other_nodes_do_but_not_where_it_comes_from() -> None:
+async def test_a_provider_gets_the_same_request_as_other_nodes_but_not_the_clients_address() -> None:
     sold = await Node(name="sold").start()
     place = "203.0.113.77"
     address_headers = (

@@ -114,7 +114,7 @@ async def test_a_transaction_that_reaches_no_living_node_is_an_error() -> None:
         assert (await pool.call(send()))["error"]["message"] == "already known"
 
 
-async def test_a_slow_response_to_a_duplicate_is_no_second_attempt() -> None:
+async def test_a_slow_response_to_a_duplicate_does_not_count_as_a_retry() -> None:
     async with rpc_pool(size=1) as pool:
         (node,) = pool.nodes
         pool.reset(KNOWN)

@@ -124,7 +124,7 @@ def test_the_active_rules_are_listed_with_their_conditions(command: Command) -> 
 
 
 @pytest.mark.usefixtures("state")
-def test_a_silence_is_said_and_ended(command: Command) -> None:
+def test_a_silence_is_created_and_removed(command: Command) -> None:
     done = command("alerts", "silence", "half-out", "--node", "eu-1", "--for", "30m")
     assert "silence 1: half-out of node/eu-1 until 2023-11-14T" in done.err
     wrong = command("alerts", "silence", "half-uot", "--node", "eu-1").err.splitlines()
@@ -143,7 +143,7 @@ def test_a_silence_is_said_and_ended(command: Command) -> None:
 
 
 @pytest.mark.usefixtures("state")
-def test_a_channel_that_does_not_take_the_test_is_said_and_ends_with_one(command: Command) -> None:
+def test_a_channel_that_fails_the_test_is_reported_with_exit_code_1(command: Command) -> None:
     good = command("alerts", "test", "good")
     assert (good.code, good.err.strip()) == (0, "good: delivered")
     both = command("alerts", "test")

@@ -14,7 +14,7 @@ def stored(method: str) -> CacheEntry:
     return CacheEntry(pool="main", method=method, size=100)
 
 
-def test_hits_and_answers_by_method_and_what_is_deleted(
+def test_cache_shows_hits_and_entries_by_method_and_purges_them(
     command: Command, daemon: DaemonDouble, state: Path
 ) -> None:
     assert "no cache hits" in command("cache").err

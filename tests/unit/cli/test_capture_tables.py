@@ -39,7 +39,7 @@ def shown(width: int) -> list[list[str]]:
 
 
 @pytest.mark.parametrize("width", [70, 80, 100, 110, 130])
-def test_what_is_shown_is_shown_whole(width: int) -> None:
+def test_columns_are_never_truncated(width: int) -> None:
     header, row = shown(width)
     assert header[:4] == ["COMMAND", "CALLS", "ANSWERED", "UNANSWERED"]
     assert row[:4] == ["getTransactionsToApprove", "12,345", "12,328", "17"]

@@ -15,7 +15,7 @@ from support.daemon_double import Command
 @pytest.mark.parametrize(
     ("ends", "words"), [(None, ""), (Instant(86_400.0), ", which is valid until 1970-01-02T00:00:00.000Z")]
 )
-def test_it_is_said_from_when_and_until_when_a_certificate_serves(
+def test_the_certificates_validity_period_is_printed(
     ends: Instant | None, words: str, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     places: list[Any] = []

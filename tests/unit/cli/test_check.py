@@ -159,7 +159,7 @@ def test_criteria(
     assert (found, words in line) == (code, True), line
 
 
-def test_a_slow_answer_is_a_warning(serve: Any, check: Any) -> None:
+def test_a_slow_response_is_a_warning(serve: Any, check: Any) -> None:
     def slow(body: str) -> Reply:
         time.sleep(0.1)
         return iri()(body)
@@ -241,7 +241,7 @@ def test_json_has_all_facts(serve: Any, check: Any) -> None:
     assert (code, found["failure"], found["height"], found["latency_ms"]) == (2, "refused", None, None)
 
 
-def test_what_a_node_says_cannot_break_the_line(serve: Any, check: Any) -> None:
+def test_a_nodes_output_cannot_break_the_status_line(serve: Any, check: Any) -> None:
     code, line = check(serve(iri({**INFO, "appName": "x\n\x1b[2JOK - fine | a=1"})).url)
     assert code == 2
     assert line.isprintable()
@@ -326,7 +326,7 @@ def test_other_kinds_and_their_options(serve: Any, check: Any) -> None:
         ["http://192.0.2.1", "http://192.0.2.2"],
     ],
 )
-def test_wrong_usage_exits_3_and_asks_nobody(
+def test_wrong_usage_exits_with_3_and_prints_only_to_stderr(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["check", *arguments]) == 3

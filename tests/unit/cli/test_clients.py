@@ -45,7 +45,7 @@ def test_top_talkers_stand_above_the_bans(command: Command, daemon: DaemonDouble
     assert json.loads(command("clients", "--json").out)["seen"] == 2
 
 
-def test_what_is_open_stands_beside_a_client_even_one_that_is_not_counted(
+def test_open_websockets_are_shown_even_for_a_client_without_counters(
     command: Command, daemon: DaemonDouble, state: Path
 ):
     daemon.firewall.counts = Tables(clients=(counted("192.0.2.1", 5),))
@@ -79,7 +79,7 @@ def test_spans_are_read(text: str, seconds: float):
 
 
 @pytest.mark.parametrize("text", ["", "10", "0s", "-1s", "1.h", "1y", "9999999d"])
-def test_what_is_no_span_is_refused(text: str):
+def test_an_invalid_duration_is_refused(text: str):
     with pytest.raises(BadDocument, match="not a duration"):
         parse_span(text)
 

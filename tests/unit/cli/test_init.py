@@ -51,7 +51,7 @@ def test_a_nodes_key_is_written_too_where_only_its_owner_reads_it(command: Comma
     ]
 
 
-def test_answers_that_do_not_fit_are_asked_for_again(file: Path) -> None:
+def test_invalid_input_is_prompted_for_again(file: Path) -> None:
     answers = "\nirc=http://192.0.2.1\niri=http://192.0.2.1:14265\n0.0.0.0\n0.0.0.0:80\nchat\n\n"
     done = subprocess.run(
         [sys.executable, "-m", "nodegate", "init", str(file)],

@@ -59,13 +59,13 @@ def test_the_token_is_printed_for_others_to_use(state: Path, command: Command):
     assert command("token").out == f"{TOKEN}\n"
 
 
-def test_a_new_token_takes_the_place_of_the_old_one(state: Path, command: Command):
+def test_a_new_token_replaces_the_old_one(state: Path, command: Command):
     for asked, name in (((), "token"), (("--metrics",), "metrics-token")):
         new = command("token", *asked, "--new").out
         assert (state / name).read_text() == new == command("token", *asked).out != f"{TOKEN}\n"
 
 
-def test_no_daemon_is_said_with_what_to_do(command: Command, tmp_path: Path):
+def test_a_missing_daemon_is_reported_with_advice(command: Command, tmp_path: Path):
     for arguments in (("status",), ("plan",), ("nodes", "list"), ("nodes", "drain", "a"), ("token",)):
         done = command(*arguments, "--state", str(tmp_path / "none"))
         assert (done.code, done.out) == (4, "")
@@ -74,7 +74,7 @@ def test_no_daemon_is_said_with_what_to_do(command: Command, tmp_path: Path):
         assert str(tmp_path / "none") in done.err
 
 
-def test_a_daemon_that_is_gone_is_said_with_its_address(state: Path, command: Command):
+def test_a_dead_daemon_is_reported_with_its_address(state: Path, command: Command):
     (state / "admin").write_text(f"http://127.0.0.1:{free_port()}\n")
     done = command("status")
     assert done.code == 4
@@ -117,12 +117,12 @@ def test_the_own_token_is_used_for_the_own_url_and_sent_nowhere_else(
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read every file")
-def test_a_token_of_another_user_is_said(state: Path, command: Command):
+def test_an_unreadable_token_exits_with_5(state: Path, command: Command):
     (state / "token").chmod(0)
     assert command("status").code == 5
 
 
-def test_something_else_at_the_address_is_said(command: Command, tmp_path: Path):
+def test_another_service_at_the_admin_address_is_reported(command: Command, tmp_path: Path):
     page = tmp_path / "site"
     page.mkdir()
     port = free_port()
@@ -148,7 +148,7 @@ def test_an_impossible_url_is_a_fault_of_the_command_line(command: Command):
     assert "--admin" in done.err
 
 
-def test_a_lost_registry_exits_as_unavailable_in_its_words(
+def test_an_unavailable_registry_exits_with_4_and_its_message(
     daemon: DaemonDouble, state: Path, command: Command
 ):
     daemon.registry.lost = "registry.db is locked by another process"
@@ -203,7 +203,7 @@ def test_versions_are_printed(command: Command):
     assert versions["haproxy"].startswith("2.")
 
 
-def test_a_good_configuration_is_said_to_be_good(command: Command, tmp_path: Path):
+def test_a_valid_configuration_is_reported_as_valid(command: Command, tmp_path: Path):
     file = tmp_path / "nodegate.toml"
     file.write_text('[probe]\ninterval = 5\n\n[[nodes]]\nurl = "http://192.0.2.1:14265"\nkind = "iri"\n')
     done = command("config", "check", str(file))
@@ -234,7 +234,7 @@ def test_a_kind_that_is_not_installed_is_a_fault_of_the_configuration(command: C
     assert f"{file}:3: nodes[0].kind: 'irc'" in done.err
 
 
-def test_a_configuration_that_cannot_be_read_is_said(command: Command, tmp_path: Path):
+def test_an_unreadable_configuration_is_an_error(command: Command, tmp_path: Path):
     done = command("config", "check", str(tmp_path / "none.toml"))
     assert done.code == 3
     assert "cannot be read" in done.err
@@ -299,7 +299,7 @@ def test_help_and_check_do_not_pay_for_the_rest(arguments: list[str]):
     assert done.stderr.strip() == "[]"
 
 
-def test_watching_ends_with_ctrl_c_and_shows_news(daemon: DaemonDouble, state: Path):
+def test_watching_shows_changes_and_ends_with_ctrl_c(daemon: DaemonDouble, state: Path):
     daemon.add(an_iri("a"), a_verdict("a"))
     watcher = subprocess.Popen(
         [sys.executable, "-m", "nodegate", "nodes", "list", "--watch", "--json", "--interval", "0.1"],
@@ -321,7 +321,7 @@ def test_watching_ends_with_ctrl_c_and_shows_news(daemon: DaemonDouble, state: P
         watcher.communicate()
 
 
-def test_a_closed_pipe_is_no_error_message(daemon: DaemonDouble, state: Path):
+def test_a_closed_pipe_prints_no_error(daemon: DaemonDouble, state: Path):
     inventory = daemon.registry.inventory()
     nodes = tuple(an_iri(f"n{number:04}", version=1) for number in range(3000))
     daemon.snapshot = replace(daemon.snapshot, inventory=replace(inventory, nodes=nodes))
@@ -351,7 +351,7 @@ def test_files_that_export_writes_are_plain_files(
     "arguments",
     [("version", "--json"), ("lab", "faults"), ("render", "systemd", "--program", "/opt/nodegate")],
 )
-def test_output_that_does_not_fit_on_the_disk_is_an_error_in_words(arguments: tuple[str, ...]):
+def test_a_full_disk_for_the_output_is_a_clear_error(arguments: tuple[str, ...]):
     with Path("/dev/full").open("wb") as full:
         done = subprocess.run(
             [sys.executable, "-m", "nodegate", *arguments],

@@ -38,7 +38,7 @@ def test_a_password_comes_from_standard_input(
         (["remove"], "", 6, "no password"),
     ],
 )
-def test_what_is_wrong_is_said(
+def test_invalid_input_is_reported_with_its_exit_code(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],

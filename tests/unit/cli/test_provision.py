@@ -69,7 +69,7 @@ def test_a_port_with_a_service_other_than_ssh_is_reported(
     assert "the service on that port is not SSH" in str(document["hosts"])
 
 
-def test_questions_are_asked_until_the_answer_fits_and_nothing_is_overwritten(
+def test_prompts_repeat_until_the_input_is_valid_and_nothing_is_overwritten(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))

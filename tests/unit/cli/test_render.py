@@ -59,7 +59,7 @@ def test_keepalived_checks_the_gateways_health_address(command: Command, tmp_pat
     assert "9999" in command(*KEEPALIVED, "-c", str(config)).out
 
 
-def test_prometheus_asks_the_named_gateways_or_that_of_the_configuration(command: Command, tmp_path: Path):
+def test_prometheus_scrapes_the_named_gateways_or_the_configured_one(command: Command, tmp_path: Path):
     config = tmp_path / "nodegate.toml"
     config.write_text('[gateway]\nadmin = "192.0.2.9:9780"\n')
     assert "192.0.2.9:9780" in command("render", "prometheus", "-c", str(config)).out
@@ -70,7 +70,7 @@ def test_prometheus_asks_the_named_gateways_or_that_of_the_configuration(command
 @pytest.mark.parametrize(
     ("gateway", "code"), [("frankfurt=192.0.2.11@50.1,8.7", 0), ("frankfurt", 3), ("x=y@1,2", 3)]
 )
-def test_a_gateway_has_a_name_an_address_and_a_place(gateway: str, code: int, command: Command):
+def test_a_gateway_has_a_name_an_address_and_a_location(gateway: str, code: int, command: Command):
     options = ("--host", "API.example.org.", "--gateway", gateway, "--nameserver", "ns1.example.org")
     done = command("render", "dns", *options, "--network", "198.51.100.0/24 = frankfurt")
     assert done.code == code

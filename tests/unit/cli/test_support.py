@@ -90,7 +90,9 @@ url_file = "hook.url"
     assert [name for name in ("stored", "environment") if f"secret-{name}-5150" in text] == []
 
 
-def test_a_daemon_that_was_named_and_does_not_answer_is_an_error(command: Command, tmp_path: Path) -> None:
+def test_an_explicitly_named_daemon_that_does_not_respond_is_an_error(
+    command: Command, tmp_path: Path
+) -> None:
     file = tmp_path / "bundle.tar.gz"
     assert command("support", "--no-doctor", "-f", str(file), "--admin", "http://192.0.2.1:9780").code == 3
     assert not file.exists()

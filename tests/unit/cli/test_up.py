@@ -20,7 +20,7 @@ from support.daemon_double import Command, DaemonDouble, Done, a_server
 up = import_module("nodegate.cli.up")
 
 
-def test_a_gateway_beside_another_one_is_given_free_places(tmp_path: Path) -> None:
+def test_a_gateway_beside_another_one_is_offered_free_ports(tmp_path: Path) -> None:
     ports = [free_port(), free_port()]
     admin, listen = (f"127.0.0.1:{port}" for port in ports)
     settings = Settings.model_validate({"gateway": {"admin": admin, "listen": [listen]}})
@@ -33,7 +33,7 @@ def test_a_gateway_beside_another_one_is_given_free_places(tmp_path: Path) -> No
         assert int(port) not in ports
 
 
-def test_a_place_that_was_given_away_is_not_given_again() -> None:
+def test_a_suggested_address_is_not_suggested_twice() -> None:
     taken: set[int] = set()
     port = free_port()
     with socket.create_server(("127.0.0.1", port)):
@@ -66,7 +66,7 @@ def test_an_installed_gateway_is_waited_for_until_haproxy_has_every_change(
     up._wait_for(DaemonOptions(state=state / "none"))
 
 
-def test_a_gateway_that_runs_already_is_said_with_what_to_add_for_another(
+def test_a_running_gateway_is_reported_with_the_options_for_a_second_one(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def run(*_: object, **__: object) -> None:

@@ -26,7 +26,7 @@ PORTS = st.integers(1, 65_535)
 
 
 @given(HOSTS | st.just("*"), PORTS)
-def test_a_host_and_a_port_come_back_from_their_place(host: str, port: int):
+def test_host_and_port_round_trip(host: str, port: int):
     assert split_host_port(host_port(host, port)) == (host, port)
 
 
@@ -49,7 +49,7 @@ def test_brackets_are_never_doubled(host: str):
 
 
 @pytest.mark.parametrize("place", ["", "host", "host:", "host:x", "host:²", "[::1]"])
-def test_what_is_no_place_is_refused(place: str):
+def test_an_invalid_host_and_port_is_refused(place: str):
     with pytest.raises(Unsafe, match="is not HOST:PORT"):
         split_host_port(place)
 
@@ -65,7 +65,7 @@ def test_what_is_no_place_is_refused(place: str):
         ("localhost:80", "localhost:80"),
     ],
 )
-def test_what_listens_everywhere_is_reached_on_the_loopback(place: str, own: str):
+def test_a_wildcard_listener_is_reached_on_the_loopback(place: str, own: str):
     assert local_host_port(place) == own
 
 

@@ -102,7 +102,7 @@ def test_a_planted_secret_is_gone_and_counted(text: str, secret: str) -> None:
         "a digest 5d41402abc4b2a76b9719d911017c592",
     ],
 )
-def test_what_is_no_secret_stays(text: str) -> None:
+def test_text_without_secrets_is_unchanged(text: str) -> None:
     redactor = Redactor()
     assert redactor(text) == text
     assert not redactor.counts
@@ -172,7 +172,7 @@ class Outer(BaseModel):
     listed: tuple[Inner, ...] = ()
 
 
-def test_what_settings_call_secret_is_known_however_deep_it_lies() -> None:
+def test_secret_settings_are_found_at_any_depth() -> None:
     one, two, three = (Inner(token=SecretStr(f"value-{number}")) for number in (1, 2, 3))
     found = declared_secrets(Outer(inner=one, many={"x": two, "y": Inner()}, listed=(three,)))
     assert found == ("value-1", "value-2", "value-3")
@@ -187,7 +187,7 @@ def test_the_path_of_a_secret_url_is_a_secret_too() -> None:
     )
 
 
-def test_what_stands_for_the_host_of_a_chat_may_be_its_token() -> None:
+def test_the_host_part_of_a_chat_url_may_be_its_token() -> None:
     assert "123456:ABCdef" in with_url_parts(("tgram://123456:ABCdef/42",))
     assert with_url_parts(("ntfy://192.0.2.1:8080/alerts",)) == ("ntfy://192.0.2.1:8080/alerts",)
 
@@ -225,7 +225,7 @@ def test_arguments_are_shown_without_their_secrets(given: list[str], shown: list
 @pytest.mark.parametrize(
     "alphabet", [string.ascii_lowercase + string.digits, string.ascii_letters, "0123456789abcdef"]
 )
-def test_what_a_machine_has_drawn_is_known_for_a_secret_in_999_of_1000_cases(alphabet: str) -> None:
+def test_random_keys_are_recognised_as_secrets_in_999_of_1000_cases(alphabet: str) -> None:
     draw = random.Random(1)
     drawn = ["".join(draw.choices(alphabet, k=32)) for _ in range(5000)]
     assert sum(map(looks_secret, drawn)) > 4990
@@ -234,7 +234,7 @@ def test_what_a_machine_has_drawn_is_known_for_a_secret_in_999_of_1000_cases(alp
 @pytest.mark.parametrize(
     "word", ["mainnet", "ethereum-sepolia-archive", "polygon-zkevm", "arbitrum-one", "nodeinfo"]
 )
-def test_names_are_no_secrets(word: str) -> None:
+def test_names_are_not_taken_for_secrets(word: str) -> None:
     assert not looks_secret(word)
 
 

@@ -29,7 +29,7 @@ def test_an_owner_takes_back_only_what_is_the_owners(first: Intent, then: Intent
         with_owner_intent(replace(NODE, intent=first), then)
 
 
-def test_what_owners_decide_is_no_decision_of_an_operator() -> None:
+def test_an_owners_intent_is_not_an_operator_override() -> None:
     for intent in Intent:
         assert operator_override(with_owner_intent(NODE, intent), 100) == ""
         assert bool(operator_override(replace(NODE, intent=intent), 100)) is (intent is not Intent.SERVE)

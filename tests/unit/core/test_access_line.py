@@ -26,18 +26,18 @@ def test_a_served_request_is_read_whole():
     assert (found.status, found.node, found.response_ms, found.retries) == (200, "n1", 7, 0)
 
 
-def test_what_haproxy_writes_for_nothing_is_not_known():
+def test_haproxys_placeholders_are_parsed_as_unknown():
     found = parse_line(refused(rule="json-syntax"))
     assert (found.method, found.node, found.key, found.queue_ms) == (None, None, None, None)
     assert found.class_ is None, "the guard's refusal has its status where the class stands"
 
 
-def test_a_plus_before_the_tries_says_that_another_node_was_asked():
+def test_a_plus_before_the_retries_means_a_redispatch():
     assert (line(retries="+2").retries, line(retries="+2").moved) == (2, True)
     assert (line(retries="2").retries, line(retries="2").moved) == (2, False)
 
 
-def test_what_was_no_request_has_the_peer_as_client_and_no_id():
+def test_a_line_without_a_request_has_the_peer_as_client_and_no_id():
     found = parse_line(refused(client="-", id="-", rule="-", verdict="failed"))
     assert (found.client, found.id) == ("203.0.113.5", "")
 
@@ -56,7 +56,7 @@ def test_what_was_no_request_has_the_peer_as_client_and_no_id():
         (raw(node=["n1"]), "node is not a string"),
     ],
 )
-def test_what_is_no_line_is_named(text: bytes, words: str):
+def test_a_malformed_line_is_explained(text: bytes, words: str):
     with pytest.raises(Malformed, match=words):
         parse_line(text)
 
@@ -80,7 +80,7 @@ def test_any_bytes_are_a_line_or_malformed(text: bytes | str):
 
 @settings(max_examples=100)
 @given(path=st.text(max_size=30), method=st.text(max_size=30))
-def test_a_line_says_what_was_asked_letter_by_letter(path: str, method: str):
+def test_a_line_preserves_the_path_and_the_method_exactly(path: str, method: str):
     found = line(path=path, method=method)
     absent = {"", "-"}
     assert found.path == (None if path in absent else path)

@@ -100,7 +100,7 @@ def test_a_known_path_with_another_method_is_405() -> None:
     assert validate_request(rest(), GuardRequest(method="POST", target=b"/api/blocks/tips")).status == 405
 
 
-def test_a_text_that_one_of_does_not_list_is_refused() -> None:
+def test_a_string_that_one_of_does_not_list_is_refused() -> None:
     policy = load_policy(
         "iri", parse("[methods.x.args]\na = { one_of = ['b', 'c'] }", file="own.toml")
     ).policy
@@ -130,7 +130,7 @@ def test_unlisted_methods_share_one_name_when_they_are_let_through() -> None:
         ("eth_getBlockByNumber", '"%#x",false', "old-blocks", BLOCKS_LANE),
     ],
 )
-def test_calls_about_the_past_go_where_it_is_kept_to_the_very_block(
+def test_historical_calls_are_routed_by_retention_to_the_exact_block(
     method: str, params: str, rule: str, lane: str
 ) -> None:
     policy = load_policy("evm").policy

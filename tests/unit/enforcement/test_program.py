@@ -89,7 +89,7 @@ def test_a_longer_body_needs_no_larger_buffer() -> None:
     assert compile_policy(policy("[body]\nmax_bytes = 4194304\n")).buffer == compile_policy(policy()).buffer
 
 
-def test_what_has_no_limit_gets_a_number_that_nobody_reaches() -> None:
+def test_a_disabled_limit_is_compiled_to_an_unreachable_number() -> None:
     limits = compile_policy(policy("[budget]\nban_after = 0\n")).maps["limits"]
     assert (limits["iri/ban/after"], limits["connections"]) == (str(UNLIMITED), str(UNLIMITED))
     limits = compile_policy(policy("[budget]\nban_after = 7\n[client]\nmax_connections = 9\n")).maps["limits"]
@@ -107,7 +107,7 @@ def test_allowed_cors_origins_are_compiled_into_a_map() -> None:
     assert named == {r"^https://.*\.a\.example$": "\\0"}
 
 
-def test_what_a_node_with_a_longer_history_is_asked_again_has_room() -> None:
+def test_the_buffer_fits_requests_that_are_retried_on_a_node_with_more_history() -> None:
     asked_again = "[methods.blocks]\npath = '/blocks'\nhistory = true\n"
     post = parse(asked_again + "http = ['post']\n", file="x")
     assert request_buffer_bytes(load_policy("http", parse(asked_again, file="x")).policy) == max(

@@ -192,7 +192,7 @@ def test_without_bodies_argument_rules_are_skipped_with_a_caveat():
     assert (cut["now_refused"], cut["not_judged"]) == (0, {module.NO_BODY: 1})
 
 
-def test_what_was_refused_for_its_content_stays_refused_and_is_counted():
+def test_a_request_refused_for_its_content_stays_refused_and_is_counted():
     found = replayed(
         "[body]\nmax_depth = 9", refused_line(rule="json-depth"), refused_line(1, rule="concurrent")
     )

@@ -63,7 +63,7 @@ def test_the_last_minutes_come_by_the_second_and_the_hour_by_five() -> None:
     assert len(history.series(REQUESTS, since=T0, points=100)) <= 100
 
 
-def test_nodes_have_sparklines_with_gaps_while_they_do_not_answer() -> None:
+def test_sparklines_have_gaps_while_a_node_does_not_respond() -> None:
     history = History()
     for step in range(6):
         dead = step in {2, 3}
@@ -76,7 +76,7 @@ def test_nodes_have_sparklines_with_gaps_while_they_do_not_answer() -> None:
     assert history.node_series("b", HEIGHT, since=T0, points=10) == ()
 
 
-def test_the_height_of_a_node_that_is_down_and_answers_goes_on_so_that_one_sees_it_catch_up() -> None:
+def test_the_height_of_a_node_that_is_down_but_responds_is_still_recorded() -> None:
     history = History()
     for step in range(3):
         behind = snapshot(step * 30, 0, status=Status.DOWN, height=step, latency=Seconds(0.25))

@@ -297,7 +297,7 @@ def test_gateways_are_alive_or_dead_and_some_have_another_policy():
     assert found["nodegate_gateway_policy_differs"] == 2
 
 
-def test_before_the_first_pass_nothing_is_claimed():
+def test_before_the_first_reconciliation_no_state_is_reported_as_healthy():
     found = samples(Telemetry(clock=SetClock(), version="1"))
     assert found["nodegate_ready"] == 0
     assert "nodegate_registry_up" not in found
@@ -403,7 +403,7 @@ def test_configuring_twice_does_not_say_everything_twice(log: io.StringIO):
     assert log.getvalue().count("once") == 1
 
 
-def test_what_merely_continues_is_said_once(log: io.StringIO):
+def test_an_unchanged_condition_is_logged_once(log: io.StringIO):
     start = Snapshot(at=T0, started_at=Instant(T0 - 1))
     daemon = DaemonDouble()
     daemon.add(an_iri("a"))
@@ -436,7 +436,7 @@ def test_what_merely_continues_is_said_once(log: io.StringIO):
     assert "works again event=registry" in news
 
 
-def test_what_safety_withholds_in_a_whole_pool_is_one_line(log: io.StringIO):
+def test_changes_withheld_across_a_pool_are_logged_in_one_line(log: io.StringIO):
     def held(*names: str) -> Snapshot:
         items = (replace(HELD, change=replace(HELD.change, server=a_server(name))) for name in names)
         return Snapshot(at=T0, started_at=T0, plan=Plan(withheld=tuple(items)))

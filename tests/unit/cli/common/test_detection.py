@@ -35,12 +35,12 @@ async def test_headers_join_those_of_the_address_and_only_a_key_replaces_its_key
         assert (found.url, found.key) == (node.url, "user:pass")
 
 
-def test_who_names_a_kind_or_what_is_no_node_is_not_asked() -> None:
+def test_an_explicit_kind_or_an_invalid_url_skips_detection() -> None:
     typed = ["iri=http://192.0.2.1:14265", "iri=192.0.2.1", "ftp://192.0.2.1"]
     assert with_kinds(typed) == [NamedNode(text) for text in typed]
 
 
-async def test_of_a_list_only_addresses_without_a_kind_are_asked_and_all_that_fail_are_named() -> None:
+async def test_only_list_entries_without_a_kind_are_probed_and_all_failures_are_reported() -> None:
     lines = [
         "iri http://192.0.2.1:14265",
         "# http://192.0.2.2",

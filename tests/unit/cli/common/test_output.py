@@ -55,7 +55,7 @@ def shown(what: Listing, width: int) -> list[str]:
     return [line.rstrip() for line in out.getvalue().splitlines()]
 
 
-def test_what_does_not_fit_goes_below_its_row_and_then_is_left_out() -> None:
+def test_columns_that_do_not_fit_move_below_their_row_and_are_then_dropped() -> None:
     eu = "node-eu-1.example.org-14265"
     assert shown(listing(eu, reason="gone"), 80) == [
         "ID                           POOL  STATUS     HEIGHT  REASONS",

@@ -25,7 +25,7 @@ def test_without_a_terminal_progress_that_differs_only_in_a_number_is_printed_at
     assert capsys.readouterr().err.splitlines() == [f"a {said[line]}" for line in lines]
 
 
-def test_what_happened_during_a_slow_look_is_seen_by_another_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_condition_is_checked_again_after_a_slow_poll(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(waiting, "POLL_INTERVAL", 0.0)
     now = 0.0
     monkeypatch.setattr(waiting.time, "monotonic", lambda: now)
@@ -52,7 +52,7 @@ def test_what_happened_during_a_slow_look_is_seen_by_another_one(monkeypatch: py
         (None, 1, 0, "has 1 request in flight"),
     ],
 )
-def test_what_a_drained_node_waits_for_is_counted(
+def test_the_requests_in_flight_on_a_draining_node_are_counted(
     serving: bool | None, sessions: int, websockets: int, words: str
 ) -> None:
     daemon = DaemonDouble()

@@ -164,7 +164,7 @@ async def test_the_story_about_a_provider_ends_with_its_quota() -> None:
         ({}, HEARD | {"twice": [0, 1]}, "missed blocks"),
     ],
 )
-async def test_a_promise_that_is_not_kept_ends_the_story(
+async def test_a_violated_guarantee_ends_the_demo(
     fault: dict[str, int], heard: dict[str, list[int]], words: str
 ) -> None:
     world = World("a", "b", "c", "d", "e")
@@ -173,7 +173,7 @@ async def test_a_promise_that_is_not_kept_ends_the_story(
         await run_chapters(world, CHAPTERS, heard=heard)
 
 
-async def test_a_provider_that_is_asked_beyond_its_quota_ends_the_story() -> None:
+async def test_a_provider_that_is_called_beyond_its_quota_ends_the_demo() -> None:
     world = World("a", "b", "c", PROVIDER)
     world.over = 1
     with pytest.raises(Unavailable, match="with a quota of 500"):

@@ -42,14 +42,14 @@ def test_the_demo_is_good_when_all_was_shown_and_no_request_failed(
     ]
 
 
-def test_the_clients_question_can_be_asked_by_hand() -> None:
+def test_the_clients_request_is_shown_as_a_curl_command() -> None:
     plain = Question(method="GET", path="/health")
     assert _curl(stage(question=plain)) == "curl -i http://127.0.0.1:14267/health"
     call = Question(method="POST", path="/", headers={"X-A": "b"}, body=b"{}")
     assert _curl(stage(question=call)) == "curl -i http://127.0.0.1:14267/ -H 'X-A: b' -d '{}'"
 
 
-async def test_what_subscribers_missed_or_heard_twice_is_counted() -> None:
+async def test_missed_and_duplicate_notifications_are_counted() -> None:
     subscribers = Subscribers("ws://127.0.0.1:1")
     with pytest.raises(Unavailable, match="received no block yet"):
         await subscribers.newest()
@@ -96,7 +96,7 @@ def test_an_unusable_temporary_directory_is_reported(
         (("--story", "providers", "--kind", "iri"), None),
     ],
 )
-def test_each_story_has_nodes_that_fit_and_ends_where_nobody_looks(
+def test_each_story_gets_a_matching_kind_and_runs_once_when_not_interactive(
     arguments: tuple[str, ...],
     played: tuple[str, str] | None,
     command: Command,

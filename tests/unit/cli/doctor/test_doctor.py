@@ -38,7 +38,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     return calls
 
 
-def test_what_is_broken_comes_first_and_what_is_fine_only_when_asked_for(
+def test_failures_come_first_and_passed_rules_are_shown_only_on_request(
     asked: list[Any], command: Command, tmp_path: Path
 ):
     file = tmp_path / "doctor.toml"
@@ -73,7 +73,9 @@ def test_each_host_is_audited_once_and_options_of_ssh_reach_it(asked: list[Any],
 
 
 @pytest.mark.parametrize("arguments", [("--", "-oProxyCommand=x"), (" ",), ("a", "--from", " ")])
-def test_an_option_of_ssh_is_no_host(arguments: tuple[str, ...], asked: list[Any], command: Command):
+def test_an_ssh_option_is_not_accepted_as_a_host(
+    arguments: tuple[str, ...], asked: list[Any], command: Command
+):
     done = command("doctor", *arguments)
     assert (done.code, "is not a host" in done.err, asked) == (3, True, [])
 

@@ -143,7 +143,7 @@ async def test_a_token_comes_from_a_file_or_the_environment(
     assert (await neighbours("list", "--jwt-file", str(token))).code == 3
 
 
-async def test_watch_ends_with_1_when_one_is_dead_and_removes_it_when_asked(neighbours: Ask) -> None:
+async def test_watch_exits_with_1_for_a_dead_neighbour_and_removes_it_on_request(neighbours: Ask) -> None:
     async with lab() as running:
         (node,) = await running.start(1)
         await running.fault(node.id, "silent", neighbours=1)

@@ -52,13 +52,13 @@ def test_the_live_view_counts_neighbours_and_shows_their_rates() -> None:
     assert last == "08:00 b is dead"
 
 
-def test_that_all_are_silent_is_no_fault_of_theirs() -> None:
+def test_when_all_neighbours_are_silent_the_node_is_shown_as_cut_off() -> None:
     assert not any("cut off" in line for line in shown(LIVE, DEAD))
     assert any("cut off" in line for line in shown(DEAD))
     assert "no answer" in shown(LIVE, trouble="no answer")
 
 
-def test_a_journal_gets_each_event_and_each_trouble_once(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_log_gets_each_event_and_each_error_once(capsys: pytest.CaptureFixture[str]) -> None:
     report = _lines("http://node")
     lost = seen(trouble="no answer")
     for each in (seen(), seen(DEAD), lost, lost, lost, seen(LIVE, removed=("x",))):

@@ -119,7 +119,7 @@ def test_the_list_can_be_narrowed(daemon: DaemonDouble, command: Command):
     assert ids("--pool", "main", "--status", "down") == []
 
 
-def test_no_nodes_is_said_with_what_to_do(command: Command):
+def test_an_empty_list_suggests_adding_a_node(command: Command):
     done = command("nodes", "list")
     assert (done.code, done.out) == (0, "")
     assert "nodegate nodes add" in done.err
@@ -306,7 +306,7 @@ def test_a_node_that_the_gateway_has_not_seen_yet_can_be_changed(daemon: DaemonD
     assert daemon.registry.nodes["a"].intent is Intent.DRAIN
 
 
-def test_whoever_takes_the_last_node_from_a_pool_is_warned(daemon: DaemonDouble, command: Command):
+def test_taking_the_last_node_from_a_pool_prints_a_warning(daemon: DaemonDouble, command: Command):
     for name in "ab":
         daemon.add(an_iri(name), a_verdict(name), a_server(name))
     warning = "no other node of pool main serves: its clients will get errors\n"
@@ -357,7 +357,7 @@ def test_remove_can_wait_until_the_node_is_forgotten(daemon: DaemonDouble, comma
     helper.join(5)
 
 
-def test_what_waits_for_a_drained_node_says_what_the_node_still_has(daemon: DaemonDouble, command: Command):
+def test_a_drain_that_times_out_reports_the_requests_still_in_flight(daemon: DaemonDouble, command: Command):
     daemon.add(an_iri("b"), a_verdict("b"), a_server("b", state=ServerState.DRAIN, sessions=3))
     daemon.websockets["b"] = 2
     daemon.refresh()
@@ -382,13 +382,13 @@ def test_a_node_that_is_declared_elsewhere_is_not_removed_nor_are_those_named_wi
     assert daemon.registry.nodes["own"].intent is Intent.SERVE
 
 
-def test_an_empty_id_is_no_node(daemon: DaemonDouble, command: Command):
+def test_an_empty_id_is_not_found(daemon: DaemonDouble, command: Command):
     for words in (("nodes", "drain", ""), ("nodes", "show", "")):
         done = command(*words)
         assert (done.code, "there is no node ''" in done.err) == (6, True)
 
 
-def test_what_somebody_else_has_changed_of_a_provider_meanwhile_is_not_lost(
+def test_a_concurrent_change_of_a_provider_is_not_overwritten(
     daemon: DaemonDouble, command: Command, monkeypatch: pytest.MonkeyPatch
 ):
     daemon.add(an_iri("paid", provider=Provider(price=Decimal(50))))
@@ -422,7 +422,7 @@ def test_options_keep_their_type(word: str, value: object):
 
 
 @pytest.mark.parametrize("word", ["a", "=b", ""])
-def test_a_word_that_is_no_option_is_refused(word: str):
+def test_an_option_without_a_value_is_refused(word: str):
     with pytest.raises(BadDocument, match="KEY=VALUE"):
         parse_options([word])
 
@@ -431,9 +431,7 @@ EXPORTED = ["json", "toml"]
 
 
 @pytest.mark.parametrize("form", EXPORTED)
-def test_what_was_exported_is_imported_as_it_was(
-    daemon: DaemonDouble, command: Command, tmp_path: Path, form: str
-):
+def test_export_and_import_round_trip(daemon: DaemonDouble, command: Command, tmp_path: Path, form: str):
     daemon.add(an_iri("a", weight=3, options={"check_exposed": True}, intent=Intent.DRAIN))
     daemon.add(an_iri("b", pool="eth", kind="evm", maxconn=4, tls_verify=False))
     before = dict(daemon.registry.nodes)
@@ -459,7 +457,7 @@ def test_what_was_exported_is_imported_as_it_was(
     }
 
 
-def test_what_export_prints_is_what_import_reads_from_standard_input(
+def test_import_reads_the_output_of_export_from_stdin(
     daemon: DaemonDouble, command: Command, monkeypatch: pytest.MonkeyPatch
 ):
     daemon.add(an_iri("a", weight=3))
@@ -586,13 +584,13 @@ def test_an_exported_file_is_replaced_whole_and_keeps_its_mode(
         (("export", "--format", "xml"), "json, toml, plain"),
     ],
 )
-def test_wrong_files_and_formats_are_said(command: Command, arguments: tuple[str, ...], words: str):
+def test_invalid_files_and_formats_are_errors(command: Command, arguments: tuple[str, ...], words: str):
     done = command("nodes", *arguments)
     assert done.code == 3
     assert words in done.err
 
 
-def test_what_a_provider_grants_is_said_by_flat_options_and_changed_one_by_one(
+def test_provider_limits_are_set_with_flat_options_and_changed_individually(
     daemon: DaemonDouble, command: Command
 ):
     place = ("http://192.0.2.8:8545", "--kind", "evm", "--id", "paid")

@@ -75,7 +75,7 @@ def test_a_command_that_fails_stops_the_roll_and_its_node_stays_drained(
     assert drained(daemon) == ["b"]
 
 
-def test_ctrl_c_during_the_command_leaves_a_state_that_is_said(
+def test_ctrl_c_during_the_command_reports_the_state_that_it_leaves(
     daemon: DaemonDouble, command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waited_for = tmp_path / "waited-for"

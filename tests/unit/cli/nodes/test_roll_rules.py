@@ -87,7 +87,7 @@ def test_only_a_node_that_was_well_and_is_meant_to_serve_has_fallen() -> None:
         (Status.DOWN, True, Status.DOWN, False),
     ],
 )
-def test_a_node_is_back_when_it_answers_and_is_as_well_as_before(
+def test_a_node_has_recovered_when_it_responds_and_is_as_healthy_as_before(
     status: Status, answers: bool, before: Status, back: bool
 ) -> None:
     daemon = DaemonDouble()

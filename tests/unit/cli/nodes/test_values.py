@@ -8,7 +8,7 @@ from nodegate.cli.nodes.values import format_value, parse_headers, parse_options
 from nodegate.common.errors import BadDocument
 
 
-def test_options_are_whole_numbers_truths_or_texts() -> None:
+def test_options_are_parsed_as_integers_booleans_or_strings() -> None:
     words = ["path=/a=b", "lag=3", "version=1.10", "build=007", "strict=true", "name=", "off=false"]
     assert parse_options(words) == {
         "path": "/a=b",

@@ -81,7 +81,7 @@ def test_things_go_only_when_the_projects_name_is_typed(
     assert len(cloud.networks) == left
 
 
-def test_what_stays_is_named_with_its_reason_and_makes_the_exit_code_1(
+def test_a_remaining_resource_is_reported_with_its_reason_and_exit_code_1(
     cloud: Cloud, purge: Callable[..., Any]
 ):
     cloud.networks = (network("free"), network("busy"))
@@ -96,7 +96,7 @@ def test_what_stays_is_named_with_its_reason_and_makes_the_exit_code_1(
     assert [(each["name"], each["outcome"]) for each in document["results"]] == [("busy", "stayed")]
 
 
-def test_a_project_without_anything_is_no_question(cloud: Cloud, purge: Callable[..., Any]):
+def test_an_empty_project_needs_no_confirmation(cloud: Cloud, purge: Callable[..., Any]):
     cloud.networks = ()
     done = purge()
     assert (done.code, done.err) == (0, "nothing to delete in demo\n")

@@ -216,7 +216,7 @@ def test_check_names_file_line_and_key_and_only_errors_fail(command: Command, tm
     assert (nothing.code, json.loads(nothing.out)["ok"]) == (3, False)
 
 
-def test_diff_says_in_words_what_would_change(command: Command, own: Path):
+def test_diff_describes_the_changes(command: Command, own: Path):
     done = command("policy", "diff", str(own))
     assert (done.code, words(done.out)) == (0, "methods.getTips closes closed, was open")
     same = command("policy", "diff", str(own), "--against", str(own))
@@ -259,13 +259,13 @@ def test_replay_streams_a_log_and_counts_the_lines_that_it_cannot_evaluate(
     assert "1 lines could not be read" in text
 
 
-def test_replay_of_what_is_no_log_fails(command: Command, own: Path, tmp_path: Path):
+def test_replay_fails_for_a_file_that_is_not_an_access_log(command: Command, own: Path, tmp_path: Path):
     assert command("policy", "replay", str(tmp_path / "none"), str(own)).code == 4
     wrong = command("policy", "replay", str(own), str(own))
     assert (wrong.code, "not a nodegate access log" in wrong.err) == (8, True)
 
 
-def test_the_shipped_policy_can_be_asked_for_although_a_gateway_left_its_address(
+def test_the_default_policy_can_be_tried_although_a_stale_gateway_address_exists(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     (tmp_path / "admin").write_text(f"http://127.0.0.1:{free_port()}\n")
@@ -366,7 +366,7 @@ def test_errors_stop_an_apply_with_their_lines(
 @pytest.mark.parametrize(
     "arguments", [("try", "--policy", "shipped", "--kind", "iro"), ("show", "--kind", "iro")]
 )
-def test_a_kind_that_no_node_has_is_said_and_gets_no_other_kinds_policy(
+def test_an_unknown_kind_is_an_error_and_gets_no_other_kinds_policy(
     command: Command, arguments: tuple[str, ...]
 ):
     done = command("policy", *arguments)
@@ -391,7 +391,7 @@ def rewinding(daemon: DaemonDouble, state: Path, tmp_path: Path) -> Path:
     return file
 
 
-def test_a_script_is_warned_of_a_method_that_controls_a_node_and_is_not_asked(
+def test_a_script_is_warned_of_an_admin_method_but_not_prompted(
     command: Command, daemon: DaemonDouble, rewinding: Path
 ):
     warning = f"{rewinding}:2: warning: methods.debug_setHead: controls the node: it rewinds"
@@ -405,7 +405,7 @@ def test_a_script_is_warned_of_a_method_that_controls_a_node_and_is_not_asked(
 @pytest.mark.parametrize(
     ("flags", "typed", "code"), [((), "n\n", 9), ((), "\n", 9), ((), "y\n", 0), (("--yes",), "", 0)]
 )
-def test_an_operator_at_a_terminal_is_asked_once_about_a_method_that_controls_a_node(
+def test_an_operator_at_a_terminal_is_prompted_once_about_an_admin_method(
     command: Command,
     daemon: DaemonDouble,
     rewinding: Path,

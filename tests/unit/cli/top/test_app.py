@@ -159,7 +159,7 @@ async def test_keys_lead_through_panes_rows_and_orders_as_the_help_says(
         assert not app.is_running or app._exit
 
 
-async def test_a_filter_hides_rows_until_escape_and_its_letters_are_no_commands(client: Flaky) -> None:
+async def test_a_filter_hides_rows_until_escape_and_its_letters_are_not_shortcuts(client: Flaky) -> None:
     async with running(client) as (app, pilot):
         await pilot.press("slash", *"REFUS")
         await until(lambda: column(app, "nodes") == ["iri-2"], what="the filter counts")
@@ -234,7 +234,7 @@ async def test_nodes_are_drained_and_clients_banned_only_after_a_yes(
         await until(lambda: column(app, "clients") == [], what="it is gone from the pane")
 
 
-async def test_news_are_shown_with_the_cursor_on_its_node_and_a_lost_connection_is_said(
+async def test_updates_keep_the_cursor_on_its_node_and_a_lost_connection_is_shown(
     client: Flaky, daemon: DaemonDouble
 ) -> None:
     async with running(client) as (app, pilot):
@@ -261,7 +261,7 @@ def test_where_a_key_means_nothing_it_says_what_to_choose(daemon: DaemonDouble, 
     assert str(action_for(name, data, pane, "iri-1")).startswith("choose a ")
 
 
-def test_the_question_says_when_nobody_else_would_serve(daemon: DaemonDouble) -> None:
+def test_the_prompt_warns_when_no_other_node_would_serve(daemon: DaemonDouble) -> None:
     rows = NodesDocument(nodes=node_rows(daemon.snapshot)).nodes
     status = StatusDocument.model_construct()
     for nodes, warned in ((rows, False), (rows[:1], True)):

@@ -72,7 +72,7 @@ def test_an_unresponsive_haproxy_is_recorded_as_an_error_and_does_not_end_the_fe
     assert data.clients == ()
 
 
-def test_events_are_read_on_and_those_of_another_log_take_their_place() -> None:
+def test_events_are_read_incrementally_and_replaced_when_the_log_changes() -> None:
     def row(number: int) -> EventRow:
         words = dict.fromkeys(("at", "kind", "subject", "text"), str(number))
         return EventRow(id=number, severity="info", data={}, **words)

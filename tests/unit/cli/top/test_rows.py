@@ -88,7 +88,7 @@ def test_sick_nodes_stand_first_and_equals_by_name() -> None:
     assert keys(NODES, data, "STATUS") == ["c", "a-2", "a-10", "b"]
 
 
-def test_what_is_not_known_stands_last_either_way() -> None:
+def test_unknown_values_sort_last_in_both_directions() -> None:
     data = TopData(status=STATUS, nodes=(node("a"), node("b", height=5), node("c", height=9)))
     assert keys(NODES, data, "HEIGHT") == ["c", "b", "a"]
     assert keys(NODES, data, "HEIGHT", reverse=True) == ["b", "c", "a"]

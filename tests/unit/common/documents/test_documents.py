@@ -97,7 +97,7 @@ def test_each_key_has_its_line(ends: str, start: str) -> None:
     assert [document.line_of(key) for key in LINES] == list(LINES.values())
 
 
-def test_what_has_no_line_has_that_of_its_nearest_ancestor() -> None:
+def test_a_missing_key_has_the_line_of_its_nearest_ancestor() -> None:
     document = parse(LAYOUT, file="f")
     assert document.line_of(("plain", "missing")) == 4
     assert document.line_of(("list", 1, "missing", "too")) == 30
@@ -263,7 +263,7 @@ def test_a_toml_syntax_error_names_its_line(text: str, line: int) -> None:
     ],
     ids=["arrays", "tables", "a number"],
 )
-def test_what_python_cannot_hold_is_a_fault_and_no_crash(text: str, words: str) -> None:
+def test_a_value_that_python_cannot_represent_is_an_error_and_not_a_crash(text: str, words: str) -> None:
     with pytest.raises(BadDocument, match=words):
         parse(text, file="f")
 
@@ -328,7 +328,7 @@ def test_what_only_looks_like_a_quote_or_a_space_is_named(text: str, words: str)
         parse(text, file="f")
 
 
-def test_a_directory_is_no_document(tmp_path: Path) -> None:
+def test_loading_a_directory_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(BadDocument, match="cannot be read: Is a directory"):
         load(tmp_path)
 

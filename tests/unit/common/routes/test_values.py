@@ -56,7 +56,7 @@ def test_a_node_that_is_there_twice_has_both_shares() -> None:
     assert by_node(twice, shares(twice)) == pytest.approx({"n0": 0.6, "n1": 0.4})
 
 
-def test_weights_keep_proportions_and_nobody_with_a_share_gets_nothing() -> None:
+def test_weights_keep_their_proportions_and_a_nonzero_share_never_rounds_to_zero() -> None:
     assert weights({"a": 0.5, "b": 0.5}) == {"a": 100, "b": 100}
     assert weights({"a": 0.1, "b": 0.9}) == {"a": 28, "b": 256}
     assert weights({"a": 0.2, "b": 0.8}) == {"a": 64, "b": 256}

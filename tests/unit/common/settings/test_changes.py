@@ -16,7 +16,7 @@ def changes(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
     return [str(each) for each in setting_changes(Settings.model_validate(old), Settings.model_validate(new))]
 
 
-def test_the_order_of_nodes_and_explicit_defaults_are_no_changes() -> None:
+def test_node_order_and_explicit_defaults_are_not_changes() -> None:
     new = {"nodes": [node("b"), node("a")], "gateway": {"maxconn": 4000}}
     assert changes({"nodes": [node("a"), node("b")]}, new) == []
 

@@ -123,7 +123,7 @@ def test_a_url_is_taken_in_one_form(text: str, url: str) -> None:
         "http://" + "a" * 254,
     ],
 )
-def test_what_is_no_plain_url_of_a_node_is_refused_in_words(text: str) -> None:
+def test_an_invalid_node_url_is_refused_with_a_clear_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"[a-z]{2,} .*[a-z]{2,}"):
         checked_url(text)
 
@@ -209,7 +209,7 @@ def test_addresses_to_listen_on(text: str) -> None:
         "unix@/x:1",
     ],
 )
-def test_what_is_no_address_is_refused_in_words(text: str) -> None:
+def test_an_invalid_address_is_refused_with_a_clear_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"[a-z]{2,} .*[a-z]{2,}"):
         checked_address(text)
 
@@ -222,13 +222,13 @@ def test_paths_lose_their_last_slash_only(path: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["x", "/a b", "/a//b", "//", "/ä", "/a\n", "/a?b", "/a#b", '/a"'])
-def test_what_is_no_path_is_refused(text: str) -> None:
+def test_an_invalid_path_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a path such as /evm"):
         checked_path(text)
 
 
 @pytest.mark.parametrize("text", ["", "-a", "a-", "a b", "a:1", "ä", "a\n", "*.example"])
-def test_what_is_no_host_is_refused(text: str) -> None:
+def test_an_invalid_host_name_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="is not a host name"):
         checked_host(text)
 
@@ -238,7 +238,7 @@ def test_hosts_are_compared_in_lower_case() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "-a", ".a", "_a", "a b", "a/b", "ä", "a" * 64, "a\n"])
-def test_what_is_no_name_is_refused(text: str) -> None:
+def test_an_invalid_name_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="use 1 to 63 letters"):
         checked_name(text)
 
@@ -443,7 +443,7 @@ KNOWN = f"known: {', '.join(adapters())}"
         "gateways without a secret",
     ],
 )
-def test_what_single_fields_cannot_show_is_found(write: Write, text: str, faults: list[str]) -> None:
+def test_errors_that_span_several_fields_are_found(write: Write, text: str, faults: list[str]) -> None:
     assert faults_in(write(text)) == faults
 
 
@@ -656,7 +656,7 @@ def test_a_certificate_may_be_missing_while_an_acme_server_has_still_to_give_it(
     assert load_settings(write("[gateway]\nacme = '*:80'\nlisten = ['*:80']\n"), {}).gateway.acme == "*:80"
 
 
-def test_a_directory_is_no_certificate(tmp_path: Path, write: Write) -> None:
+def test_a_directory_is_refused_as_a_certificate(tmp_path: Path, write: Write) -> None:
     (tmp_path / "tls").mkdir()
     found = faults_in(
         write("[gateway]\ntls_certificate = 'tls'\n[pools.main]\ntls_ca = 'tls'\nconnect_timeout = 1\n")
@@ -674,7 +674,7 @@ def test_a_directory_is_no_certificate(tmp_path: Path, write: Write) -> None:
         ("garbage", "no usable certificate in it ("),
     ],
 )
-def test_authorities_that_cannot_be_used_are_a_fault_with_line_and_key(
+def test_an_unusable_ca_file_is_an_error_with_line_and_key(
     tmp_path: Path, write: Write, pem: dict[str, bytes], part: str | None, words: str
 ) -> None:
     if part is not None:
@@ -699,7 +699,9 @@ def test_certificates_are_taken_however_they_were_saved(
     assert found.startswith("nodegate.toml:2: pools.main.tls_ca: ca.pem: HAProxy would not see all of it")
 
 
-def test_authorities_that_can_be_used_are_found(tmp_path: Path, write: Write, pem: dict[str, bytes]) -> None:
+def test_a_valid_ca_file_is_resolved_beside_the_configuration(
+    tmp_path: Path, write: Write, pem: dict[str, bytes]
+) -> None:
     (tmp_path / "ca.pem").write_bytes(pem["certificate"])
     assert (
         load_settings(write("[pools.evm]\ntls_ca = 'ca.pem'\n"), {}).pool("evm").tls_ca == tmp_path / "ca.pem"

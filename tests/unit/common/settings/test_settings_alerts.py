@@ -61,7 +61,7 @@ def test_faults_point_at_their_line(tmp_path: Path, text: str, line: int, words:
         ("[alerts.rules.haproxy-restarted]\nclear = 60\nhold = 60\n", "hold", 3),
     ],
 )
-def test_an_event_is_not_asked_how_long_it_lasts_or_how_much_it_is(
+def test_a_rule_on_an_event_cannot_have_a_duration_or_a_threshold(
     tmp_path: Path, table: str, key: str, line: int
 ) -> None:
     path = file(tmp_path, table)

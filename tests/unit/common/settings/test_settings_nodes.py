@@ -83,7 +83,7 @@ def test_a_password_may_stand_beside_the_name_of_an_account_in_the_path() -> Non
         ),
     ],
 )
-def test_what_does_not_fit_is_said_without_the_secret(fields: Mapping[str, Any], message: str) -> None:
+def test_validation_errors_do_not_reveal_the_secret(fields: Mapping[str, Any], message: str) -> None:
     with pytest.raises(ValidationError) as raised:
         a_node(**fields)
     text = "; ".join(each["msg"] for each in raised.value.errors())
@@ -102,13 +102,13 @@ def test_a_key_file_is_named_as_all_files_of_nodegate_toml_are(tmp_path: Path) -
         load_settings(file, {})
 
 
-def test_what_is_no_url_stays_as_it_is() -> None:
+def test_an_invalid_url_is_left_unchanged() -> None:
     for fields in ({"url": 7}, {"url": "http://["}, {"url": "x", "headers": 1}, {}, None):
         assert extract_key(fields) == fields
     assert not looks_secret("")
 
 
-def test_what_a_provider_grants_may_be_text() -> None:
+def test_provider_limits_can_be_given_as_strings() -> None:
     assert provider_value("requests_per_day", "500") == 500
     assert provider_value("requests_per_day", 500) == 500
     assert provider_value("requests_per_day", "many") == "many"

@@ -53,7 +53,7 @@ def test_addresses(url: Any, base: tuple[str, ...]) -> None:
         {"datacenter": "dc 1"},
     ],
 )
-def test_what_cannot_be_meant_is_a_fault(fields: dict[str, Any]) -> None:
+def test_invalid_registry_settings_are_refused(fields: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
         RegistrySettings(**fields)
 
@@ -73,7 +73,9 @@ def test_a_cluster_in_kubernetes_has_a_default_name() -> None:
         ),
     ],
 )
-def test_what_a_registry_in_kubernetes_needs_is_named(toml: str, message: str, tmp_path: Path) -> None:
+def test_the_error_names_the_settings_that_a_kubernetes_registry_needs(
+    toml: str, message: str, tmp_path: Path
+) -> None:
     (file := tmp_path / "nodegate.toml").write_text(f'[registry]\nurl = "kubernetes://chain"\n{toml}\n')
     with pytest.raises(BadDocument, match=message):
         load_settings(file, {})

@@ -17,7 +17,7 @@ sys.stdout.buffer.write(Path("/proc/self/cmdline").read_bytes())
 """
 
 
-def test_others_see_the_new_arguments_in_the_place_of_the_old_ones() -> None:
+def test_other_processes_see_the_replaced_arguments() -> None:
     command = [sys.executable, "-c", PROGRAM, "up", "https://h/q7Xw2LmP", "short"]
     line = subprocess.run(command, check=True, capture_output=True, timeout=60).stdout
     assert [word.decode().rstrip() for word in line.split(b"\0")[3:]] == ["up", "https://h/…", "far t", ""]

@@ -32,7 +32,7 @@ def test_a_certificate_with_its_key_is_good_whatever_stands_around_it(tmp_path: 
     assert read_chain(path) == CHAIN
 
 
-def test_a_certificate_may_stand_behind_its_authoritys(tmp_path: Path) -> None:
+def test_a_certificate_may_follow_its_cas_in_the_file(tmp_path: Path) -> None:
     path = tmp_path / "x.pem"
     path.write_text(AUTHORITY.pem + CHAIN)
     certificate, key = CHAIN.split("-----BEGIN PRIVATE")
@@ -43,7 +43,7 @@ def test_a_certificate_may_stand_behind_its_authoritys(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_all_authorities_of_a_file_are_trusted(tmp_path: Path, encoding: str) -> None:
+def test_all_cas_in_a_file_are_trusted(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "ca.pem"
     path.write_text(AUTHORITY.pem + Authority().pem, encoding)
     assert len(client_context(path).get_ca_certs()) == 2
@@ -68,7 +68,7 @@ def test_a_keystore_of_another_kind_has_no_pem(tmp_path: Path) -> None:
         client_context(path)
 
 
-def test_authorities_may_be_as_old_as_they_are(tmp_path: Path) -> None:
+def test_old_ca_certificates_are_accepted(tmp_path: Path) -> None:
     """Python 3.13 alone refuses certificates without an Authority Key Identifier."""
     made = certificates(tmp_path)  # has none
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

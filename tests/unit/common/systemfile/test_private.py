@@ -43,7 +43,7 @@ def test_a_disk_that_fails_is_unavailable_and_leaves_the_old_file_alone(tmp_path
         read_private(tmp_path / "folder")
 
 
-def test_bytes_that_are_no_text_are_a_fault_unless_they_may_be_replaced(tmp_path: Path) -> None:
+def test_invalid_utf_8_is_an_error_unless_replacement_is_allowed(tmp_path: Path) -> None:
     file = tmp_path / "log"
     file.write_bytes(b"a\xffb")
     with pytest.raises(Unavailable, match="cannot be read"):
@@ -76,9 +76,7 @@ def test_a_new_token_counts_at_once_and_a_lost_file_changes_nothing(tmp_path: Pa
     assert file.token == "one of my own"
 
 
-def test_without_room_for_the_file_nobody_knows_the_token(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_on_a_full_disk_the_token_is_still_random(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*given: object, **options: object) -> None:
         raise Unavailable("No space left on device")
 
@@ -86,7 +84,7 @@ def test_without_room_for_the_file_nobody_knows_the_token(
     assert len(TokenFile(tmp_path / "token").token) > 40
 
 
-def test_what_root_writes_is_for_whom_the_folder_belongs_to(tmp_path: Path) -> None:
+def test_a_file_written_by_root_belongs_to_the_folders_owner(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         assert owner_for(tmp_path / "token") is None
         return

@@ -39,7 +39,7 @@ def notes(file: SqliteFile) -> list[str]:
     return [row[0] for row in rows]
 
 
-def test_it_is_made_for_its_owner_alone_and_kept(file: SqliteFile, tmp_path: Path) -> None:
+def test_the_database_is_private_and_persistent(file: SqliteFile, tmp_path: Path) -> None:
     note(file, "a")
     file.close()
     assert notes(file) == ["a"]
@@ -50,7 +50,7 @@ def test_it_is_made_for_its_owner_alone_and_kept(file: SqliteFile, tmp_path: Pat
     db.close()
 
 
-def test_what_fails_in_the_middle_leaves_nothing_and_goes_on_as_it_was(file: SqliteFile) -> None:
+def test_a_failed_transaction_is_rolled_back_and_its_error_propagates(file: SqliteFile) -> None:
     def fail(db: sqlite3.Connection) -> None:
         db.execute("INSERT INTO notes VALUES ('half')")
         raise LookupError("no more")
@@ -97,7 +97,7 @@ def test_a_file_that_is_not_ours_is_refused_and_left_as_it_is(
     assert (tmp_path / "notes.db").read_bytes() == before
 
 
-def test_an_empty_file_is_filled_only_where_that_is_asked_for(tmp_path: Path) -> None:
+def test_an_empty_file_is_initialised_only_on_request(tmp_path: Path) -> None:
     (tmp_path / "empty.db").touch()
     with pytest.raises(sqlite3.DatabaseError, match="another application"):
         open_database(str(tmp_path / "empty.db"), FORM, make=False)
@@ -150,7 +150,7 @@ class WithoutRoom(SqliteFile):
         raise error
 
 
-def test_without_room_beside_it_a_whole_file_is_read_and_not_written(
+def test_on_a_full_disk_a_checkpointed_file_can_be_read_but_not_written(
     file: SqliteFile, tmp_path: Path
 ) -> None:
     note(file, "a")

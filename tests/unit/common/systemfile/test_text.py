@@ -38,7 +38,7 @@ TEXT = "# Zürich\nkey = 1\n"
     ],
     ids=["plain", "mark", "UTF-16", "UTF-16 big", "Windows", "Windows UTF-16", "old Mac", "twice converted", "mixed", "joined"],
 )  # fmt: skip
-def test_a_text_is_the_same_however_it_was_saved(tmp_path: Path, raw: bytes) -> None:
+def test_text_is_read_the_same_in_every_supported_encoding(tmp_path: Path, raw: bytes) -> None:
     path = tmp_path / "x"
     path.write_bytes(raw)
     assert read_text(path) == TEXT
@@ -166,7 +166,7 @@ def test_a_file_that_cannot_be_replaced_is_as_before_but_for_a_mounted_one_which
     assert {each.name for each in tmp_path.iterdir()} == {"x", "old"}
 
 
-def test_what_is_no_text_is_not_edited(tmp_path: Path) -> None:
+def test_a_file_that_is_not_text_is_not_edited(tmp_path: Path) -> None:
     path = tmp_path / "x"
     path.write_bytes("A=1\n".encode("utf-16-le"))
     with pytest.raises(BadDocument, match="without a BOM"):

@@ -69,7 +69,7 @@ def test_it_takes_fall_failures_to_go_down_and_the_reasons_count_them(fleet: Bui
     )
 
 
-def test_a_node_that_answers_and_lags_goes_as_late_as_one_that_does_not_answer(fleet: Build) -> None:
+def test_a_lagging_node_goes_down_after_as_many_probes_as_an_unresponsive_one(fleet: Build) -> None:
     pool = fleet(3, fall=3, max_lag=1)
     for at, status in enumerate((Status.UP, Status.UP, Status.UP, Status.DOWN)):
         pool.see(float(at), a=900 if at else 1000, b=1000, c=1000)
@@ -91,7 +91,7 @@ def test_a_node_that_hangs_is_down_at_once_and_comes_back_as_any_other(
     assert pool["a"].status is Status.UP
 
 
-def test_one_good_answer_in_between_forgives_the_failures(fleet: Build, refused: Failure) -> None:
+def test_one_successful_probe_resets_the_failures(fleet: Build, refused: Failure) -> None:
     pool = fleet(1, fall=2)
     pool.see(0.0, a=100)
     for probe in range(1, 9, 2):
@@ -162,7 +162,7 @@ def test_hard_failures_count_while_degraded_and_are_not_mixed_up_with_soft_ones(
     assert pool["a"].status is Status.DOWN
 
 
-def test_two_slow_answers_and_one_lost_packet_do_not_take_a_node_out(fleet: Build, refused: Failure) -> None:
+def test_two_slow_responses_and_one_failure_do_not_eject_a_node(fleet: Build, refused: Failure) -> None:
     pool = fleet(1, fall=3, max_latency=1.0)
     pool.see(0.0, a=100)
     for probe in (1, 2):
@@ -204,7 +204,9 @@ def test_an_old_observation_makes_unknown_and_keeps_what_was_known(fleet: Build)
     assert pool["a"] == verdict
 
 
-def test_after_silence_one_pass_is_enough_but_one_failure_is_not(fleet: Build, refused: Failure) -> None:
+def test_after_stale_health_one_success_is_enough_but_one_failure_is_not(
+    fleet: Build, refused: Failure
+) -> None:
     pool = fleet(2, fall=3, max_age=60.0)
     pool.see(1.0, a=100, b=100)
     pool.evaluate(100.0)
@@ -216,7 +218,9 @@ def test_after_silence_one_pass_is_enough_but_one_failure_is_not(fleet: Build, r
     assert pool.statuses() == "up down"
 
 
-def test_the_long_dead_stay_down_though_they_are_asked_less_often(fleet: Build, refused: Failure) -> None:
+def test_long_dead_nodes_stay_down_although_they_are_probed_less_often(
+    fleet: Build, refused: Failure
+) -> None:
     pool = fleet(1, max_age=60.0)
     pool.see(1.0, a=refused)
     pool.evaluate(68.0)
@@ -294,7 +298,7 @@ def test_no_blocks_are_allowed_for_the_time_between_probes_until_the_pools_pace_
     assert (pool["d"].status, pool["d"].rules) == (Status.DOWN, ("syncing",))
 
 
-def test_nodes_that_all_call_themselves_syncing_are_no_witnesses_for_each_other(fleet: Build) -> None:
+def test_nodes_that_all_report_syncing_do_not_vouch_for_each_other(fleet: Build) -> None:
     pool = fleet(3)
     pool.see(1.0, **dict.fromkeys("abc", Reading(height=0, syncing=True)))
     assert pool.statuses() == "down down down"

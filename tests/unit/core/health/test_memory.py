@@ -60,7 +60,9 @@ def flapping(seen: Seen, falls: Memory) -> tuple[Finding | None, Memory]:
     return (degraded("flapping", "went down 3 times in 10 minutes") if len(falls) >= 3 else None), falls
 
 
-def test_a_rule_gets_back_what_it_returned_in_the_last_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stateful_rule_gets_the_state_that_it_returned_in_the_last_evaluation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(memory, "RULES", (*memory.RULES, flapping))
     nodes = convert_instances([instance("web", "urlprefix-/")], FabioSettings()).nodes
     shown: dict[str, NodeHealth] = {}

@@ -90,7 +90,7 @@ def test_a_liar_that_is_heard_first_is_found_out_with_the_quorum(fleet: Build) -
     assert pool["a"].failures >= 3, "this is not one lost packet"
 
 
-def test_lag_is_said_in_numbers(fleet: Build) -> None:
+def test_the_lag_reason_states_the_numbers(fleet: Build) -> None:
     pool = fleet(3, max_lag=1, fall=1)
     pool.see(0.0, a=1197, b=1204, c=1204)
     assert pool["a"].status is Status.DOWN
@@ -104,7 +104,7 @@ def test_a_node_may_be_behind_by_max_lag(fleet: Build) -> None:
     assert pool.statuses() == "up up up"
 
 
-def test_an_ahead_node_by_a_little_is_no_liar(fleet: Build) -> None:
+def test_a_node_that_is_slightly_ahead_stays_up(fleet: Build) -> None:
     pool = fleet(3, max_lag=1)
     pool.see(0.0, a=1005, b=1000, c=1000)
     assert pool.statuses() == "up up up"
@@ -154,7 +154,7 @@ def test_of_two_the_one_that_is_ahead_and_moves_is_the_better_from_the_first_loo
 
 
 @pytest.mark.parametrize("dead", [0, 1])
-def test_of_two_that_answer_the_one_whose_newest_block_is_old_goes(
+def test_of_two_responding_nodes_the_one_with_an_old_head_goes_down(
     fleet: Build, refused: Failure, dead: int
 ) -> None:
     pool = fleet(2 + dead, max_lag=8)
@@ -248,7 +248,7 @@ def test_the_height_does_not_waver_when_voters_come_and_go(fleet: Build, refused
     assert pool.height == 101
 
 
-def test_a_node_that_rests_has_no_vote_and_the_others_go_on(fleet: Build) -> None:
+def test_a_node_in_cooldown_has_no_vote_and_the_pool_advances(fleet: Build) -> None:
     pool = fleet(2, max_lag=50)
     now = walked(pool, step=2.0)
     pool.resting = {"b"}
@@ -258,7 +258,7 @@ def test_a_node_that_rests_has_no_vote_and_the_others_go_on(fleet: Build) -> Non
         assert pool.health.pools["main"].voters == 1
 
 
-def test_a_node_that_has_rested_since_a_restart_does_not_keep_the_height_unknown(fleet: Build) -> None:
+def test_a_node_in_cooldown_since_a_restart_does_not_keep_the_height_unknown(fleet: Build) -> None:
     pool = fleet(2)
     pool.resting = {"b"}
     pool.see(0.0, a=500)
@@ -323,7 +323,7 @@ def test_on_a_fast_chain_a_node_that_is_really_behind_is_found(fleet: Build) -> 
     assert pool.statuses() == "up down up"
 
 
-def test_a_node_that_was_asked_before_the_others_moved_on_does_not_lag(fleet: Build) -> None:
+def test_a_node_probed_before_the_others_advanced_does_not_lag(fleet: Build) -> None:
     pool = fleet(5, max_lag=1, fall=1)
     pool.observe("a", 0.0, 10_000)
     for name in "bcde":
@@ -347,7 +347,7 @@ def test_the_step_is_learned_from_the_advances_of_the_quorum(fleet: Build) -> No
     assert view.advances >= 10
 
 
-def test_the_first_advance_is_not_timed_as_nobody_saw_its_beginning(fleet: Build) -> None:
+def test_the_first_advance_is_not_timed_because_its_start_was_not_observed(fleet: Build) -> None:
     pool = fleet(3)
     for at, height in ((9.9, 100), (10.0, 101), (20.0, 102)):
         pool.see(at, a=height, b=height, c=height)
@@ -365,7 +365,7 @@ def test_the_pace_of_a_pool_that_catches_up_is_not_the_chains(fleet: Build) -> N
     assert pool.health.pools["main"].step == pytest.approx(10.0, abs=0.5)
 
 
-def test_a_halt_and_a_burst_are_no_pace(fleet: Build) -> None:
+def test_a_halt_and_a_burst_do_not_distort_the_block_time(fleet: Build) -> None:
     pool = fleet(3)
     at = walked(pool, step=10.0, advances=20)
     pool.see(at + 3600, **dict.fromkeys(pool.nodes, 1022))
@@ -387,7 +387,7 @@ def test_a_node_that_stands_while_the_pool_moves_on_is_down(fleet: Build, size: 
     assert pool.health.pools["main"].voters == size - 1, "who is frozen has no vote"
 
 
-def test_a_pool_that_stands_still_is_degraded_and_nobody_goes(fleet: Build) -> None:
+def test_a_stalled_pool_is_degraded_and_no_node_is_ejected(fleet: Build) -> None:
     pool = fleet(3, max_lag=1)
     at = walked(pool, step=10.0)
     stands = pool.height
@@ -420,7 +420,7 @@ def test_max_stall_overrides_what_was_learned(fleet: Build) -> None:
     assert pool.statuses() == "degraded"
 
 
-def test_slow_probes_of_a_moving_pool_are_no_halt(fleet: Build) -> None:
+def test_infrequent_probes_of_an_advancing_pool_are_not_a_stall(fleet: Build) -> None:
     pool = fleet(3, fall=1, max_age=2000.0)
     for round_ in range(12):
         for share, name in enumerate(pool.nodes):
@@ -551,7 +551,9 @@ def stood(pool: Any) -> float:
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 4])
-def test_a_pool_stands_still_for_as_long_as_half_of_its_nodes_are_seen_to(fleet: Build, size: int) -> None:
+def test_a_pool_is_stalled_for_as_long_as_half_of_its_nodes_are_observed_to_be(
+    fleet: Build, size: int
+) -> None:
     pool = fleet(size)
     now = walked(pool)
     frozen = dict.fromkeys(pool.nodes, pool.height)
@@ -560,7 +562,7 @@ def test_a_pool_stands_still_for_as_long_as_half_of_its_nodes_are_seen_to(fleet:
     assert stood(pool) >= 298
 
 
-def test_what_was_seen_long_ago_is_no_sign_that_a_pool_stands_still(fleet: Build) -> None:
+def test_an_old_observation_does_not_indicate_a_stall(fleet: Build) -> None:
     pool = fleet(2, max_lag=50)
     now = int(walked(pool, step=2.0))
     for at in range(now, now + 600, 2):
@@ -569,7 +571,7 @@ def test_what_was_seen_long_ago_is_no_sign_that_a_pool_stands_still(fleet: Build
         assert stood(pool) <= 2
 
 
-def test_a_pool_that_nobody_asks_is_not_seen_to_stand_still(fleet: Build) -> None:
+def test_a_pool_that_is_not_probed_does_not_count_as_stalled(fleet: Build) -> None:
     pool = fleet(2)
     now = walked(pool)
     pool.resting = {"a", "b"}
@@ -577,7 +579,7 @@ def test_a_pool_that_nobody_asks_is_not_seen_to_stand_still(fleet: Build) -> Non
     assert stood(pool) <= 10
 
 
-def test_a_pool_whose_leader_died_and_whose_other_node_is_frozen_stands_still(
+def test_a_pool_whose_leader_died_and_whose_other_node_is_frozen_is_stalled(
     fleet: Build, refused: Failure
 ) -> None:
     pool = fleet(2)

@@ -81,7 +81,7 @@ def test_without_criteria_an_empty_reading_passes() -> None:
         ({"claimed_tip": 2**64}, "height", Status.DOWN, "invalid tip"),
     ],
 )
-def test_each_rule_says_what_is_wrong_in_words(
+def test_each_rule_describes_its_finding(
     fields: dict[str, object], rule: str, severity: Status, words: str
 ) -> None:
     first = found(changed(**fields))[0]
@@ -97,19 +97,21 @@ def test_a_field_that_a_rule_needs_and_the_node_does_not_report_marks_it_down(fi
 
 
 @pytest.mark.parametrize("fields", [{"height": 1203}, {"head_time": Instant(970.0)}, {"peers": 2}])
-def test_what_just_fits_is_no_finding(fields: dict[str, object]) -> None:
+def test_a_value_at_the_limit_has_no_finding(fields: dict[str, object]) -> None:
     assert found(changed(**fields)) == []
 
 
 @pytest.mark.parametrize(("age", "severity"), [(239, Status.DOWN), (240, Status.DEGRADED)])
-def test_a_node_may_call_itself_ill_while_its_network_rests(age: int, severity: Status) -> None:
+def test_a_node_that_reports_itself_unhealthy_is_only_degraded_while_its_network_is_stalled(
+    age: int, severity: Status
+) -> None:
     ill = Reading(healthy=False, head_time=Instant(1000.0 - age))
     ((rule, status, text),) = found(ill, Criteria())
     assert (rule, status) == ("healthy", severity)
     assert ("240 s old" in text) is (severity is Status.DEGRADED)
 
 
-def test_long_lists_and_texts_of_a_node_are_cut() -> None:
+def test_long_lists_and_strings_from_a_node_are_truncated() -> None:
     assert listed("abcde") == "a, b, c, d, e"
     assert listed("abcdefg") == "a, b, c, d, e and 2 more"
     assert (quoted("x" * 80), quoted("x" * 81)) == (f"'{'x' * 80}'", f"'{'x' * 80}…'")
@@ -166,7 +168,7 @@ def test_a_node_that_reports_only_an_old_head_is_degraded() -> None:
     assert not found(replace(rested, height=0), Criteria())  # a new chain with nothing to do
 
 
-def test_slow_answers_degrade_and_an_unmeasured_latency_is_no_pass() -> None:
+def test_high_or_unmeasured_latency_is_a_finding() -> None:
     assert found(HEALTHY, latency=1.5) == [("latency", Status.DEGRADED, "latency 1.5 s (limit 1 s)")]
     assert [rule for rule, _, _ in found(HEALTHY, latency=None)] == ["latency"]
 
@@ -180,7 +182,7 @@ def test_the_wrong_chain_is_named_before_everything_else() -> None:
     ]
 
 
-def test_a_minimum_that_is_no_version_is_said_and_not_passed() -> None:
+def test_an_invalid_minimum_version_is_a_finding() -> None:
     ((rule, status, text),) = found(HEALTHY, Criteria(min_version="newest"))
     assert (rule, status) == ("version", Status.DOWN)
     assert "correct the setting" in text
@@ -207,7 +209,7 @@ def test_equal_versions_are_equal(one: str, other: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "latest", "1..2", "1.2.", "x1.2", "1." * 50, "9" * 5000, "²"])
-def test_what_is_no_version_is_none(text: str) -> None:
+def test_an_invalid_version_is_parsed_as_none(text: str) -> None:
     assert parse_version(text) is None
 
 

@@ -50,7 +50,7 @@ def test_the_next_tier_serves_while_all_better_nodes_are_full_and_no_longer(
     assert passes(made, 5, n1=4, n2=4) == own
 
 
-def test_the_places_of_a_node_without_weight_are_for_nobody(gateway: Callable[..., Any]) -> None:
+def test_a_node_without_weight_adds_no_capacity(gateway: Callable[..., Any]) -> None:
     made = pool(gateway)
     made.node("off", weight=0)
     assert "paid" in passes(made, WAIT + 5, n1=PLACES, n2=PLACES)

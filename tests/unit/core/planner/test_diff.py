@@ -29,7 +29,7 @@ def test_nothing_differs_nothing_changes(server: Build) -> None:
     assert diff(one, routing(server(), maps={"m": {"/": "main"}})) == ()
 
 
-def test_what_haproxy_only_reports_is_no_difference(server: Build) -> None:
+def test_fields_that_haproxy_only_reports_are_not_differences(server: Build) -> None:
     assert diff(routing(server(sessions=4, marked_down=True)), routing(server())) == ()
 
 

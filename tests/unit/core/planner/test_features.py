@@ -52,13 +52,13 @@ def test_nodes_that_have_a_feature_or_report_no_features_get_its_requests() -> N
     assert able(a=("core/v2", "indexer/v1"), b=("core/v2",), c=None) == {"a", "c"}
 
 
-def test_a_node_that_does_not_answer_now_stays_where_it_is() -> None:
+def test_an_unresponsive_node_keeps_its_lane_membership() -> None:
     runs = Server(backend=LANE, name="a", address="192.0.2.1", port=80, weight=100, state=ServerState.READY)
     running = Routing(config_hash="s", servers={(LANE, "a"): runs})
     assert able(running, a=LOST, b=LOST, c=("core/v2",)) == {"a"}
 
 
-def test_only_nodes_with_a_notably_longer_history_are_asked_again() -> None:
+def test_only_nodes_with_a_notably_longer_history_get_retries() -> None:
     def asked(**pruned: int | None) -> set[str]:
         nodes = [Node(id=name, url="http://192.0.2.1", kind="hornet") for name in pruned]
         answers = {
@@ -95,7 +95,7 @@ def test_only_nodes_with_a_notably_longer_history_are_asked_again() -> None:
     assert asked(a=900, b=905, c=None) == {"c"}
 
 
-def test_where_nobody_has_it_all_nodes_say_so_themselves() -> None:
+def test_a_feature_that_no_node_has_is_routed_to_all_nodes() -> None:
     assert able(a=("core/v2",), b=()) == {"a", "b"}
 
 

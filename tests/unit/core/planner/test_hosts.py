@@ -74,7 +74,7 @@ def served(name: str, node: Node) -> Server:
 
 
 @given(st.lists(st.tuples(st.integers(0, 7), st.sampled_from((None, *URLS))), max_size=40))
-def test_names_are_always_unique_and_right_and_change_for_nobody_else(
+def test_host_names_stay_unique_and_correct_and_change_only_for_the_moved_node(
     steps: list[tuple[int, str | None]],
 ) -> None:
     """Nodes come, go and move, one in each pass."""

@@ -136,7 +136,7 @@ def test_a_state_is_set_in_every_lane_and_nothing_else() -> None:
     assert {item.state for item in applied(running, plan.changes).servers.values()} == {ServerState.DRAIN}
 
 
-def test_what_safety_withholds_is_withheld_in_every_lane() -> None:
+def test_a_withheld_change_is_withheld_in_every_lane() -> None:
     running = routing(*everywhere(server("a")))
     assert plan_of(running).changes == ()
 

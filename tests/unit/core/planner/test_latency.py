@@ -101,7 +101,7 @@ def test_a_node_with_slow_probes_is_deprioritised_until_it_has_clearly_recovered
     assert not pool.run(4)
 
 
-def test_a_short_pause_a_small_difference_or_a_slow_majority_moves_nobody(pool: Pool) -> None:
+def test_a_short_pause_a_small_difference_or_a_slow_majority_demotes_no_node(pool: Pool) -> None:
     for latencies, seconds in (({"c": 1.0}, 4), ({"c": 0.05}, 60), ({"b": 0.2, "c": 0.2}, 60)):
         pool.latency |= latencies
         assert not any(pool.run(1) for _ in range(seconds))

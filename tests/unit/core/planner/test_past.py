@@ -111,14 +111,14 @@ def test_on_a_fast_chain_archive_nodes_take_over_earlier(block_time: float, old:
     assert heights["main"].state == Retention(old)
 
 
-def test_an_archive_node_that_does_not_answer_is_not_replaced_by_one_with_less() -> None:
+def test_an_unresponsive_archive_node_is_not_replaced_by_one_with_less_history() -> None:
     pool = Pool(a=0, b=9800)
     pool.passed()
     pool.seen = {"a": "lost", "b": 9800}
     assert pool.passed() == ({"a"}, Heights(head=HEAD, state=Retention(9880)))
 
 
-def test_beside_one_that_does_not_answer_the_others_stay_and_only_one_with_all_joins() -> None:
+def test_beside_an_unresponsive_node_the_others_stay_and_only_a_full_archive_joins() -> None:
     pool = Pool(a=5000, b=5003, c=9800)
     assert pool.passed()[0] == {"a", "b"}
     pool.seen = {"a": "lost", "b": 5003, "c": 5003}
@@ -127,7 +127,7 @@ def test_beside_one_that_does_not_answer_the_others_stay_and_only_one_with_all_j
     assert pool.passed()[0] == {"a", "c"}
 
 
-def test_when_the_last_archive_node_leaves_nobody_has_old_state() -> None:
+def test_when_the_last_archive_node_leaves_no_node_has_old_state() -> None:
     pool = Pool(a=0, b=9800)
     pool.passed()
     pool.nodes["a"] = replace(pool.nodes["a"], intent=Intent.DRAIN)
@@ -203,7 +203,7 @@ def test_old_logs_come_only_from_nodes_that_have_them_or_are_refused(
         (BlockParameter.IGNORED, BlockParameter.IGNORED, {"a"}, Retention(9880)),
     ],
 )
-def test_a_node_that_ignores_the_block_parameter_is_no_archive_node_while_another_honours_it(
+def test_a_node_that_ignores_the_block_parameter_is_not_an_archive_node_if_another_honours_it(
     a: BlockParameter, b: BlockParameter, members: set[str], retention: Retention
 ) -> None:
     found = routed("archive", Consensus(block_parameter={"a": a, "b": b}), a=0, b=9800)

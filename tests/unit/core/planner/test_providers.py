@@ -116,7 +116,9 @@ def test_only_nodes_that_differ_are_rewritten() -> None:
         ),
     ],
 )  # fmt: skip
-def test_the_map_says_how_a_node_is_asked(node: Node, traffic: Traffic, pool: Any, line: str) -> None:
+def test_the_map_describes_how_requests_are_sent_to_a_node(
+    node: Node, traffic: Traffic, pool: Any, line: str
+) -> None:
     assert entries(node, traffic=traffic, **pool)["n"] == f"192.0.2.7|443|{line}|443"
 
 
@@ -150,7 +152,7 @@ def test_a_node_is_in_the_map_before_its_server_and_until_that_is_gone() -> None
     assert gone.changes[0].entries == {}
 
 
-def test_a_key_that_no_request_can_carry_is_said_without_it() -> None:
+def test_an_unusable_key_is_reported_without_revealing_it() -> None:
     for secret, words in (
         (Secret(fault="the file is gone"), "the file is gone"),
         (Secret(value="schlüssel"), "not allowed in a header"),

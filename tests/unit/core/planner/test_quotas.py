@@ -82,7 +82,7 @@ def test_a_method_that_only_one_gateway_has_used_adds_up() -> None:
     assert (usage["paid/eth_call"].today, usage["paid/eth_getLogs"].today) == (3, 2)
 
 
-def test_a_node_whose_quota_is_spent_rests_and_says_until_when() -> None:
+def test_a_node_with_an_exhausted_quota_is_paused_and_shows_until_when() -> None:
     node = paid(requests_per_day=1000)
     spent = {"paid": Usage().plus(1000 - MAX_RESERVED_CALLS, NOON)}
     found = granted([node], spent, SharedUsage(), {"paid": 400}, {}, NOON)
@@ -107,7 +107,7 @@ def test_a_node_of_ones_own_is_counted_only_while_it_refuses_requests() -> None:
     assert refused.cooldowns["paid"].why == "paused until 12:01:00 UTC: throttled by its provider"
 
 
-def test_a_provider_rests_at_once_where_another_tier_is_on_standby() -> None:
+def test_a_provider_enters_cooldown_at_once_if_another_tier_is_on_standby() -> None:
     """HAProxy tries no backup while it has a usual server."""
     soon = {"paid": Instant(NOON + 1)}
     better = paid()

@@ -112,7 +112,7 @@ def test_where_blocks_are_rare_a_node_may_take_one_block_s_time(server: Build) -
     [{"weight": 1}, {"state": ServerState.MAINT}, {"marked_down": True}],
     ids=["held", "down", "refused"],
 )
-def test_who_has_no_weight_gets_it_only_when_it_has_caught_up(pool: Pool, fields: dict[str, Any]) -> None:
+def test_a_node_without_weight_gets_it_only_after_catching_up(pool: Pool, fields: dict[str, Any]) -> None:
     pool.runs("b", **fields)
     pool.set_health("b", height=99, observed_at=Instant(NOW + 0.1))
     assert pool.reserve == {"b"}
@@ -137,7 +137,7 @@ def test_a_node_is_doubted_after_one_failed_probe_but_not_most_of_the_pool(pool:
     assert pool.reserve == set()
 
 
-def test_nobody_is_held_back_while_no_better_node_answers(pool: Pool) -> None:
+def test_no_node_is_deprioritised_while_no_better_node_responds(pool: Pool) -> None:
     pool.set_health("b", height=90)
     pool.set_health("c", height=90)
     pool.set_health("a", status=Status.DOWN)
@@ -148,14 +148,16 @@ def test_nobody_is_held_back_while_no_better_node_answers(pool: Pool) -> None:
     assert pool.reserve == set()
 
 
-def test_pools_without_affinity_hold_nobody_back(pool: Pool) -> None:
+def test_pools_without_affinity_deprioritise_no_node(pool: Pool) -> None:
     pool.set_health("b", height=90)
     facts = replace(pool.facts, affine=frozenset())
     assert with_reserve(facts) is facts
 
 
 @pytest.mark.parametrize(("size", "weight"), [(100, 100), (101, 10), (1000, 10), (1001, 2)])
-def test_nodes_of_large_pools_have_fewer_places_on_the_ring(server: Build, size: int, weight: int) -> None:
+def test_nodes_of_large_pools_have_fewer_points_on_the_hash_ring(
+    server: Build, size: int, weight: int
+) -> None:
     pool = Pool(server, [f"n{number}" for number in range(size)])
     assert set(pool.weights().values()) == {weight}
 

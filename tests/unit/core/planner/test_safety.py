@@ -38,7 +38,9 @@ def test_a_minority_that_is_down_goes_and_the_why_says_the_cause(gateway: Build,
     assert plan.withheld == ()
 
 
-def test_beyond_the_threshold_the_least_bad_keep_serving_and_the_numbers_are_said(gateway: Build) -> None:
+def test_beyond_the_threshold_the_least_bad_keep_serving_and_the_reason_has_the_numbers(
+    gateway: Build,
+) -> None:
     gate = gateway(5)
     gate.set_health("n1", Status.DOWN)
     lagging(gate, "n2", 3)
@@ -65,7 +67,7 @@ def test_the_choice_is_stable_from_pass_to_pass(gateway: Build) -> None:
         assert gate.ready == chosen
 
 
-def test_the_withheld_come_back_every_pass_and_nothing_else_does(gateway: Build) -> None:
+def test_withheld_changes_and_no_others_recur_in_every_plan(gateway: Build) -> None:
     gate = gateway(4)
     for name in gate.nodes:
         gate.set_health(name, Status.DOWN)
@@ -88,7 +90,7 @@ def test_the_last_ready_server_stays_when_the_threshold_would_let_it_go(gateway:
     ]
 
 
-def test_a_server_that_haproxy_took_out_is_no_reason_to_let_the_last_one_go(gateway: Build) -> None:
+def test_a_server_that_haproxy_marked_down_does_not_allow_ejecting_the_last_one(gateway: Build) -> None:
     gate = gateway(2, safety={"panic_threshold": 1.0})
     gate.set_running("n1", marked_down=True)
     lagging(gate, "n2", 4)
@@ -133,7 +135,7 @@ def test_in_panic_a_clearly_better_node_is_brought_back_and_only_then_the_worse_
     assert gate.ready == {"n1", "n2"}
 
 
-def test_a_liar_is_kept_rather_than_a_silent_node_but_a_laggard_rather_than_a_liar(gateway: Build) -> None:
+def test_a_node_that_is_ahead_is_preferred_to_a_silent_one_and_a_lagging_node_to_both(gateway: Build) -> None:
     gate = gateway(3, safety={"panic_threshold": 0.67})
     gate.set_health("n1", Status.DOWN)
     gate.set_health("n2", Status.DOWN, "ahead", lag=0, rules=("ahead",))
@@ -145,7 +147,7 @@ def test_a_liar_is_kept_rather_than_a_silent_node_but_a_laggard_rather_than_a_li
     assert gate.ready == {"n2"}
 
 
-def test_a_wrong_chain_is_never_kept_not_even_as_the_last(gateway: Build) -> None:
+def test_a_node_on_the_wrong_chain_is_ejected_even_if_it_is_the_last(gateway: Build) -> None:
     gate = gateway(2)
     for name in gate.nodes:
         gate.set_health(name, Status.DOWN, "on the wrong chain", rules=("chain", "lag"))
@@ -216,7 +218,7 @@ def test_a_weight_of_zero_does_not_count_as_serving(gateway: Build) -> None:
     assert gate.state("n1") == "ready"
 
 
-def test_a_node_that_loses_its_weight_in_the_same_pass_is_no_replacement(gateway: Build) -> None:
+def test_a_node_that_loses_its_weight_in_the_same_plan_is_not_a_replacement(gateway: Build) -> None:
     gate = gateway(2, safety={"panic_threshold": 1.0})
     gate.nodes["n2"] = replace(gate.nodes["n2"], weight=0)
     gate.set_health("n1", Status.DOWN)
@@ -423,7 +425,7 @@ def named(change: Change) -> str:
 
 @given(situation=situations())
 @settings(max_examples=100)
-def test_every_interrupted_prefix_leads_to_a_state_that_rests(
+def test_every_interrupted_plan_converges_to_a_stable_state(
     gateway: Build, server: Build, situation: dict[str, Any]
 ) -> None:
     gate = built(gateway, server, situation)

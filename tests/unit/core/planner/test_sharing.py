@@ -53,7 +53,7 @@ def test_a_node_of_another_pool_that_has_a_targets_name_is_another_one() -> None
 
 
 @pytest.mark.parametrize(("length", "is_whole"), [(22, True), (23, False)])
-def test_a_pool_of_two_services_is_called_by_both_if_that_is_no_name_too_long(
+def test_a_pool_of_two_services_is_named_after_both_unless_the_name_is_too_long(
     length: int, is_whole: bool
 ) -> None:
     first = "a" * 40

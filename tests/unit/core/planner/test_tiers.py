@@ -117,7 +117,7 @@ def test_of_several_tiers_on_standby_the_best_one_is_next(gateway: Build) -> Non
     assert gets_requests(made) == {"t3"}
 
 
-def test_nodes_that_hang_are_kept_only_where_no_other_tier_can_serve(gateway: Build) -> None:
+def test_hung_nodes_keep_serving_only_if_no_other_tier_can(gateway: Build) -> None:
     made = pool(gateway)
     for name in ("n1", "n2"):
         made.set_health(name, Status.DOWN, rules=(str(FailureKind.TIMEOUT),))
@@ -149,7 +149,7 @@ def retired(gateway: Any, name: str, how: str) -> None:
 
 @pytest.mark.parametrize("how", ["drain", "remove", "weight 0", "forget"])
 @pytest.mark.parametrize("status", [Status.UP, Status.DOWN])
-def test_a_node_on_standby_serves_from_the_first_pass_on_when_an_operator_takes_out_the_last_better_one(
+def test_a_standby_node_serves_at_once_when_an_operator_takes_out_the_last_preferred_one(
     gateway: Build, how: str, status: Status
 ) -> None:
     made = pool(gateway, 1, tiers=(2, 3))
@@ -192,7 +192,7 @@ def test_nodes_that_join_a_pool_of_former_standbys_share_the_load_with_these(gat
     assert gets_requests(made) == {"t2", "new"}
 
 
-def test_the_last_node_is_kept_also_where_it_was_on_standby(gateway: Build) -> None:
+def test_the_last_node_keeps_serving_even_if_it_was_on_standby(gateway: Build) -> None:
     made = pool(gateway, 1)
     made.intend("n1", Intent.REMOVE)
     made.settle()
@@ -201,7 +201,7 @@ def test_the_last_node_is_kept_also_where_it_was_on_standby(gateway: Build) -> N
     assert gets_requests(made) == {"t2"}
 
 
-def test_a_late_node_on_standby_serves_on_rather_than_one_that_does_not_answer(gateway: Build) -> None:
+def test_a_lagging_standby_node_keeps_serving_rather_than_an_unresponsive_one(gateway: Build) -> None:
     made = pool(gateway, 1)
     made.set_health("n1", Status.DOWN)
     made.settle()
@@ -230,7 +230,7 @@ def test_a_node_that_hangs_does_not_come_back_before_a_healthy_one_on_standby(ga
 @pytest.mark.parametrize("needed", [1, 2])
 @settings(max_examples=25)
 @given(steps=st.lists(st.tuples(st.integers(1, 20), st.integers(0, 15)), max_size=12))
-def test_whoever_fails_and_returns_the_pool_serves_and_hands_back_only_to_proven_nodes(
+def test_through_any_failures_the_pool_serves_and_fails_back_only_to_proven_nodes(
     gateway: Build, needed: int, steps: list[tuple[int, int]]
 ) -> None:
     made = pool(gateway, 3, needed=needed)
@@ -283,7 +283,7 @@ COMMANDS = {
     ),
     needed=st.integers(1, 2),
 )
-def test_whatever_fails_and_operators_do_someone_healthy_serves_after_each_pass_if_someone_did_before(
+def test_a_pool_with_a_healthy_serving_node_keeps_one_through_any_failures_and_commands(
     gateway: Build, steps: list[tuple[int, int, str, bool]], needed: int
 ) -> None:
     made = pool(gateway, 2, needed=needed, tiers=(2, 3))

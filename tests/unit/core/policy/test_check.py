@@ -143,7 +143,7 @@ def test_a_finding_names_level_key_and_line(level: Level, kind: str, text: str, 
 
 
 @pytest.mark.parametrize(("kind", "text"), SOUND)
-def test_what_just_fits_has_no_finding(kind: str, text: str) -> None:
+def test_a_policy_at_the_limit_has_no_finding(kind: str, text: str) -> None:
     assert check(load_policy(kind, parse(text, file="own.toml"))) == ()
 
 

@@ -176,7 +176,7 @@ def test_a_price_of_one_is_one_unit():
     )
 
 
-def test_an_argument_that_becomes_accepted_is_optional_and_one_that_stays_forbidden_is_no_difference():
+def test_an_argument_that_becomes_accepted_is_optional_and_one_that_stays_forbidden_is_unchanged():
     def texts_for(toml: str) -> list[str]:
         closed, rule = (f"[methods.eth_call.args.2]\n{each}" for each in ("forbidden = true", toml))
         return [each.text for each in differences(policy(closed, "evm"), policy(rule, "evm"))]

@@ -41,7 +41,7 @@ def test_every_shipped_policy_denies_what_it_does_not_name(kind: str) -> None:
         ("http", "[budget]\nper_10s = 9", (9, 6000)),
     ],
 )
-def test_who_sets_one_window_of_a_budget_has_the_other_one_as_before(
+def test_setting_one_window_of_a_budget_leaves_the_other_unchanged(
     kind: str, text: str, budget: tuple[int | None, int | None]
 ) -> None:
     found = loaded(kind, text).budget

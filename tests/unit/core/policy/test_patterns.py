@@ -55,7 +55,7 @@ def test_a_pattern_fits_the_whole_value(pattern: str, fitting: bytes, other: byt
         "[0-9]+[a-z]*[0-9]",
     ],
 )
-def test_what_engines_read_differently_is_refused(pattern: str) -> None:
+def test_patterns_that_regex_engines_read_differently_are_refused(pattern: str) -> None:
     with pytest.raises(ValueError, match=r"\w"):
         parse_pattern(pattern)
 
@@ -117,7 +117,7 @@ def test_paths_fit_segment_by_segment(pattern: str, path: bytes, fitting: bool) 
 
 
 @pytest.mark.parametrize("pattern", ["api", "/a//b", "/../a", "/a b", "/{Id}", "/a*b", "/%61"])
-def test_a_path_that_is_no_pattern_is_refused(pattern: str) -> None:
+def test_an_invalid_path_pattern_is_refused(pattern: str) -> None:
     with pytest.raises(ValueError, match="path"):
         parse_path(pattern)
 

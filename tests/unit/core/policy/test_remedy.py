@@ -61,5 +61,5 @@ def test_a_client_over_its_limit_becomes_trusted_beside_those_who_are() -> None:
         ("method-denied", "addNeighbors", "192.0.2.7"),  # it is never open to everybody
     ],
 )
-def test_what_takes_more_than_one_value_is_left_to_people(rule: str, method: str, client: str) -> None:
+def test_no_remedy_is_proposed_if_it_needs_more_than_one_value(rule: str, method: str, client: str) -> None:
     assert remedy(load_policy("iri").policy, rule, method=method, client=client) is None

@@ -53,12 +53,12 @@ def test_any_plain_id_is_taken(number: object) -> None:
 
 
 @pytest.mark.parametrize("number", [True, [1], {"a": 1}, "x" * 1025])
-def test_an_id_that_no_answer_can_repeat_is_refused(number: object) -> None:
+def test_an_id_that_a_response_cannot_echo_is_refused(number: object) -> None:
     refused = verdict(call(id=number))
     assert (refused.rule, refused.status, refused.code) == ("rpc-id", 200, -32600)
 
 
-def test_what_is_wrong_with_one_call_is_no_error_of_http() -> None:
+def test_an_error_in_a_call_is_not_an_http_error() -> None:
     closed = verdict(call("eth_sign", params=[{}]))
     assert (closed.status, closed.code, closed.method) == (200, -32601, "eth_sign")
     wrong = verdict(call("eth_getBalance", params=["0x1"]))

@@ -65,7 +65,7 @@ def test_a_command_gets_the_same_request_on_stdin_and_in_its_environment() -> No
     }
 
 
-def test_an_answer_needs_no_more_than_a_url() -> None:
+def test_a_start_response_needs_only_a_url() -> None:
     started = parse_started(b'{"url": "http://192.0.2.17:14265/"}')
     assert (started.url, started.weight, started.tls_verify) == ("http://192.0.2.17:14265", 100, True)
     assert parse_started(b'{"registers_itself": true}').url is None
@@ -83,7 +83,7 @@ def test_an_answer_needs_no_more_than_a_url() -> None:
         (b" " * (MAX_OUTPUT_BYTES + 1), "more than 65536 bytes"),
     ],
 )
-def test_a_bad_answer_is_named(output: bytes, words: str) -> None:
+def test_an_invalid_start_response_is_explained(output: bytes, words: str) -> None:
     with pytest.raises(Malformed, match=words):
         parse_started(output)
 
@@ -146,7 +146,7 @@ def test_a_rate_needs_a_while() -> None:
     assert fed((0, {"a": 0}), (5, {"a": 500})) == 100
 
 
-def test_what_was_counted_before_the_first_look_is_no_load() -> None:
+def test_requests_counted_before_the_first_sample_are_not_load() -> None:
     assert fed((0, {"a": 1_000_000}), (10, {"a": 1_000_100})) == 10
 
 

@@ -75,7 +75,7 @@ def test_enough_healthy_nodes_need_nothing() -> None:
     assert (decision.action, decision.why) == (Action.NOTHING, "3 healthy nodes, as wanted")
 
 
-def test_nodes_that_only_stand_in_for_others_are_no_part_of_the_size() -> None:
+def test_standby_nodes_do_not_count_towards_the_size() -> None:
     decision = decided(facts(*TWO, member("paid", reserve=True)), ledger())
     assert (decision.action, decision.healthy) == (Action.START, 2)
 
@@ -95,7 +95,7 @@ def test_a_node_that_is_not_evaluated_yet_counts_as_starting() -> None:
     assert (decision.action, decision.starting) == (Action.NOTHING, 1)
 
 
-def test_what_is_on_the_way_is_not_started_twice() -> None:
+def test_a_starting_node_is_not_started_twice() -> None:
     joining = ledger(own(OWN, started_at=Instant(NOW - 100)))
     assert decided(facts(*TWO, member(OWN, Status.DOWN)), joining).action is Action.NOTHING
 
@@ -125,7 +125,7 @@ def test_each_failure_doubles_the_wait_up_to_an_hour() -> None:
     assert wait_after(ledger(failures=9), rules(cooldown=50_000)) == 50_000
 
 
-def test_a_failed_start_is_asked_for_again_under_the_same_id() -> None:
+def test_a_failed_start_is_retried_under_the_same_id() -> None:
     failed = ledger(own(OWN, Phase.STARTING), failures=1, failure="no quota", acted_at=Instant(NOW - 119))
     assert decided(facts(*TWO), failed).why == "no quota; retrying in 1 s"
     decision = decided(facts(*TWO), failed, now=NOW + 1)
@@ -195,7 +195,7 @@ def test_the_last_healthy_node_stays() -> None:
 @pytest.mark.parametrize(
     ("rate", "spare", "asked"), [(None, 1.0, 3), (0, 1.0, 3), (301, 1.0, 4), (301, 0.8, 4), (330, 0.8, 5), (9999, 1.0, 6)]
 )  # fmt: skip
-def test_the_load_asks_for_nodes_between_size_and_max_size(
+def test_the_load_sets_the_node_count_between_size_and_max_size(
     rate: float | None, spare: float, asked: int
 ) -> None:
     assert wanted(rules(load_per_node=100, max_size=6), rate, utilisation=spare) == asked
@@ -215,7 +215,7 @@ def settled(before: Ledger, *members: Member, now: float = NOW) -> Ledger:
     return settle(before, facts(*members, now=Instant(now)))
 
 
-def test_a_record_that_was_asked_to_go_and_went_leaves_the_stop_owed() -> None:
+def test_a_drained_node_whose_record_is_gone_still_has_to_be_stopped() -> None:
     draining = settled(ledger(own(OWN)), member(OWN, intent=Intent.REMOVE))
     assert draining.own[OWN].phase is Phase.DRAINING
     assert settled(draining).own[OWN].phase is Phase.GONE
@@ -247,7 +247,7 @@ def test_a_node_that_registers_itself_may_take_its_time() -> None:
     assert settled(settled(before), now=NOW + 10_000).own[OWN].phase is Phase.RUNNING
 
 
-def test_a_record_that_somebody_else_keeps_does_not_hold_up_the_stop() -> None:
+def test_a_record_that_another_source_keeps_does_not_delay_the_stop() -> None:
     before = ledger(own(OWN, Phase.DRAINING))
     idle = member(OWN, intent=Intent.REMOVE, routed=False)
     assert settled(before, idle, now=NOW + 14).own[OWN].phase is Phase.DRAINING

@@ -57,7 +57,7 @@ def test_a_written_time_reads_back_as_the_same_millisecond(moment: float):
 
 @given(st.floats())
 @settings(max_examples=100)
-def test_any_number_as_a_time_is_a_text_or_nothing(moment: float):
+def test_any_timestamp_is_formatted_as_a_string_or_none(moment: float):
     text = iso(Instant(moment))
     assert text is None or text.endswith("Z")
 
@@ -90,7 +90,7 @@ def test_a_node_that_was_never_evaluated_is_unknown_with_a_reason():
     assert row.source is Source.FILE
 
 
-def test_what_haproxy_was_never_asked_is_not_known_rather_than_zero():
+def test_counters_that_haproxy_was_never_queried_for_are_unknown_rather_than_zero():
     daemon = DaemonDouble()
     daemon.add(an_iri("a"), a_verdict("a"))
     snapshot = replace(daemon.snapshot, running=None)
@@ -226,7 +226,7 @@ def test_a_newer_daemon_may_say_more_than_we_understand():
         ),
     ],
 )
-def test_every_kind_of_change_is_said_in_words(change: Change, words: str):
+def test_every_kind_of_change_has_a_description(change: Change, words: str):
     assert change_row(change).what == words
 
 
@@ -273,9 +273,7 @@ def test_the_rows_of_a_list_have_exactly_the_fields_of_the_model():
 
 
 @pytest.mark.parametrize(("latency", "lag"), [(None, None), (Seconds(0.1), 5)])
-def test_the_last_lag_of_a_node_that_does_not_answer_says_nothing_of_now(
-    latency: Seconds | None, lag: int | None
-):
+def test_the_last_lag_of_an_unresponsive_node_is_not_shown(latency: Seconds | None, lag: int | None):
     daemon = DaemonDouble()
     daemon.add(an_iri("a"), a_verdict("a", Status.DOWN, lag=5, latency=latency))
     assert [row["lag"] for row in node_rows(daemon.snapshot)] == [lag]

@@ -146,7 +146,7 @@ async def test_gateways_know_each_other_and_share_what_they_do(pair: tuple[Gatew
         assert not one.cluster.faults
 
 
-async def test_dead_gateways_keep_their_place_in_haproxy_and_lead_nothing(
+async def test_dead_gateways_keep_their_slot_in_haproxy_and_lead_nothing(
     pair: tuple[Gateway, Gateway],
 ) -> None:
     cluster = pair[0].cluster

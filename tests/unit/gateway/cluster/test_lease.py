@@ -76,7 +76,7 @@ async def test_one_holds_the_lease_until_it_is_gone_for_its_time(api: Api) -> No
         await until(lambda: two.holder == "two", what="who is left has it")
 
 
-async def test_without_the_right_nobody_holds_it_and_a_fault_says_why(api: Api) -> None:
+async def test_without_permission_the_lease_has_no_holder_and_a_fault_says_why(api: Api) -> None:
     api.status = 403
     one = Lease("gw/nodegate", "one")
     async with running(one.follow()):

@@ -29,7 +29,7 @@ def a_link(place: str, secret: bytes = b"s") -> Link:
     return Link(place, known)
 
 
-async def test_a_question_is_answered_when_its_secret_and_its_time_are_right() -> None:
+async def test_a_request_is_served_if_its_signature_and_its_time_are_valid() -> None:
     async def answer(query: Mapping[str, str]) -> tuple[bytes, str]:
         return f"{query['after']}!".encode(), "state"
 

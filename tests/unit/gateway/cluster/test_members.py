@@ -64,7 +64,7 @@ def test_a_members_data_round_trips_through_consul(
     assert parse_members([entry(published, "passing")]) == (published,)
 
 
-def test_a_place_without_host_is_at_the_gateways_own_address() -> None:
+def test_a_port_without_a_host_uses_the_gateways_own_address() -> None:
     published = member(peers=":14268", exchange="10.0.0.9:7")
     (found,) = parse_members([entry(published, address="2001:db8::1")])
     assert (found.peers, found.exchange) == ("[2001:db8::1]:14268", "10.0.0.9:7")
@@ -76,14 +76,14 @@ def test_a_gateway_lives_while_all_its_checks_pass() -> None:
     assert (dead.alive, dead.why) == (False, "check 1: said so")
 
 
-def test_a_service_of_somebody_else_is_no_gateway() -> None:
+def test_a_foreign_service_is_not_a_gateway() -> None:
     other = entry(member())
     other["Service"]["Meta"] = None
     assert parse_members([other]) == ()
 
 
 @pytest.mark.parametrize("document", [None, {}, "x", [1], [{}], [{"Service": {"Meta": {"name": "a"}}}]])
-def test_what_is_no_list_of_gateways_is_malformed(document: object) -> None:
+def test_an_invalid_list_of_gateways_is_malformed(document: object) -> None:
     with pytest.raises(Malformed):
         parse_members(document)
 
@@ -110,12 +110,12 @@ def test_a_gateway_is_forgotten_after_its_time_and_not_before() -> None:
     assert "b" not in listed(gone, 20.0 + HOUR, member("me"))
 
 
-def test_nobody_is_forgotten_because_consul_was_away_for_long() -> None:
+def test_no_member_is_forgotten_because_consul_was_down_for_long() -> None:
     before = listed({}, 10.0, member("me"), member("b"))
     assert "b" in listed(before, 10.0 + 100 * HOUR, member("me"))
 
 
-def test_a_list_without_this_gateway_makes_nobody_go() -> None:
+def test_a_list_without_this_gateway_removes_no_member() -> None:
     before = listed({}, 10.0, member("me"), member("b"), member("c", alive=False, why="x"))
     assert listed(before, 20.0) == before
     assert listed(before, 20.0, member("d")).keys() == {"b", "c", "d", "me"}
@@ -129,12 +129,12 @@ def test_since_records_when_a_gateway_died_and_when_it_came_back() -> None:
     assert [known["b"].since for known in (one, two, three, four)] == [1.0, 2.0, 2.0, 4.0]
 
 
-def test_what_is_known_survives_on_disk() -> None:
+def test_known_members_round_trip_through_json() -> None:
     known = listed({}, 5.0, member("me", policies={"iri": "1"}, started_at=Instant(1.5)), member("b"))
     assert from_json(to_json(known)) == known
 
 
-def test_what_an_earlier_release_knew_is_known() -> None:
+def test_members_stored_by_an_earlier_release_are_read() -> None:
     text = '{"members": [{"member": {"id": "a", "address": "192.0.2.1", "port": 14267}, "since": 5}]}'
     assert from_json(text) == {"a": member("a", since=5.0)}
     (written,) = json.loads(to_json(from_json(text)))["members"]
@@ -147,7 +147,7 @@ def test_a_broken_file_is_malformed(text: str) -> None:
         from_json(text)
 
 
-def test_the_agent_asks_the_control_plane_and_the_data_plane() -> None:
+def test_the_agent_checks_the_control_plane_and_the_data_plane() -> None:
     asked = ("http://127.0.0.1:9780/readyz", "127.0.0.1:14267")
     document = service_definition(ClusterSettings(), asked, member("a"))
     assert document["ID"] == "nodegate-a"

@@ -56,7 +56,7 @@ def test_the_nodes_of_a_lost_gateway_spread_over_all_others() -> None:
     assert min(heirs.values()) >= 25, heirs
 
 
-def test_nobody_owns_a_node_when_there_is_no_gateway() -> None:
+def test_a_node_has_no_owner_when_there_is_no_gateway() -> None:
     assert owner("node", []) is None
 
 
@@ -103,20 +103,20 @@ def test_an_old_word_counts_for_nothing() -> None:
     assert not skips(owned_by("b"), now=98.0 + AGE + 0.01)
 
 
-def test_a_node_that_was_never_asked_from_here_is_asked() -> None:
+def test_a_node_that_was_never_probed_locally_is_probed() -> None:
     assert not skips(owned_by("b"), own=None)
 
 
-def test_a_node_that_was_bad_from_here_is_asked_until_it_is_good_from_here() -> None:
+def test_a_node_that_failed_a_local_probe_is_probed_until_it_passes_one() -> None:
     assert not skips(owned_by("b"), own=False)
 
 
-def test_every_gateway_asks_now_and_then_by_itself() -> None:
+def test_every_gateway_periodically_probes_by_itself() -> None:
     assert skips(owned_by("b"), skipped=OWN_PROBE_PERIOD - 2)
     assert not skips(owned_by("b"), skipped=OWN_PROBE_PERIOD - 1)
 
 
-def test_the_nodes_of_a_gateway_that_is_gone_are_asked() -> None:
+def test_the_nodes_of_a_dead_gateway_are_probed() -> None:
     assert not skips(owned_by("b"), living=("a",))
 
 

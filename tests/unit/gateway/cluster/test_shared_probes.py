@@ -125,7 +125,7 @@ def test_a_gateway_that_lost_the_others_probes_every_node() -> None:
     assert not probes.may_skip(THEIRS, Instant(100.0))
 
 
-def test_a_node_with_a_name_is_asked_by_every_gateway() -> None:
+def test_a_node_with_a_host_name_is_probed_by_every_gateway() -> None:
     named = Node(id="x", url="https://node.example.org", kind="iri")
     assert not is_shareable(named)
     assert is_shareable(Node(id="y", url="http://[2001:db8::1]:14265", kind="iri"))

@@ -64,7 +64,7 @@ def test_a_report_survives_json(report: ProbeReport) -> None:
 
 @given(st.binary(max_size=80))
 @settings(max_examples=200)
-def test_whatever_the_bytes_there_is_no_other_error_than_malformed(raw: bytes) -> None:
+def test_arbitrary_bytes_raise_only_malformed(raw: bytes) -> None:
     with pytest.raises(Malformed):
         read_report(raw)
 
@@ -98,17 +98,17 @@ def node(**changes: Any) -> Node:
         {"options": {"a": 1}},
     ],
 )
-def test_a_node_that_is_asked_differently_has_another_fingerprint(changes: dict[str, object]) -> None:
+def test_a_node_that_is_probed_differently_has_another_fingerprint(changes: dict[str, object]) -> None:
     assert fingerprint(node(**changes)) != fingerprint(node())
 
 
-def test_what_does_not_change_the_question_does_not_change_the_fingerprint() -> None:
+def test_fields_that_do_not_affect_the_probe_do_not_change_the_fingerprint() -> None:
     assert fingerprint(node(weight=1, version=7)) == fingerprint(node())
 
 
 @given(st.binary(min_size=1, max_size=40), st.binary(min_size=1, max_size=40), st.binary(max_size=60))
 @settings(max_examples=100)
-def test_a_signature_holds_for_one_secret_one_question_and_one_answer_only(
+def test_a_signature_is_valid_for_only_one_secret_request_and_response(
     secret: bytes, other: bytes, body: bytes
 ) -> None:
     right = response_signature(secret, nonce="n1", body=body)

@@ -76,7 +76,7 @@ async def watching(
 
 
 @pytest.mark.parametrize(("well", "hang"), [("bc", {"a"}), ("abc", set()), ("", set())])
-async def test_a_silent_node_hangs_if_it_answers_no_probe_either_and_others_do(
+async def test_a_silent_node_is_hung_if_it_also_fails_a_probe_that_others_pass(
     monkeypatch: pytest.MonkeyPatch, well: str, hang: set[str]
 ) -> None:
     asked: Counter[str] = Counter()
@@ -113,7 +113,7 @@ async def test_a_node_is_suspected_for_as_long_as_its_probe_has_no_response(
         await until(lambda: changes == [{"a"}, set()], every=0.01)
 
 
-async def test_a_node_that_answers_as_soon_as_others_do_does_not_hang(
+async def test_a_node_that_responds_as_soon_as_the_others_is_not_hung(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The machine that all of them run on may have stood still."""
@@ -129,7 +129,7 @@ async def test_a_node_that_answers_as_soon_as_others_do_does_not_hang(
 
 
 @pytest.mark.parametrize(("own", "witness"), [("ab", "b"), ("a", "standby")])
-async def test_providers_who_count_each_call_are_asked_where_there_is_nobody_else(
+async def test_metered_providers_are_probed_as_witnesses_only_if_there_is_no_other_node(
     monkeypatch: pytest.MonkeyPatch, own: str, witness: str
 ) -> None:
     monkeypatch.setattr(hanging, "POLL_INTERVAL", 0.01)
@@ -176,7 +176,7 @@ async def test_a_look_at_many_silent_nodes_compares_each_of_the_others_once(
 
 
 @pytest.mark.parametrize(("behaviour", "is_there"), [("answers", True), ("refuses", True), ("hangs", False)])
-async def test_only_silence_is_no_answer_to_the_quick_question(behaviour: str, is_there: bool) -> None:
+async def test_only_silence_fails_the_quick_probe(behaviour: str, is_there: bool) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         if behaviour == "answers":

@@ -76,7 +76,7 @@ def test_the_document_of_the_state_directory_lies_over_the_shipped_one(tmp_path:
     assert found.faults == ()
 
 
-def test_a_faulty_document_is_said_and_the_shipped_policy_guards(tmp_path: Path) -> None:
+def test_an_invalid_document_is_a_fault_and_the_default_policy_applies(tmp_path: Path) -> None:
     (tmp_path / "policies").mkdir()
     (tmp_path / "policies" / "iri.toml").write_text('kind = "iri"\nnonsense = 1\n')
     found = policies(tmp_path, main={"kind": "iri"})
@@ -161,13 +161,13 @@ async def test_errors_stop_an_apply_and_a_named_file_is_not_ours(tmp_path: Path)
         await free.put("evm", parse('kind = "evm"\n', file="x"))
 
 
-def test_every_status_of_a_rule_has_an_answer() -> None:
+def test_every_status_of_a_rule_has_a_response() -> None:
     statuses = {rule.status for rule in (*RULES.values(), *GATEWAY_RESPONSES.values())}
     assert statuses <= {*STATUSES, 503}
     assert set(BANNABLE_RULES) <= RULES.keys() | GATEWAY_RESPONSES.keys()
 
 
-def test_no_limit_is_a_number_that_nobody_reaches() -> None:
+def test_a_disabled_limit_is_compiled_to_an_unreachable_number() -> None:
     maps = compile_policy(changed("[budget]\nban_after = 0\n")).maps
     assert maps[LIMITS]["iri/ban/after"] == str(UNLIMITED)
 

@@ -43,7 +43,7 @@ def test_a_pool_is_paid_while_calls_go_to_a_provider_that_counts_them(
     assert seen_pools(facts_of(nodes, health=FleetHealth(nodes=verdicts)))["main"].paid is paid
 
 
-def test_what_was_seen_of_a_node_that_rests_stays_true_whoever_runs_it() -> None:
+def test_observations_stay_valid_during_a_cooldown_and_longer_for_providers() -> None:
     nodes = (an_iri("own"), an_iri("asked"), replace(an_iri("paid"), provider=Provider(price=Decimal(40))))
     ages = observation_ages(Inventory(nodes=nodes, index=1, read_at=T0), {"own"}, Settings())
     assert ages == {"own": inf, "paid": 180.0}
@@ -53,7 +53,7 @@ def test_what_was_seen_of_a_node_that_rests_stays_true_whoever_runs_it() -> None
     ("settings", "longest"),
     [({}, 15.0), ({"health": {"max_age": 20.0}}, 5.0), ({"probe": {"interval": 2.0}}, 0.0)],
 )
-def test_a_large_fleet_is_asked_less_often_unless_the_interval_is_set(
+def test_a_large_fleet_is_probed_less_often_unless_the_interval_is_set(
     settings: dict[str, Any], longest: float
 ) -> None:
     assert max_probe_interval(Settings.model_validate(settings)) == longest

@@ -121,7 +121,7 @@ async def test_calls_are_counted_by_method_too_each_of_a_batch(tmp_path: Path) -
     }
 
 
-async def test_a_rest_ends_when_haproxy_says_so_however_late_the_daemons_clock_is(tmp_path: Path) -> None:
+async def test_a_cooldown_ends_when_haproxy_ends_it_however_late_the_daemons_clock_is(tmp_path: Path) -> None:
     haproxy = Haproxy()
     haproxy.cooldowns = {"paid": Seconds(60.0)}
     quotas = Quotas(tmp_path / "usage.json", haproxy)

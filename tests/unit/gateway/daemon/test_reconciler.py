@@ -55,7 +55,7 @@ def inventory(*nodes: Node, routes: tuple[Route, ...] | None = None) -> Inventor
     return Inventory(nodes=nodes, index=1, read_at=Instant(0.0), routes=routes)
 
 
-def test_new_nodes_alone_are_asked_first_and_need_no_pass_yet() -> None:
+def test_an_inventory_that_only_adds_nodes_needs_no_reconciliation_before_their_probes() -> None:
     before = inventory(node("a"), node("c"))
     assert only_adds(before, before)
     assert only_adds(before, inventory(node("a"), node("b"), node("c"), node("d")))
@@ -191,7 +191,7 @@ async def test_a_moved_node_is_reevaluated_and_keeps_its_server_until_the_new_ad
     assert (bed.data.server("a").address, bed.data.server("a").port) == ("192.0.2.2", 9)
 
 
-async def test_a_dead_node_asks_for_a_pass_until_it_is_down_and_again_when_it_answers(
+async def test_a_dead_node_triggers_reconciliation_until_it_is_down_and_again_when_it_responds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bed = Bed()
@@ -242,7 +242,7 @@ async def test_a_node_of_another_kind_does_not_turn_its_pool_into_something_else
     assert pools_of(Settings(), inventory) == {"main": "iri"}
 
 
-async def test_a_new_node_needs_two_passes_one_that_adds_it_and_one_that_sees_it(
+async def test_a_new_node_needs_two_reconciliations_one_to_add_it_and_one_to_observe_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bed = Bed()
@@ -350,7 +350,7 @@ async def test_a_dead_haproxy_is_restarted_with_an_event_and_a_failed_restart_is
     assert bed.control.snapshot.haproxy_error == "it hangs"
 
 
-async def test_nodes_are_what_they_were_before_a_restart_until_they_are_asked() -> None:
+async def test_after_a_restart_nodes_keep_their_previous_status_until_they_are_probed() -> None:
     bed = Bed()
     await bed.declare(node("a"))
     await bed.declare(node("b"))

@@ -143,7 +143,7 @@ async def test_a_dry_run_says_once_what_it_would_do(tmp_path: Path, caplog: pyte
     assert life.events == []
 
 
-async def test_a_node_that_is_no_new_one_is_not_declared_and_its_url_may_not_change(tmp_path: Path) -> None:
+async def test_an_existing_node_is_not_registered_again_and_its_url_may_not_change(tmp_path: Path) -> None:
     itself = Scene(tmp_path, f"echo '{json.dumps({'registers_itself': True})}'")
     await itself.scaler.tick()
     assert itself.registry.memory.nodes == {}

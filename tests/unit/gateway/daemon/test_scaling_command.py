@@ -61,7 +61,7 @@ async def test_a_flood_of_output_is_cut(tmp_path: Path) -> None:
     assert output == b"x" * 1001
 
 
-async def test_what_a_command_leaves_in_the_background_does_not_hold_it_up(tmp_path: Path) -> None:
+async def test_a_commands_background_process_does_not_block_it(tmp_path: Path) -> None:
     script = "import subprocess as s, sys; p = s.Popen([sys.executable, '-c', 'import time; time.sleep(600)']); print(p.pid)"
     left = int(await call(script, tmp_path))
     try:
@@ -90,7 +90,7 @@ async def test_a_command_that_takes_too_long_is_ended_with_all_that_it_started(t
     await until(lambda: not living(tmp_path), what="the command and its child are gone")
 
 
-async def test_who_is_cancelled_ends_the_command(tmp_path: Path) -> None:
+async def test_cancellation_kills_the_command(tmp_path: Path) -> None:
     running = asyncio.create_task(call(SLOW, tmp_path, program="/bin/sh"))
     await until((tmp_path / "started").exists)
     assert len(living(tmp_path)) >= 2

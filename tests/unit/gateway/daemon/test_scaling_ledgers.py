@@ -35,7 +35,7 @@ async def test_a_damaged_file_stops_scaling(tmp_path: Path) -> None:
         await LedgerFile(tmp_path / "scaling.json").load()
 
 
-async def test_what_cannot_be_written_is_not_taken_for_remembered(tmp_path: Path) -> None:
+async def test_a_failed_write_leaves_the_ledger_unchanged(tmp_path: Path) -> None:
     book = LedgerFile(tmp_path / "nowhere" / "scaling.json")
     await book.load()
     with pytest.raises(Unavailable, match="cannot be written"):

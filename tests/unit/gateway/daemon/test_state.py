@@ -15,7 +15,7 @@ from nodegate.common.errors import Conflict, Refused, Unavailable
 from nodegate.gateway.daemon.state import StateDir
 
 
-def test_who_holds_a_directory_is_known_while_it_is_held(tmp_path: Path) -> None:
+def test_the_owner_of_a_directory_is_known_while_it_is_locked(tmp_path: Path) -> None:
     directory = StateDir(tmp_path)
     assert directory.owner() is None
     with directory.locked():

@@ -62,7 +62,7 @@ def test_requests_that_failed_are_counted_by_pool_and_clients_that_gave_up_are_n
     assert (sample.ended, +sample.failed) == ({"a": 2, "b": 1}, {"a": 1, "b": 1})
 
 
-def test_status_500_is_no_failure_in_a_pool_with_json_rpc_1(tmp_path: Path) -> None:
+def test_status_500_is_not_a_failure_in_a_json_rpc_1_pool(tmp_path: Path) -> None:
     log = tmp_path / "access.log"
     log.touch()
     tail = LogTail(log)
@@ -100,7 +100,7 @@ class Alerts:
         self.ended.append(ended)
 
 
-async def test_alerting_hears_of_bans_while_haproxy_can_be_asked(tmp_path: Path) -> None:
+async def test_alerting_gets_the_bans_while_haproxy_is_reachable(tmp_path: Path) -> None:
     daemon = DaemonDouble()
     alerts = Alerts()
     log = tmp_path / "access.log"

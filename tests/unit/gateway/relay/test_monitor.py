@@ -8,7 +8,7 @@ from nodegate.gateway.relay.monitor import RelayMonitor, parse_relay_state
 from support import running, until
 
 
-def test_a_pool_that_the_service_does_not_know_yet_has_nothing_open() -> None:
+def test_a_pool_that_the_relay_does_not_know_yet_has_nothing_open() -> None:
     seen = {"a": {"websockets": 2, "subscriptions": {"newHeads": 3}, "filters": 1, "head": 1234, "node": "n"}}
     view = parse_relay_state(seen, ["a", "b"])
     assert view.pools["b"].websockets == 0
@@ -18,11 +18,11 @@ def test_a_pool_that_the_service_does_not_know_yet_has_nothing_open() -> None:
     assert view.text.endswith("; a at 1,234 from n")
 
 
-def test_nothing_open_is_said_so() -> None:
+def test_an_idle_relay_is_described_as_having_nothing_open() -> None:
     assert parse_relay_state({}, ["a"]).text == "nothing is open"
 
 
-async def test_the_service_is_only_looked_at_while_pools_need_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_relay_is_polled_only_while_pools_need_it(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask(path: str) -> object:
         asked.append(path)
         raise Unavailable("it hangs")

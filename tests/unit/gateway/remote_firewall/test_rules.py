@@ -93,6 +93,6 @@ def test_no_node_can_block_gateways_nodes_trusted_clients_and_proxies(client: st
 
 
 @given(st.integers(0, 2**64 - 1))
-def test_nobody_in_the_network_of_a_node_is_a_way_to_block_it(host: int) -> None:
+def test_no_address_in_a_nodes_network_can_be_used_to_block_it(host: int) -> None:
     neighbour = str(IPv6Address(int(IPv6Address("2001:db8:5::")) + host))
     assert EXEMPT.why(client_network(neighbour), SNAPSHOT) is not None

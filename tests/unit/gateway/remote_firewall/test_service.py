@@ -146,7 +146,7 @@ async def test_unknown_senders_can_neither_block_clients_nor_list_the_blocked_on
         (json.dumps(block("203.0.113.5")) + " " * 70_000, 413, "over 65536 bytes"),
     ],
 )
-async def test_what_is_no_list_of_clients_blocks_none_of_them(
+async def test_an_invalid_list_of_clients_blocks_none_of_them(
     daemon: DaemonDouble, node: httpx.AsyncClient, body: str, status: int, words: str
 ) -> None:
     answer = await node.post("/block_addresses", content=body, headers={"Content-Type": "application/json"})
@@ -155,6 +155,8 @@ async def test_what_is_no_list_of_clients_blocks_none_of_them(
     assert daemon.firewall.counts.bans == ()
 
 
-async def test_a_node_hears_when_nobody_can_be_banned(daemon: DaemonDouble, node: httpx.AsyncClient) -> None:
+async def test_a_node_gets_503_when_bans_are_unavailable(
+    daemon: DaemonDouble, node: httpx.AsyncClient
+) -> None:
     daemon.firewall.lost = "HAProxy does not answer"
     assert (await node.post("/block_addresses", json=block("203.0.113.5"))).status_code == 503

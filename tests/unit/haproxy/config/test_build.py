@@ -50,7 +50,7 @@ def a_server(**more: Any) -> Server:
     return Server(**(values | more))
 
 
-def test_every_timeout_is_set_so_that_nobody_can_wait_for_ever() -> None:
+def test_every_timeout_is_set_so_that_no_wait_is_unbounded() -> None:
     text = text_of()
     defaults = block(text, "defaults")
     pool = block(text, "backend pool_main")
@@ -85,7 +85,7 @@ def test_all_addresses_are_bound_with_tls_and_http2_when_there_is_a_certificate(
 @pytest.mark.parametrize(
     "place", ["unix@/tmp/x:80", "fd@3:80", "127.0.0.1,192.0.2.1:80", "${HOME}:80", "a b:80"]
 )
-def test_what_haproxy_would_not_take_as_an_address_is_refused(place: str) -> None:
+def test_an_address_that_haproxy_would_reject_is_refused(place: str) -> None:
     unchecked = Settings(gateway=GatewaySettings().model_copy(update={"listen": (place,)}))
     with pytest.raises(Unsafe, match=r"gateway\.listen"):
         build(GatewaySpec(unchecked, ["main"], {}, PATHS))
@@ -101,7 +101,7 @@ def test_only_kinds_with_json_methods_wait_for_the_body() -> None:
     assert "option http-buffer-request" not in block(text_of(traffic=Traffic()), "backend pool_main")
 
 
-def test_a_json_member_that_is_no_plain_name_is_refused() -> None:
+def test_a_json_field_that_is_not_a_plain_name_is_refused() -> None:
     with pytest.raises(Unsafe, match="JSON field"):
         text_of(traffic=Traffic(method_key="a') -m found"))
 
@@ -209,7 +209,7 @@ def test_a_server_that_is_not_ready_is_written_as_disabled() -> None:
     }
 
 
-def test_authorities_are_the_pools_own_else_the_systems_else_none() -> None:
+def test_the_ca_bundle_is_the_pools_own_or_else_the_systems_or_else_none() -> None:
     settings = Settings.model_validate({"pools": {"own": {"tls_ca": "/own.pem"}}})
     assert pool_ca_bundle(settings, "own", PATHS) == CaBundle(file="/own.pem", private=True)
     assert pool_ca_bundle(settings, "main", PATHS) == CaBundle(file="/etc/ca.pem", private=False)
@@ -221,7 +221,7 @@ def test_a_server_that_cannot_be_written_is_known_beforehand() -> None:
     assert not rendering.is_writable(a_server(tls=True), Transport())
 
 
-def test_an_acme_server_is_answered_by_its_client_on_each_address_that_may_be_asked() -> None:
+def test_acme_challenges_are_routed_to_the_acme_client_on_each_eligible_address() -> None:
     assert "challenge" not in text_of()
     with_clients = text_of({"gateway": {"listen": ["*:80"], "acme": "*:80"}})
     assert "frontend acme" not in with_clients

@@ -29,7 +29,7 @@ def a_server(name: str, **more: Any) -> Server:
     return Server(**(values | more))
 
 
-def test_a_shape_is_the_same_for_the_same_pools() -> None:
+def test_the_static_config_is_the_same_for_the_same_pools() -> None:
     one = build_static_config(Settings(), ["main", "b"], {"main": Traffic(method_key="x")}, PATHS)
     two = build_static_config(Settings(), ["b", "main"], {"main": Traffic(method_key="x")}, PATHS)
     assert one == two
@@ -37,7 +37,7 @@ def test_a_shape_is_the_same_for_the_same_pools() -> None:
     assert one.pools == ("b", "main")
 
 
-def test_who_asks_for_a_shape_changes_no_other_answer() -> None:
+def test_building_one_static_config_does_not_affect_another() -> None:
     shaper = StaticConfigBuilder(Settings(), PATHS, ())
     routes = (PlacedRoute(host="", path="/x", variants=(Variant(pool="web"),)),)
     first = shaper.get(["main"], {"main": IRI})
@@ -49,7 +49,7 @@ def test_who_asks_for_a_shape_changes_no_other_answer() -> None:
     assert shaper.get(["web"], {}, routes=routes) == with_routes
 
 
-def test_new_policies_leave_the_rest_of_a_shape_as_it_is() -> None:
+def test_new_policies_leave_the_rest_of_the_static_config_unchanged() -> None:
     policies = {kind: compile_policy(load_policy(kind).policy) for kind in ("iri", "evm")}
     shaper = StaticConfigBuilder(Settings(), PATHS, ())
     guarded = GuardedPools(names={"main": "iri"}, policies=policies, plain=frozenset({"web"}))

@@ -40,14 +40,14 @@ def shown(
         (shown("0x1", "a", "0x100000", "MSG_DATA", frontend="grpc", listener="stream"), True, False),
     ],
 )
-def test_a_request_can_be_moved_once_if_it_may_be_repeated_and_has_no_answer_yet(
+def test_a_request_can_be_moved_once_if_it_is_idempotent_and_has_no_response_yet(
     stream: str, *, long_lived: bool, movable: bool
 ) -> None:
     (found,) = parse_streams(stream, {("pool_main", "a")})
     assert (found.id, found.server, found.long_lived, found.movable) == ("0x1", "a", long_lived, movable)
 
 
-def test_the_websockets_of_the_service_for_subscriptions_are_nodegates_own() -> None:
+def test_the_relays_websockets_are_marked_as_internal() -> None:
     reply = "".join(shown("0x1", "a", "0x8000", "MSG_TUNNEL", frontend=name) for name in ("clients", "reads"))
     assert [stream.internal for stream in parse_streams(reply, {("pool_main", "a")})] == [False, True]
 

@@ -92,14 +92,14 @@ def test_a_map_is_filled_in_pieces_that_fit_into_a_buffer(entries: dict[str, str
 
 
 @pytest.mark.parametrize("word", ["", "a  b", " a", "a ", "a\nb", "ä", "a\x7f"])
-def test_what_a_map_cannot_hold_is_refused(word: str) -> None:
+def test_entries_that_a_map_cannot_hold_are_refused(word: str) -> None:
     for entries in ({word: "x"}, {"x": word}):
         with pytest.raises(Unsafe):
             wire.map_lines(entries)
 
 
 @pytest.mark.parametrize("key", ["a b", "#a"])
-def test_what_can_be_no_key_can_still_be_a_value(key: str) -> None:
+def test_an_invalid_key_can_still_be_a_value(key: str) -> None:
     with pytest.raises(Unsafe):
         wire.map_lines({key: "x"})
     assert wire.map_lines({"x": key}) == (f"x {key}",)

@@ -57,7 +57,7 @@ async def test_a_haproxy_that_knows_nothing_lifts_nothing_and_a_lifted_ban_is_fo
     assert (await opened(tmp_path / "bans.json")).bans(NOW) == (ban("192.0.2.2"),)
 
 
-async def test_what_did_not_change_is_not_written_again(tmp_path: Path) -> None:
+async def test_unchanged_bans_are_not_rewritten(tmp_path: Path) -> None:
     file = tmp_path / "bans.json"
     book = await opened(file)
     book.put(ban("192.0.2.1"))

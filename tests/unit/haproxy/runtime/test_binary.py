@@ -65,7 +65,7 @@ def test_one_that_was_built_without_what_is_needed_is_refused(
         find_haproxy(script(tmp_path / "haproxy", said))
 
 
-def test_what_is_no_haproxy_is_refused(tmp_path: Path) -> None:
+def test_a_binary_that_is_not_haproxy_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Unsafe, match="does not report an HAProxy version"):
         find_haproxy(script(tmp_path / "other", "nginx version: nginx/1.22"))
     with pytest.raises(Unsafe, match=r"gateway\.haproxy"):

@@ -40,7 +40,7 @@ async def test_a_haproxy_without_a_cache_says_so(haproxy: HaproxyDouble, cache: 
             await asked
 
 
-async def test_answers_are_listed_and_purged_by_method_and_by_what_was_asked(
+async def test_entries_are_listed_and_purged_by_method_and_by_request_text(
     haproxy: HaproxyDouble, cache: Cache
 ) -> None:
     haproxy.replies["nodegate entries"] = "main eth_a 12\nother get info 7\n"

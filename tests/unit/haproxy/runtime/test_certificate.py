@@ -17,7 +17,7 @@ def test_a_certificate_with_its_key_is_read(tmp_path: Path) -> None:
     assert read_certificate(file) == pem
 
 
-def test_what_haproxy_could_not_serve_with_is_a_fault_of_the_setting(tmp_path: Path) -> None:
+def test_a_certificate_that_haproxy_could_not_use_is_an_error_of_the_setting(tmp_path: Path) -> None:
     one = Authority().issue("a.example")
     two = Authority().issue("a.example")
     key = one.index("-----BEGIN PRIVATE KEY-----")
@@ -39,7 +39,7 @@ def test_what_haproxy_could_not_serve_with_is_a_fault_of_the_setting(tmp_path: P
         read_certificate(tmp_path / "missing.pem")
 
 
-def test_the_systems_authorities_are_a_file_that_can_be_loaded() -> None:
+def test_the_system_ca_bundle_is_a_loadable_file() -> None:
     found = system_ca_bundle()
     if found is None:
         assert not ssl.get_default_verify_paths().cafile

@@ -47,7 +47,7 @@ def test_of_a_chain_the_first_end_counts() -> None:
 @pytest.mark.parametrize(
     "text", ["", "no certificate", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----"]
 )
-def test_a_text_without_a_certificate_ends_never(text: str) -> None:
+def test_text_without_a_certificate_has_no_expiry(text: str) -> None:
     assert certificate_expiry(text) is None
 
 

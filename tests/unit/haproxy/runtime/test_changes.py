@@ -69,7 +69,7 @@ def test_sentences_name_what_was_to_be_done() -> None:
     assert format_error(Change(kind=ChangeKind.RELOAD, why="test"), "no") == "reload: no"
 
 
-def test_an_haproxy_that_did_not_take_a_new_shape_knows_its_servers_by_the_names_they_had() -> None:
+def test_an_haproxy_that_rejected_a_new_config_keeps_its_servers_old_names() -> None:
     known = {("pool_main", "n"): SERVER}
     named = replace(SERVER, host="n.example:1")
     other = replace(SERVER, name="new", host="new.example:1")
@@ -95,7 +95,7 @@ def test_a_moved_node_gets_its_new_host_even_while_haproxy_runs_the_old_config()
     assert for_old_config(plan, wanted, known) == (plan, wanted)
 
 
-def test_an_haproxy_that_did_not_take_a_new_shape_keeps_its_policies() -> None:
+def test_an_haproxy_that_rejected_a_new_config_keeps_its_policies() -> None:
     maps = [
         Change(kind=ChangeKind.SET_MAP, why="test", map_name=name, entries={}) for name in ("routes", "guard")
     ]

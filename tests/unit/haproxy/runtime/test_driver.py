@@ -71,7 +71,7 @@ def rig(haproxy: HaproxyDouble) -> Rig:
     return Rig(haproxy)
 
 
-async def test_what_runs_is_written_down_for_the_next_start_when_it_has_changed(rig: Rig) -> None:
+async def test_the_running_state_is_saved_for_the_next_start_when_it_changes(rig: Rig) -> None:
     rig.haproxy.replies["add server pool_main/b"] = "[3]: no.\n"
     refused = await rig.apply(MAP, a_change(ChangeKind.ADD, A), a_change(ChangeKind.ADD, B))
     assert refused == ("add pool_main/b: no.",)
@@ -85,7 +85,7 @@ async def test_what_runs_is_written_down_for_the_next_start_when_it_has_changed(
     assert "pool_more" in (rig.written() or "")
 
 
-async def test_after_a_refused_reload_the_old_configuration_gets_what_it_has_room_for(rig: Rig) -> None:
+async def test_after_a_refused_reload_the_old_configuration_gets_the_changes_that_fit_it(rig: Rig) -> None:
     rig.haproxy.replies["add server pool_new/a"] = "[3]: No such backend.\n"
     rig.haproxy.maps["guard"] = {}
     changes = (
@@ -180,7 +180,7 @@ async def test_pool_heights_are_sent_to_haproxy_only_if_it_has_policies(rig: Rig
     }
 
 
-async def test_a_haproxy_that_answers_is_adopted(rig: Rig) -> None:
+async def test_a_responsive_haproxy_is_adopted(rig: Rig) -> None:
     assert "adopted the running HAProxy, version 2.8.25, process 7" in (await rig.driver.ensure() or "")
     assert await rig.driver.ensure(rig.shape) is None
 

@@ -78,7 +78,7 @@ async def test_single_servers_are_reported_only_while_there_are_few(
         assert await found.metrics(servers) == b"scope=global&scope=frontend&scope=backend"
 
 
-async def test_an_exporter_that_answers_with_an_error_or_not_at_all_is_unavailable(
+async def test_an_exporter_that_returns_an_error_or_nothing_is_unavailable(
     haproxy: HaproxyDouble,
 ) -> None:
     async with http(haproxy.paths.exporter_socket, lambda _: web.Response(status=503)) as found:

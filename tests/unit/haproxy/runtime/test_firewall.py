@@ -41,7 +41,7 @@ def a_firewall(haproxy: HaproxyDouble, guarded: GuardedPools = GUARDED) -> Hapro
     )
 
 
-async def test_without_a_policy_nobody_can_be_banned_and_haproxy_is_not_asked(haproxy: HaproxyDouble) -> None:
+async def test_without_a_policy_bans_are_refused_and_haproxy_gets_no_command(haproxy: HaproxyDouble) -> None:
     firewall = a_firewall(haproxy, GuardedPools())
     with pytest.raises(Refused, match="no pool has a policy"):
         await firewall.ban(CLIENT, 60)

@@ -123,7 +123,7 @@ async def test_a_started_haproxy_is_known_and_its_listeners_are_held(rig: Rig) -
     assert "adopted" in (await rig.life.adopt(rig.shape) or "")
 
 
-async def test_nobody_waits_for_a_haproxy_that_does_not_start(rig: Rig) -> None:
+async def test_listeners_are_released_when_haproxy_does_not_start(rig: Rig) -> None:
     rig.process.refused = ("pool_main",)
     with pytest.raises(Unsafe):
         await rig.start()
@@ -187,7 +187,7 @@ async def test_a_haproxy_without_tables_is_met_all_the_same(
 
 
 @pytest.mark.parametrize(("version", "names_nodes"), [("2.8.25", True), ("3.3.0", False)])
-async def test_what_haproxy_lacks_is_said_once(
+async def test_haproxys_missing_features_are_logged_once(
     haproxy: HaproxyDouble, caplog: pytest.LogCaptureFixture, version: str, *, names_nodes: bool
 ) -> None:
     rig = Rig(haproxy, version=version)
@@ -198,7 +198,7 @@ async def test_what_haproxy_lacks_is_said_once(
     assert caplog.text.count("cannot give each node its own name") == (0 if names_nodes else 1)
 
 
-async def test_a_haproxy_that_died_starts_with_its_servers_in_the_present_shape(rig: Rig) -> None:
+async def test_a_haproxy_that_died_restarts_with_its_servers_in_the_current_config(rig: Rig) -> None:
     rig.had()
     await rig.life.start(rig.a_shape("main", "new"), unchanged=False)
     text = read_text(rig.process.paths.good_config) or ""
@@ -218,7 +218,7 @@ async def test_as_it_was_means_the_last_configuration_with_its_maps_if_there_is_
     assert "main" in rig.process.paths.map_file("routes").read_text()
 
 
-async def test_what_haproxy_does_not_take_is_left_out_step_by_step(rig: Rig) -> None:
+async def test_parts_that_haproxy_rejects_are_dropped_step_by_step(rig: Rig) -> None:
     before = rig.had()
     shape = rig.a_shape("main", "new")
     rig.process.refused = ("server old",)
@@ -274,7 +274,7 @@ async def test_a_reload_that_is_refused_leaves_all_files_as_they_were(rig: Rig) 
     assert "new" in rig.process.paths.map_file("routes").read_text()
 
 
-async def test_a_reload_asks_only_for_addresses_that_haproxy_does_not_have_yet(
+async def test_a_reload_checks_only_addresses_that_haproxy_has_not_bound_yet(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nodegate.haproxy.runtime.listeners.BIND_TIMEOUT", 0.0)

@@ -65,7 +65,7 @@ async def test_clients_can_wait_on_what_is_held_and_the_next_haproxy_gets_it(tmp
         assert late.connect_ex(address) != 0
 
 
-async def test_what_a_new_haproxy_would_not_take_up_is_not_held(tmp_path: Path) -> None:
+async def test_sockets_that_a_new_haproxy_would_not_adopt_are_not_held(tmp_path: Path) -> None:
     """Clients would wait there for ever: HAProxy opens a new socket beside one on a single IPv6 address."""
     listeners = Listeners(tmp_path / "runtime", tmp_path / "offer")
     own = socket.socket(socket.AF_UNIX)
@@ -83,7 +83,7 @@ async def test_programs_that_nodegate_starts_do_not_hold_the_listeners_too(tmp_p
         assert held.get_inheritable() is False
 
 
-async def test_where_nobody_gives_any_there_is_nothing_to_hold(tmp_path: Path) -> None:
+async def test_without_a_running_haproxy_no_listeners_are_held(tmp_path: Path) -> None:
     listeners = Listeners(tmp_path / "runtime", tmp_path / "offer")
     await listeners.hold()
     assert listeners.addresses == frozenset()

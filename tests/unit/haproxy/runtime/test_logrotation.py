@@ -45,7 +45,7 @@ def test_a_log_is_put_aside_once_it_is_too_large_and_the_oldest_goes(tmp_path: P
     assert older(log) == [b"4" * 20, b"3" * 20, b"2" * 20]
 
 
-def test_a_disk_without_room_for_a_copy_leaves_all_logs_as_they_were(
+def test_a_disk_without_space_for_a_copy_leaves_all_logs_unchanged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = tmp_path / "access.log"
@@ -83,7 +83,7 @@ def test_lost_lines_are_reported_as_a_fault_for_a_limited_time(tmp_path: Path, p
     assert log.faults == ()
 
 
-def test_lines_for_which_the_pipe_had_no_room_are_lost_too(paths: Paths) -> None:
+def test_lines_dropped_by_a_full_pipe_count_as_lost_too(paths: Paths) -> None:
     log = AccessLog(paths, 1000)
     log.dropped(17, 5)  # before this nodegate came
     log.look()

@@ -30,7 +30,7 @@ def test_a_changed_reply_is_read_again_and_the_same_one_is_not(changes: MapChang
     assert changes.read("limits", "") == {}
 
 
-def test_what_cannot_be_read_is_said_each_time(changes: MapChanges) -> None:
+def test_an_unparsable_map_is_an_error_each_time(changes: MapChanges) -> None:
     changes.read("keys", "0x1 a 1\n")
     for _ in range(2):
         with pytest.raises(Malformed):

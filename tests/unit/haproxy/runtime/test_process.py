@@ -96,7 +96,7 @@ async def test_a_haproxy_is_started_reloaded_and_stopped_with_all_its_processes(
     assert not await haproxy.responds()
 
 
-async def test_an_address_that_somebody_takes_at_the_last_moment_is_named(tmp_path: Path) -> None:
+async def test_an_address_that_is_taken_at_the_last_moment_is_named_in_the_error(tmp_path: Path) -> None:
     haproxy = HaproxyProcess(find_haproxy(), Paths(directory=tmp_path))
     haproxy.paths.log.write_text(
         "[ALERT] old: Fatal\n[ALERT] : Binding (Address already in use) for [127.0.0.1:80]\n"
@@ -116,7 +116,7 @@ async def test_without_a_master_there_are_no_processes(tmp_path: Path) -> None:
     assert await haproxy.stop(grace=0) is False
 
 
-async def test_a_busy_master_that_cuts_a_conversation_is_asked_again(
+async def test_a_query_that_a_busy_master_disconnects_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """HAProxy closes them when it re-executes itself, however long it took to get there."""

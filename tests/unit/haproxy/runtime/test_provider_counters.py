@@ -38,7 +38,7 @@ async def test_a_haproxy_of_an_older_nodegate_counts_nothing(haproxy: HaproxyDou
     ).read() == ({}, {})
 
 
-async def test_an_odd_reply_is_no_empty_table(haproxy: HaproxyDouble) -> None:
+async def test_a_malformed_reply_is_an_error_and_not_an_empty_table(haproxy: HaproxyDouble) -> None:
     haproxy.replies[f"show table {CALLS}"] = "odd\n"
     with pytest.raises(Unavailable):
         await ProviderCounters(RuntimeSocket(haproxy.paths.runtime_socket), haproxy.paths.quotas).read()

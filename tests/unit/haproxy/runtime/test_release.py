@@ -80,7 +80,7 @@ OUT = a_server("a", ServerState.MAINT)
 OTHER = a_server("b")
 
 
-async def test_requests_leave_a_node_that_does_not_answer_where_another_one_can_take_them(rig: Rig) -> None:
+async def test_requests_leave_an_unresponsive_node_if_another_one_can_take_them(rig: Rig) -> None:
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE") + stream(2, "b", "MSG_RPBEFORE")
     assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == ["0x1"]
     assert rig.sockets == {}
@@ -98,7 +98,7 @@ async def test_requests_leave_a_node_that_does_not_answer_where_another_one_can_
     assert await rig.ended(routing(a_server("a"), OTHER), health_with(*HANGS)) == []
 
 
-async def test_an_answer_that_has_begun_and_a_pool_without_second_tries_keep_their_requests(rig: Rig) -> None:
+async def test_requests_stay_once_their_response_has_begun_or_if_the_pool_has_no_retries(rig: Rig) -> None:
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_DATA")
     assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == []
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE", pool="once")
@@ -140,6 +140,6 @@ async def test_websockets_end_at_once_unless_their_node_is_drained_which_gives_t
     assert await rig.ended(drained, health_with(), T0 + 62) == ["0x2"]  # it is drained again
 
 
-async def test_haproxy_is_not_asked_for_streams_where_no_server_that_is_out_has_any(rig: Rig) -> None:
+async def test_streams_are_not_listed_if_no_ejected_server_has_any(rig: Rig) -> None:
     await rig.release.run(routing(replace(OUT, sessions=0), OTHER), health_with(), T0)
     assert rig.haproxy.heard("show sess") == []

@@ -61,7 +61,7 @@ async def test_a_refused_server_is_reported_and_the_others_are_added(rig: Rig) -
     assert len(rig.haproxy.heard("add server")) == 2
 
 
-async def test_a_server_that_still_has_connections_is_deleted_at_the_second_try(rig: Rig) -> None:
+async def test_a_server_that_still_has_connections_is_deleted_on_the_second_attempt(rig: Rig) -> None:
     rig.haproxy.replies["del server pool_main/a"] = "[3]: busy.\n"
     rig.haproxy.replies["add server"] = "[3]: no.\n"
     refused = await rig.do(
@@ -72,7 +72,7 @@ async def test_a_server_that_still_has_connections_is_deleted_at_the_second_try(
     assert [command.rpartition("/")[2] for command in rig.haproxy.heard("del server")] == ["a", "c", "a"]
 
 
-async def test_a_pass_adds_servers_for_a_while_only_and_does_the_rest_all_the_same(
+async def test_adding_servers_has_a_time_budget_and_other_changes_still_apply(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nodegate.haproxy.runtime.changes.ADD_BUDGET", -1.0)

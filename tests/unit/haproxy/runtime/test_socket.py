@@ -139,7 +139,7 @@ async def test_a_flood_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
             await RuntimeSocket(path).send(["x"])
 
 
-async def test_nobody_there_is_said_so(tmp_path: Path) -> None:
+async def test_a_missing_or_dead_socket_is_reported_as_not_running(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="is not running"):
         await RuntimeSocket(tmp_path / "missing").send(["x"])
     async with fake(echoing) as path:

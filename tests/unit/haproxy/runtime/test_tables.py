@@ -58,7 +58,7 @@ def test_each_table_becomes_its_values() -> None:
     assert (shop.client, shop.key, shop.cost_1m) == ("key:shop", "shop", 0)
 
 
-def test_what_pools_with_policies_of_their_own_count_belongs_to_their_kind() -> None:
+def test_counters_of_pools_with_their_own_policies_are_added_to_their_kind() -> None:
     of_pools = "".join(METHODS.replace("key=iri/", f"key=iri{POOL_SEPARATOR}{pool}/") for pool in ("a", "b"))
     (method,) = read_tables({**REPLIES, counters.METHODS: HEAD + METHODS + of_pools}, Instant(1500)).methods
     assert (method.kind, method.method, method.requests, method.bytes_out) == ("iri", "getNodeInfo", 27, 648)
@@ -78,7 +78,7 @@ def test_a_ban_that_is_over_is_none() -> None:
 @pytest.mark.parametrize(
     "odd", ["junk\n", METHODS.replace("http_req_cnt=9 ", ""), METHODS.replace("=9 ", "=x ")]
 )
-def test_what_cannot_be_understood_is_no_empty_table(odd: str) -> None:
+def test_a_malformed_table_is_an_error_and_not_an_empty_table(odd: str) -> None:
     with pytest.raises(Malformed):
         read_tables({**REPLIES, counters.METHODS: HEAD + odd}, Instant(0))
 
@@ -106,6 +106,6 @@ def test_clients_are_counted_by_address_or_by_64(given_as: str, counted: str) ->
 
 
 @pytest.mark.parametrize("odd", ["", "node", "192.0.2.0/24", "2001:db8::/48", "1.2.3", "key:shop"])
-def test_what_is_no_client_cannot_be_banned(odd: str) -> None:
+def test_an_invalid_client_address_cannot_be_banned(odd: str) -> None:
     with pytest.raises(Malformed):
         client_network(odd)

@@ -71,11 +71,11 @@ def serve(place: Path) -> Iterator[Serve]:
         process.wait()
 
 
-def test_one_that_answers_is_well(place: Path, serve: Serve) -> None:
+def test_a_process_that_responds_is_alive(place: Path, serve: Serve) -> None:
     assert Watched(place, serve("idle").pid).check(20) is Liveness.RESPONDED
 
 
-def test_one_that_works_and_does_not_answer_is_late_however_much_cpu_it_takes(
+def test_a_busy_process_that_does_not_respond_is_late_however_much_cpu_it_uses(
     place: Path, serve: Serve
 ) -> None:
     watched = Watched(place, serve("busy").pid)
@@ -117,7 +117,7 @@ def test_one_that_died_is_gone(place: Path, serve: Serve) -> None:
     assert Watched(place, process.pid).check(0.3) is Liveness.GONE
 
 
-def test_a_parent_that_is_no_master_of_this_haproxy_is_spared(tmp_path: Path, serve: Serve) -> None:
+def test_a_parent_that_is_not_this_haproxys_master_is_not_killed(tmp_path: Path, serve: Serve) -> None:
     process = serve("idle")
     kill(process.pid, tmp_path / "haproxy.cfg")
     assert process.wait(20) == -signal.SIGKILL
@@ -133,7 +133,7 @@ def test_the_master_of_this_haproxy_ends_with_its_worker(tmp_path: Path) -> None
         assert master.wait(TEST_TIMEOUT) == -signal.SIGKILL
 
 
-def test_haproxy_is_replaced_after_two_requests_without_an_answer_if_it_hangs() -> None:
+def test_a_hung_haproxy_is_replaced_after_two_unanswered_checks() -> None:
     def fate(*found: Liveness) -> list[bool]:
         misses = 0
         hung = []
@@ -150,7 +150,7 @@ def test_haproxy_is_replaced_after_two_requests_without_an_answer_if_it_hangs() 
     assert fate(stuck, Liveness.RESPONDED, stuck, Liveness.GONE, stuck) == [False] * 5
 
 
-async def test_haproxy_is_asked_once_its_process_is_known(
+async def test_haproxy_is_checked_once_its_process_is_known(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchdog, "CHECK_INTERVAL", 0.0)

@@ -98,7 +98,7 @@ def test_the_end_of_an_alert_is_called_so() -> None:
     assert "silence" not in as_text(found)
 
 
-def test_what_waits_since_before_an_upgrade_is_still_sent() -> None:
+def test_a_notification_queued_before_an_upgrade_is_still_sent() -> None:
     old = document(alert())
     row = {
         name: old["alerts"][0][name] for name in ("subject", "severity", "text", "value", "since", "ended")
@@ -212,7 +212,7 @@ async def test_slack_gets_its_own_form_and_the_url_comes_from_a_file(serve: Serv
         await SlackChannel(settings).deliver(document(alert()), "1")
 
 
-async def test_what_apprise_knows_gets_title_text_and_how_bad_it_is(serve: Serve) -> None:
+async def test_an_apprise_service_gets_the_title_the_text_and_the_severity(serve: Serve) -> None:
     seen = []
 
     async def take(request: web.Request) -> web.Response:
@@ -266,7 +266,7 @@ async def test_a_command_gets_the_document_and_none_of_our_secrets(
     assert "hunter2" not in out.read_text()
 
 
-async def test_a_command_that_does_not_read_is_no_failure() -> None:
+async def test_a_command_that_does_not_read_its_stdin_succeeds() -> None:
     await command("true").deliver(document(*(alert(str(number)) for number in range(50))), "1")
 
 

@@ -224,7 +224,7 @@ def test_no_default_alert_fires_for_a_state_that_is_called_ok(snapshot: Snapshot
         assert firing(snapshot, facts, NOW) == set()
 
 
-def test_what_an_operator_wants_is_not_wrong() -> None:
+def test_a_state_that_an_operator_intended_is_not_a_fault() -> None:
     empty = replace(
         UP, inventory=Inventory(nodes=(), index=1, read_at=T0), health=FleetHealth(), running=running()
     )
@@ -256,7 +256,7 @@ def test_up_to_three_dead_nodes_are_named_with_the_reason_and_of_more_only_some(
     assert condition(many).faults == ("9 of 10 nodes of pool main down: n0, n1, n2 and 6 more",)
 
 
-def test_the_summary_has_neither_names_of_nodes_nor_quoted_answers() -> None:
+def test_the_summary_has_neither_node_names_nor_quoted_responses() -> None:
     secret = "https://key@node.example"
     shown = fleet(
         asked("hidden", Status.DOWN, reasons=(secret,)),
@@ -278,7 +278,7 @@ def test_the_summary_has_neither_names_of_nodes_nor_quoted_answers() -> None:
     assert secret in " ".join(found.faults)
 
 
-def test_before_the_first_pass_the_gateway_is_starting_and_says_what_hinders_it() -> None:
+def test_before_the_first_reconciliation_the_gateway_is_starting_and_lists_its_blockers() -> None:
     found = condition(replace(fleet(asked("a", Status.DOWN)), ready=False, haproxy_error="not started"))
     assert (found.state, found.faults) == (State.STARTING, ("HAProxy: not started",))
     assert found.summary == ("HAProxy is not responding",)

@@ -70,7 +70,7 @@ UP = snapshot(an_iri("a"), verdicts=(probed("a"),))
 DOWN = snapshot(an_iri("a"), verdicts=(probed("a", Status.DOWN, reasons=("connection refused",)),))
 
 
-def test_a_first_look_at_a_healthy_fleet_is_no_news() -> None:
+def test_the_first_snapshot_of_a_healthy_fleet_emits_no_event() -> None:
     assert Log().kinds(UP) == []
 
 
@@ -193,7 +193,7 @@ def test_a_pool_emits_an_event_when_it_stalls_and_when_it_advances_again() -> No
     assert kinds(replace(view, height=11, height_at=Instant(T0 + 300)), 301) == ["pool-moving"]
 
 
-def test_an_ordinary_gap_between_the_blocks_of_a_slow_chain_is_no_stall() -> None:
+def test_an_ordinary_gap_between_the_blocks_of_a_slow_chain_is_not_a_stall() -> None:
     criteria = Criteria(min_stall=Seconds(7200))
     for gap, is_stalled in ((3600, False), (7300, True)):
         view = PoolView(pool="main", height=10, height_at=T0, stood_at=Instant(T0 + gap), criteria=criteria)
@@ -201,7 +201,7 @@ def test_an_ordinary_gap_between_the_blocks_of_a_slow_chain_is_no_stall() -> Non
         assert ("pool-still" in Log().kinds(shown, at=gap)) is is_stalled
 
 
-def test_a_pool_that_nobody_witnesses_does_not_stand_still() -> None:
+def test_a_pool_without_a_responding_node_is_not_reported_as_stalled() -> None:
     view = PoolView(pool="main", height=10, height_at=T0, stood_at=Instant(T0 + 5000), step=Seconds(1.0))
     dead = replace(DOWN, health=replace(DOWN.health, pools={"main": view}))
     assert "pool-still" not in Log().kinds(dead, at=5000)

@@ -65,7 +65,7 @@ async def rig(tmp_path: Path) -> AsyncIterator[Rig]:
     await rig.store.close()
 
 
-async def test_what_waits_goes_out_in_order_and_once(rig: Rig) -> None:
+async def test_queued_notifications_are_delivered_in_order_and_once(rig: Rig) -> None:
     await rig.put(1, 2, 3)
     assert await rig.outbox.deliver() == POLL_INTERVAL
     await rig.rounds(2)
@@ -73,7 +73,7 @@ async def test_what_waits_goes_out_in_order_and_once(rig: Rig) -> None:
     assert (rig.outbox.waiting, rig.outbox.delivered) == (0, 3)
 
 
-async def test_what_was_given_before_has_left_also_while_something_new_waits(rig: Rig) -> None:
+async def test_earlier_notifications_count_as_delivered_while_a_newer_one_is_queued(rig: Rig) -> None:
     first = rig.clock.now()
     await rig.put(1)
     rig.clock.forward(1)
@@ -89,7 +89,7 @@ async def test_what_was_given_before_has_left_also_while_something_new_waits(rig
 
 
 @pytest.mark.parametrize("error", [Unavailable("away"), RuntimeError("a bug")])
-async def test_a_receiver_that_fails_is_asked_ever_less_often_and_gets_all_when_it_is_back(
+async def test_a_failing_receiver_is_retried_with_backoff_and_gets_everything_when_it_recovers(
     rig: Rig, error: Exception
 ) -> None:
     await rig.put(1, 2)
@@ -151,7 +151,7 @@ async def test_the_end_of_an_alert_does_not_overtake_its_beginning(rig: Rig, err
     assert rig.receiver.taken == ([2, 3, 1] if isinstance(error, TryLater) else [3, 1, 2])
 
 
-async def test_a_receiver_that_asks_to_be_left_alone_is_for_as_long_as_it_says(rig: Rig) -> None:
+async def test_a_receivers_retry_after_is_respected(rig: Rig) -> None:
     await rig.put(1, 2)
     rig.receiver.error = TryLater("slow down", retry_after=3600.0)
     assert await rig.outbox.deliver() == 3600.0

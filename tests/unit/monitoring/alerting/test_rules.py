@@ -249,7 +249,7 @@ def test_a_one_off_alert_fires_at_once_and_sends_no_resolution() -> None:
         ({"on": ("node-lag",)}, False),
     ],
 )
-def test_a_rule_meets_what_it_asks_for(fields: dict[str, Any], meets: bool) -> None:
+def test_a_rule_matches_the_signals_that_meet_its_conditions(fields: dict[str, Any], meets: bool) -> None:
     signal = down(value=3.0, pool="main", node_kind="iri")
     assert rule(**fields).matches(signal) is meets
 
@@ -330,7 +330,7 @@ def test_a_restart_does_not_reset_an_alerts_hold_time() -> None:
     assert [alert.since for alert in notice.firing] == [T0]
 
 
-def test_trouble_that_ended_while_nodegate_was_stopped_lasted_until_its_start_as_far_as_it_knows() -> None:
+def test_an_alert_that_cleared_while_nodegate_was_stopped_counts_as_lasting_until_the_restart() -> None:
     rules = Rules(rule())
     rules.between(0, 100, down())
     stored = {key: replace(alert, seen_at=Instant(T0 + 70)) for key, alert in rules.alerts.items()}
@@ -339,7 +339,7 @@ def test_trouble_that_ended_while_nodegate_was_stopped_lasted_until_its_start_as
     assert [alert.seen_at - alert.since for alert in over.ended] == [3600]
 
 
-def test_ignorance_is_no_good_news() -> None:
+def test_unknown_health_does_not_resolve_an_alert() -> None:
     rules = Rules(rule(hold=Seconds(0.0), group=Seconds(0.0)))
     rules.at(0, down())
     for second in range(1, 100):
@@ -383,7 +383,7 @@ def test_an_alert_about_a_ban_is_over_with_the_ban() -> None:
     assert [alert.subject for alert in rules.alerts.values() if alert.firing] == ["client/192.0.2.2"]
 
 
-def test_a_client_that_is_banned_again_is_news() -> None:
+def test_a_client_that_is_banned_again_fires_a_new_alert() -> None:
     rules = Rules(rule(name="ban", on=("banned",), hold=Seconds(0.0), clear=Seconds(600.0)))
     rules.at(0, ban())
     rules.at(10)

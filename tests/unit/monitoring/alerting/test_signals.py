@@ -87,7 +87,7 @@ def test_a_node_that_is_down_yields_no_measurements() -> None:
     assert values(snapshot(verdict)) == {"node-down": 700, "pool-out": 1}
 
 
-def test_of_a_node_that_rests_only_its_quota_is_known() -> None:
+def test_a_node_in_cooldown_yields_only_its_quota_signal() -> None:
     verdict = a_verdict(
         "a",
         height=10,
@@ -104,7 +104,7 @@ def test_of_a_node_that_rests_only_its_quota_is_known() -> None:
     assert unmeasured(shown) == {"node/a"}
 
 
-def test_a_height_stands_only_for_as_long_as_somebody_looked() -> None:
+def test_a_height_counts_as_stalled_only_while_it_was_observed() -> None:
     asked_seldom = a_verdict("a", height=10, height_at=Instant(T0 - 5000), observed_at=Instant(T0 - 5000))
     assert values(snapshot(asked_seldom))["node-still"] == 0
 
@@ -112,7 +112,7 @@ def test_a_height_stands_only_for_as_long_as_somebody_looked() -> None:
 @pytest.mark.parametrize(
     ("counts", "recovers"), [({}, False), ({"streak": 1}, True), ({"streak": 1, "failures": 1}, False)]
 )
-def test_a_node_whose_last_answer_was_good_recovers(counts: dict[str, int], recovers: bool) -> None:
+def test_a_node_whose_last_probe_succeeded_is_recovering(counts: dict[str, int], recovers: bool) -> None:
     shown = snapshot(a_verdict("a", Status.DEGRADED, **counts))
     assert [one.recovers for one in signals(shown, AlertFacts(), NOW, {"node-degraded"})] == [recovers]
 

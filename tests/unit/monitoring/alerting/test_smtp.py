@@ -48,7 +48,7 @@ async def test_a_mail_reaches_an_address_in_any_script_where_the_server_knows_su
         await send(mail, plain(server.port))
 
 
-async def test_a_mail_has_the_headers_that_receivers_ask_for() -> None:
+async def test_a_mail_has_the_headers_that_receivers_require() -> None:
     with MailServer() as server:
         for _ in range(2):
             await send(

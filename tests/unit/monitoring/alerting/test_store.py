@@ -83,7 +83,7 @@ async def test_the_log_yields_each_nodes_last_status_and_its_time(store: EventSt
     }
 
 
-async def test_questions_are_answered_oldest_first(store: EventStore) -> None:
+async def test_queries_return_events_oldest_first(store: EventStore) -> None:
     await store.append([happened(str(number), at=number, node="ab"[number % 2]) for number in range(10)])
     await store.append([happened("up", at=20, kind=Kind.NODE_UP)])
     assert await texts(store, limit=3) == ["8", "9", "up"]
@@ -110,7 +110,7 @@ async def test_the_log_keeps_so_many_and_so_long(tmp_path: Path) -> None:
     await store.close()
 
 
-async def test_half_a_surrogate_pair_from_a_node_is_kept_as_something_readable(store: EventStore) -> None:
+async def test_a_lone_surrogate_from_a_node_is_stored_as_valid_text(store: EventStore) -> None:
     await store.append([happened("a says \ud800")], [StateChange("refused", "no \ud800", "said", None)])
     [text] = await texts(store)
     assert text.startswith("a says ")
@@ -149,7 +149,7 @@ async def test_a_file_that_cannot_be_made_is_unavailable_with_its_name(tmp_path:
     await store.close()
 
 
-async def test_alerts_and_their_deliveries_are_kept_together(store: EventStore) -> None:
+async def test_alerts_and_their_deliveries_are_stored_together(store: EventStore) -> None:
     alert = an_alert(fired_at=T0, told_at=T0)
     ops, hook = (Delivery(n, name, T0, "{}", T0) for n, name in enumerate(("ops", "hook"), 7))
     await store.save({alert.key: alert}, {7: ops, 8: hook})
@@ -165,7 +165,7 @@ async def test_alerts_and_their_deliveries_are_kept_together(store: EventStore) 
     assert await store.alerts() == {}
 
 
-async def test_an_alert_with_half_a_character_of_a_nodes_answer_is_kept(store: EventStore) -> None:
+async def test_an_alert_with_a_lone_surrogate_from_a_node_is_stored(store: EventStore) -> None:
     alert = an_alert(text="a is down: \ud800")
     await store.save({alert.key: alert}, {})
     assert await store.alerts() == {alert.key: replace(alert, text="a is down: ?")}

@@ -122,7 +122,7 @@ def test_every_alert_has_a_next_command_that_nodegate_takes() -> None:
                 command.commands[words[0]].make_context(words[0], words[1:], parent=context)
 
 
-def test_requests_are_counted_from_the_beginning_of_the_trouble() -> None:
+def test_requests_are_counted_from_the_start_of_the_incident() -> None:
     outcomes = RequestCounts()
     pools = ("main", "evm", "quiet")
     assert outcomes.since(Instant(T0), pools) == {}

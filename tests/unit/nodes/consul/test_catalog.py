@@ -40,7 +40,7 @@ NODE = {
 }  # fmt: skip
 
 
-def test_both_ways_to_ask_give_the_same_instance() -> None:
+def test_the_service_and_node_endpoints_give_the_same_instance() -> None:
     (one,) = parse_service_instances([SERVICE])
     assert parse_node_instances(NODE) == (one,)
     assert (one.address, one.port, one.weights_passing, one.tags, one.datacenter) == (
@@ -65,7 +65,7 @@ def test_absent_tags_and_meta_are_none() -> None:
 )
 @given(value=JSON)
 @settings(max_examples=100)
-def test_what_is_no_answer_of_consul_is_malformed_and_nothing_else(read: Any, value: Any) -> None:
+def test_an_invalid_response_raises_only_malformed(read: Any, value: Any) -> None:
     try:
         read(value)
     except Malformed:
@@ -106,7 +106,7 @@ def everything(name: str) -> bool:
     return True
 
 
-def test_what_did_not_change_stays_the_same_object() -> None:
+def test_an_unchanged_entry_stays_the_same_object() -> None:
     memo = Memo[str, list[str]]()
     known = memo.renew({"c": ("1",), "d": ("1",)}, list)
     now = memo.renew({"c": ("1",), "d": ("2",)}, list)

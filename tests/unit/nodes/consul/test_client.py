@@ -94,7 +94,7 @@ def ok(body: str = "[]", index: int = 7, **headers: str) -> Reply:
 LEADERLESS: Reply = (500, "No cluster leader", {})
 
 
-async def test_an_answer_has_value_index_and_freshness(new: Callable[..., ConsulClient]) -> None:
+async def test_a_reply_has_a_value_an_index_and_a_freshness(new: Callable[..., ConsulClient]) -> None:
     async with scripted(ok('{"a": 1}', 42)) as server:
         client = new(server.url)
         for _ in range(2):
@@ -141,7 +141,7 @@ async def test_after_a_failure_and_where_the_index_fell_a_leader_is_to_be_certai
         ((301, "", {"Location": "/elsewhere"}), Refused, "301"),
     ],
 )
-async def test_failures_are_errors_of_one_tree_in_words(
+async def test_failures_raise_nodegate_errors_with_clear_messages_and_no_token(
     new: Callable[..., ConsulClient], reply: Reply, error: type[NodegateError], words: str
 ) -> None:
     async with scripted(reply) as server:
@@ -173,14 +173,14 @@ async def test_reads_move_to_the_next_address_and_stay_there(new: Callable[..., 
     assert well.asked == ["GET /v1/x?consistent=", "GET /v1/x"]  # without the index: it was another server's
 
 
-async def test_all_addresses_are_named_when_none_answers(new: Callable[..., ConsulClient]) -> None:
+async def test_the_error_names_all_addresses_when_none_responds(new: Callable[..., ConsulClient]) -> None:
     urls = [f"http://127.0.0.1:{free_port()}" for _ in range(2)]
     with pytest.raises(Unavailable) as raised:
         await new(*urls).get("/v1/x")
     assert all(f"{url}: connection refused" in str(raised.value) for url in urls)
 
 
-async def test_a_stale_answer_is_taken_only_where_it_is_allowed_and_nothing_better_is_to_be_had(
+async def test_a_stale_read_is_used_only_if_it_is_allowed_and_a_consistent_one_fails(
     new: Callable[..., ConsulClient],
 ) -> None:
     async with scripted(LEADERLESS, LEADERLESS, ok("[1]")) as server:
@@ -203,7 +203,7 @@ async def test_a_stale_answer_is_taken_only_where_it_is_allowed_and_nothing_bett
         ),
     ],
 )
-async def test_a_consul_that_gets_too_many_requests_is_asked_the_same_again_after_a_pause(
+async def test_a_rate_limited_request_is_retried_after_a_pause(
     new: Callable[..., ConsulClient], monkeypatch: pytest.MonkeyPatch, busy: Reply
 ) -> None:
     monkeypatch.setattr("nodegate.nodes.consul.client.RETRY_DELAYS", (Seconds(0.2), Seconds(0.3)))
@@ -248,7 +248,9 @@ async def test_a_write_is_sent_again_only_when_it_cannot_have_happened(
     assert other.asked == []
 
 
-async def test_what_belongs_to_one_agent_is_asked_of_no_other(new: Callable[..., ConsulClient]) -> None:
+async def test_an_agent_local_request_does_not_fail_over_to_another_agent(
+    new: Callable[..., ConsulClient],
+) -> None:
     async with scripted(ok("null")) as other:
         with pytest.raises(Unavailable):
             await new(f"http://127.0.0.1:{free_port()}", other.url).put("/v1/agent/check/pass/a", local=True)
@@ -279,7 +281,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ConsulAge
         yield agent, files.ca
 
 
-async def test_tls_is_verified_against_the_given_authority(
+async def test_tls_is_verified_against_the_given_ca(
     new: Callable[..., ConsulClient], secure: tuple[ConsulAgent, Path]
 ) -> None:
     agent, authority = secure
@@ -396,7 +398,7 @@ async def test_without_a_quorum_stale_reads_go_on_and_writes_say_why_not(
         (403, "no", Refused, 'the token needs key_prefix "nodegate/" { policy = "write" }'),
     ],
 )
-def test_a_status_says_whose_fault_it_is_and_whether_to_ask_again(
+def test_the_status_determines_the_type_of_the_error(
     status: int, text: str, kind: type[Exception], words: str
 ) -> None:
     error = error_for_status("http://c", "PUT", "/v1/kv/nodegate/x", status, text)
@@ -419,5 +421,5 @@ def test_a_right_that_is_not_known_is_not_named() -> None:
         (OSError(errno.EIO, "Odd"), "[Errno 5] Odd"),
     ],
 )
-def test_why_an_api_does_not_answer_is_said_in_words(error: Exception, reason: str) -> None:
+def test_connection_errors_are_described_clearly(error: Exception, reason: str) -> None:
     assert describe_error(error) == reason

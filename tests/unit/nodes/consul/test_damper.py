@@ -58,7 +58,7 @@ def test_one_of_four_goes_once_none_has_followed_for_a_second() -> None:
     assert vanish(shown, without(FOUR, "d"), held, 1.0) == (without(FOUR, "d"), Held())
 
 
-def test_three_of_four_are_kept_for_a_while_and_then_go() -> None:
+def test_three_of_four_vanished_instances_are_held_for_a_while_and_then_removed() -> None:
     shown, held = vanish(FOUR, {"a": 1})
     assert shown == FOUR
     again, held = vanish(shown, {"a": 1}, held, 29.9)
@@ -68,7 +68,7 @@ def test_three_of_four_are_kept_for_a_while_and_then_go() -> None:
     assert held == Held()
 
 
-def test_what_vanishes_one_after_the_other_vanishes_together() -> None:
+def test_instances_that_vanish_in_quick_succession_are_held_together() -> None:
     shown = dict(EIGHT)
     held = Held()
     now = 0.0
@@ -79,7 +79,7 @@ def test_what_vanishes_one_after_the_other_vanishes_together() -> None:
     assert (held.kept, held.until) == (EIGHT.keys(), 30.0)
 
 
-def test_what_is_taken_out_one_by_one_is_not_held_back_however_much_it_is() -> None:
+def test_instances_removed_one_by_one_are_never_held() -> None:
     shown = dict(EIGHT)
     held = Held()
     for count in range(1, 9):
@@ -127,7 +127,7 @@ def test_a_hold_of_zero_holds_nothing_but_what_was_lost() -> None:
     assert vanish(FOUR, {}, hold=Seconds(0.0), lost=True)[0] == FOUR
 
 
-def test_what_was_lost_stays_until_it_returns_and_what_goes_later_goes() -> None:
+def test_lost_instances_stay_until_they_return_and_later_removals_apply() -> None:
     shown, held = vanish(FOUR, {"a": 1}, lost=True)
     assert (shown, held.lost, held.next_expiry) == (FOUR, {"b", "c", "d"}, None)
     shown, held = vanish(shown, {"a": 1, "b": 9}, held, 1e9)
@@ -141,7 +141,7 @@ def test_what_was_lost_stays_until_it_returns_and_what_goes_later_goes() -> None
     st.lists(st.tuples(st.sets(st.integers(0, 12)), st.floats(0, 20)), min_size=1, max_size=12),
 )
 @settings(max_examples=200)
-def test_what_is_there_is_shown_and_nothing_is_kept_longer_than_the_hold(
+def test_present_instances_are_shown_and_none_is_held_longer_than_the_hold_time(
     reads: list[tuple[set[int], float]],
 ) -> None:
     shown: dict[int, int] = {}
@@ -304,7 +304,7 @@ async def test_without_access_control_there_is_nothing_to_prove() -> None:
 
 
 @pytest.mark.parametrize(("gone", "kept"), [("abc", False), ("abcd", True), ("abcde", True)])
-def test_more_than_the_share_that_go_together_are_kept_and_just_as_many_go(gone: str, kept: bool) -> None:
+def test_a_removal_is_held_only_if_it_exceeds_the_share(gone: str, kept: bool) -> None:
     six = dict.fromkeys("abcdef", 1)
     shown, held = vanish(six, without(six, gone))
     assert shown == six

@@ -123,7 +123,7 @@ async def forgetful(agent: ConsulAgent) -> AsyncIterator[tuple[Forgetful, KeyVal
 
 @pytest.mark.parametrize("reached", [True, False], ids=["happened", "did not happen"])
 @pytest.mark.parametrize("how", ["leadership", "closed"])
-async def test_a_write_whose_answer_was_lost_is_looked_up_and_done_once(
+async def test_a_write_whose_response_was_lost_is_looked_up_and_applied_once(
     forgetful: tuple[Forgetful, KeyValues], prefix: str, how: str, reached: bool
 ) -> None:
     between, keys = forgetful
@@ -207,9 +207,7 @@ async def test_writes_go_on_while_leaders_die_and_none_loses_against_itself() ->
             assert {key: there[key].version for key in written} == written
 
 
-async def test_what_is_below_a_prefix_can_be_waited_for_also_before_there_is_anything(
-    keys: KeyValues, prefix: str
-) -> None:
+async def test_a_prefix_can_be_watched_before_it_has_any_key(keys: KeyValues, prefix: str) -> None:
     empty = await keys.below(prefix)
     assert (dict(empty.entries), empty.index >= 1, empty.fresh) == ({}, True, True)
     waiting = asyncio.create_task(keys.below(prefix, index=empty.index))

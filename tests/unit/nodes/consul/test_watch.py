@@ -60,7 +60,7 @@ def by_id(catalog: Catalog) -> dict[str, Instance]:
     return {one.id: one for one in catalog.instances}
 
 
-async def test_what_is_registered_is_read_with_all_that_counts(
+async def test_a_registered_instance_is_read_with_all_relevant_fields(
     agent: ConsulAgent, watch: CatalogWatch
 ) -> None:
     agent.register(
@@ -131,7 +131,7 @@ async def test_hundreds_of_services_at_once_are_all_seen(agent: ConsulAgent, wat
     assert {one.port for one in (await seeing).instances} == set(range(200))
 
 
-async def test_services_that_go_one_after_the_other_are_all_kept_with_their_checks_by_every_gateway(
+async def test_services_that_vanish_in_succession_are_held_with_their_checks_by_every_gateway(
     agent: ConsulAgent, watch: CatalogWatch, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("GROUP_WINDOW", "MAX_GROUP_WAIT"):  # a busy machine may take longer from one to the next
@@ -191,7 +191,7 @@ async def test_services_that_are_taken_out_one_by_one_go_each_within_seconds(
         await careful.close()
 
 
-async def test_what_is_missing_after_consul_has_lost_data_stays_until_it_returns_or_somebody_confirms(
+async def test_instances_missing_after_consul_lost_data_stay_until_they_return_or_are_confirmed(
     agent: ConsulAgent, watch: CatalogWatch
 ) -> None:
     for number in range(2):
@@ -342,7 +342,7 @@ async def test_an_index_that_falls_is_taken_for_another_history(
     assert by_id(await asyncio.wait_for(watch.changed(), TEST_TIMEOUT))["a"].checks[0].status == "warning"
 
 
-async def test_an_answer_that_was_overtaken_on_its_way_is_no_sign_of_lost_data(
+async def test_an_out_of_order_response_does_not_indicate_lost_data(
     fake: tuple[FakeConsul, CatalogWatch],
 ) -> None:
     consul, watch = fake

@@ -141,7 +141,7 @@ def test_meta_that_cannot_be_meant_so_are_named(meta: dict[str, str], words: str
     assert fault == f"service 'web', instance 'web-1': {words}"
 
 
-def test_options_of_meta_are_truths_numbers_or_texts() -> None:
+def test_meta_options_are_parsed_as_booleans_numbers_or_strings() -> None:
     texts = ("true", "false", "-7", "0", "07", "1" * 16, "1" * 17, "yes")
     assert [parse_scalar(text) for text in texts] == [
         True,

@@ -138,7 +138,7 @@ def test_of_tags_for_one_route_all_count_that_differ_in_weight_or_in_where_they_
     assert found.faults == ()
 
 
-def test_of_tags_that_differ_in_other_options_one_counts_as_in_fabio_and_it_is_said() -> None:
+def test_of_tags_that_differ_in_other_options_one_wins_as_in_fabio_and_a_fault_says_so() -> None:
     found = convert_instances(
         [instance("web", "urlprefix-/x", "urlprefix-/x strip=/x register=a", "urlprefix-/x register=b")],
         FabioSettings(),
@@ -195,7 +195,7 @@ def test_the_predecessors_bound_on_proof_of_work_is_the_nodes_own_option() -> No
     assert "haproxy.maxconnpow has no effect" in web.faults[0]
 
 
-def test_what_did_not_change_stays_the_same_object_and_what_did_is_found() -> None:
+def test_unchanged_objects_are_reused_and_changes_are_detected() -> None:
     earlier = ConversionCache()
     both = [instance("a", "urlprefix-/a"), instance("b", "urlprefix-/b", "urlprefix-/both")]
     first = convert_instances(both, FabioSettings(), earlier)
@@ -239,7 +239,7 @@ def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.D
         )
 
 
-def test_a_bad_tag_of_the_predecessor_has_its_default_and_is_said() -> None:
+def test_an_invalid_legacy_tag_falls_back_to_its_default_and_is_a_fault() -> None:
     found = convert_instances(
         [instance("iri", "haproxy.maxconn=lots", "haproxy.weight", "haproxy.maxconnpow=2", "haproxy.what=1")],
         FabioSettings(),

@@ -85,7 +85,7 @@ def test_host_and_path(tag: str, host: str, path: str) -> None:
         ("urlprefix-/x redirect=301,http://a.com/$path/$path", "more than once"),
     ],
 )
-def test_what_cannot_be_used_says_why(tag: str, words: str) -> None:
+def test_an_unusable_tag_is_rejected_with_the_reason(tag: str, words: str) -> None:
     assert words in bad(tag)
 
 
@@ -216,5 +216,5 @@ def test_options_without_a_value_say_nothing_and_odd_ones_are_left_out_with_a_wo
 
 
 @pytest.mark.parametrize("host", ["#a.com", "!a.com", "~a.com", 'a".com'])
-def test_a_host_with_a_sign_of_the_gateways_own_is_no_name(host: str) -> None:
+def test_a_host_with_a_reserved_character_is_invalid(host: str) -> None:
     assert bad(f"urlprefix-{host}/") == f"{host!r} is not a host name"

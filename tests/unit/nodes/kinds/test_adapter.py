@@ -27,21 +27,21 @@ def answered(*bodies: bytes, status: int = 200) -> tuple[Answer, ...]:
     return tuple(Answer(status=status, body=body, duration=Seconds(0.1)) for body in bodies)
 
 
-def test_each_answer_leads_to_the_questions_that_are_left() -> None:
+def test_each_response_leads_to_the_remaining_requests() -> None:
     talker = Talker()
     asked = [talker.ask(NODE, answered(*[b"x"] * count)) for count in range(4)]
     assert asked == [(FIRST,), (LEFT, RIGHT), (RIGHT,), ()]
     assert talker.read(NODE, answered(b"x", b"yy", b"zzz")).height == 5
 
 
-def test_a_node_that_cannot_be_read_is_asked_no_more() -> None:
+def test_a_probe_stops_after_an_unreadable_response() -> None:
     refused = answered(b"", status=500)
     assert Talker().ask(NODE, refused) == ()
     with pytest.raises(Malformed, match="no"):
         Talker().read(NODE, refused)
 
 
-def test_what_did_not_come_counts_as_an_empty_answer_but_not_all_of_it() -> None:
+def test_a_missing_response_counts_as_empty_unless_all_are_missing() -> None:
     assert Talker().read(NODE, answered(b"x", b"yy")).height == 2
     with pytest.raises(Malformed, match="no response"):
         Talker().read(NODE, ())

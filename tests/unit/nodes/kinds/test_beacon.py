@@ -69,7 +69,7 @@ def test_the_probe_reads_the_slot_first_and_then_the_optional_fields() -> None:
     assert findings(read()) == []
 
 
-def test_what_it_keeps_to_itself_is_unknown() -> None:
+def test_fields_that_the_node_does_not_expose_are_unknown() -> None:
     closed = (an_answer(b"", 0), an_answer(b"<html>", 200), an_answer({}, 403), an_answer([]))
     reading = beacon.read(a_node(), (an_answer(STATE), *closed))
     assert (reading.height, reading.peers, reading.chain, reading.epoch) == (12000320, None, None, None)
@@ -106,7 +106,7 @@ def test_a_node_that_follows_the_clock_and_finalizes_nothing_is_down() -> None:
 
 
 @given(st.binary(max_size=200), st.sampled_from([200, 500, 404]))
-def test_any_first_answer_is_a_reading_or_malformed(body: bytes, status: int) -> None:
+def test_any_first_response_is_a_reading_or_malformed(body: bytes, status: int) -> None:
     try:
         reading = beacon.read(a_node(), (an_answer(body, status),))
     except Malformed:
@@ -148,7 +148,7 @@ def test_the_policy_is_for_validators_explorers_and_checkpoint_sync(request_line
     assert (verdict.facts.method if verdict.facts else verdict.rule) == said
 
 
-def test_as_many_epochs_without_an_end_as_the_option_says_are_no_fork() -> None:
+def test_unfinalized_epochs_up_to_the_configured_limit_are_not_a_fork() -> None:
     state = {"head_slot": str(32 * 375_018 + 31)}
     assert read(**state).expected
     assert not read(**state, node=a_node(max_unfinalized=9)).expected

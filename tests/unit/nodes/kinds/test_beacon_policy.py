@@ -52,7 +52,7 @@ CLOSED = "v1/node/identity v1/node/peers v1/node/peers/16Uiu v2/debug/beacon/hea
         pytest.param("GET", CLOSED, "method-denied", id="closed"),
     ],
 )
-def test_anybody_reads_and_publishes_signed_messages_but_changes_no_node(
+def test_clients_may_read_and_publish_signed_messages_but_not_change_the_node(
     verb: str, routes: str, rule: str
 ) -> None:
     rules = {

@@ -17,7 +17,7 @@ def places(typed: str) -> dict[str, list[str]]:
     return found
 
 
-def test_a_whole_url_is_asked_as_it_is() -> None:
+def test_a_complete_url_is_probed_as_given() -> None:
     own = sorted(adapters())
     assert places("https://node.example:444/v1/chain/evm/ws") == {
         "https://node.example:444/v1/chain/evm": own
@@ -25,7 +25,7 @@ def test_a_whole_url_is_asked_as_it_is() -> None:
     assert places("http://[2001:db8::1]:8545/rpc/") == {"http://[2001:db8::1]:8545/rpc": own}
 
 
-def test_what_was_not_typed_is_tried_and_the_usual_ports_come_last() -> None:
+def test_omitted_url_parts_are_guessed_and_the_default_ports_come_last() -> None:
     found = places("node.example")
     assert next(iter(found)) == "https://node.example"
     assert "http://node.example" in found
@@ -38,12 +38,12 @@ def test_what_was_not_typed_is_tried_and_the_usual_ports_come_last() -> None:
 @pytest.mark.parametrize(
     "typed", ["", "two words", "ftp://node.example", "http://user@node.example", "node:port"]
 )
-def test_what_is_no_address_is_said(typed: str) -> None:
+def test_an_invalid_address_is_an_error(typed: str) -> None:
     with pytest.raises(ValueError, match=r"URL|must have no"):
         candidates(typed)
 
 
-def test_a_redirect_and_a_silent_host_are_said_once_and_wrong_answers_by_kind() -> None:
+def test_a_redirect_and_a_timeout_are_reported_once_and_wrong_responses_by_kind() -> None:
     redirect = Failure(kind=FailureKind.REDIRECT, text="a redirect to there")
     silent = Failure(kind=FailureKind.REFUSED, text="connection refused (127.0.0.1:1)")
     lost = Failure(kind=FailureKind.STATUS, text="status 404")
@@ -58,14 +58,14 @@ def test_a_redirect_and_a_silent_host_are_said_once_and_wrong_answers_by_kind() 
     )
 
 
-def test_an_address_with_a_slip_is_corrected_and_wrong_options_leave_nobody_to_ask() -> None:
+def test_a_mistyped_address_gets_a_suggestion_and_invalid_options_leave_no_candidate() -> None:
     with pytest.raises(ValueError, match=r"is not a valid address; did you mean 'https://node\.example'"):
         candidates("https//node.example")
     with pytest.raises(ValueError, match="no kind of node accepts these options"):
         candidates("http://h:1", options=lambda kind: {"colour": "red"})
 
 
-def test_what_was_found_is_said_with_its_software_and_a_mere_service_without_policy() -> None:
+def test_a_detected_node_is_described_with_its_software_and_a_plain_service_has_no_policy() -> None:
     node = Node(id="n", url="http://h:1", kind="iri")
     assert description(node, Reading(height=1, app="IRI", version="1.8.6")) == (
         "http://h:1 is a node of kind iri: IRI 1.8.6"

@@ -77,7 +77,7 @@ READING = Reading(
 )
 
 
-def test_asks_everything_in_one_batch() -> None:
+def test_the_probe_is_one_batch() -> None:
     (question,) = evm.ask(a_node(), ())
     calls = json.loads(question.body)
     assert methods(question.body) == list(RESULTS)
@@ -134,7 +134,7 @@ def test_falls_back_to_single_calls_however_a_batch_is_refused(refusal: Answer) 
 @pytest.mark.parametrize(
     "answer", [an_answer(b"", 503), an_answer(b"", 401), an_answer(b"<html>"), an_answer({})]
 )
-def test_a_sick_node_is_asked_one_more_question_and_not_six(answer: Answer) -> None:
+def test_a_failing_node_gets_one_more_request_and_not_six(answer: Answer) -> None:
     (question,) = evm.ask(a_node(), (answer,))
     assert methods(question.body) == ["eth_chainId"]
     assert evm.ask(a_node(), (answer, answer)) == ()
@@ -142,7 +142,7 @@ def test_a_sick_node_is_asked_one_more_question_and_not_six(answer: Answer) -> N
         evm.read(a_node(), (answer, answer))
 
 
-def test_asks_single_calls_at_once_without_the_option_batch() -> None:
+def test_without_the_batch_option_single_calls_are_sent_concurrently() -> None:
     node = a_node(batch=False)
     assert [methods(question.body) for question in evm.ask(node, ())] == [["eth_chainId"]]
     assert len(evm.ask(node, singles()[:1])) == 5
@@ -171,7 +171,7 @@ def test_a_refused_batch_is_learned_and_an_answered_one_teaches_nothing() -> Non
     assert evm.learned(a_node(batch=False), singles()) == {}
 
 
-def test_where_calls_are_counted_what_holds_for_a_while_is_not_asked_again() -> None:
+def test_a_metered_node_is_not_queried_again_for_values_that_rarely_change() -> None:
     paid = replace(a_node(), provider=Provider(requests_per_day=1000))
     known = replace(paid, options=evm.learned(paid, (batched(),)))
     (question,) = evm.ask(known, ())
@@ -195,7 +195,7 @@ def test_the_peer_count_is_unknown_if_the_node_does_not_report_it(code: Any) -> 
     )
 
 
-def test_peers_are_not_asked_without_the_option() -> None:
+def test_the_peer_count_is_not_queried_without_the_option() -> None:
     node = a_node(peers=False)
     (question,) = evm.ask(node, ())
     assert methods(question.body) == [method for method in RESULTS if method != "net_peerCount"]
@@ -302,7 +302,7 @@ def test_a_success_must_not_look_like_a_failure() -> None:
     )
 
 
-def test_without_a_policy_no_second_node_is_asked_for_what_it_may_not_offer() -> None:
+def test_without_a_policy_methods_that_a_node_may_lack_are_not_retried() -> None:
     assert "debug_traceTransaction" not in idempotent_methods("evm")
 
 
@@ -356,7 +356,7 @@ def test_a_provider_gets_no_longer_batch_than_it_allows(most: int | None, batche
     assert question.body.startswith(b"[") is batched
 
 
-def test_an_answer_may_have_its_id_as_a_text_and_no_other_one() -> None:
+def test_a_responses_id_may_be_a_string_but_must_match() -> None:
     call = jsonrpc.Call(method="m")
     for number, error in (("1", None), (1, None), (2, "the response's id is the number 2, not 1")):
         reply = jsonrpc.parse_single(call, an_answer({"id": number, "result": 7}))
@@ -366,7 +366,7 @@ def test_an_answer_may_have_its_id_as_a_text_and_no_other_one() -> None:
         assert "both or neither" in (jsonrpc.parse_single(call, an_answer(wrong)).error or "")
 
 
-def test_what_is_no_json_is_quoted_with_its_status_where_that_is_an_error() -> None:
+def test_a_non_json_body_is_quoted_with_its_status_if_that_is_an_error() -> None:
     call = jsonrpc.Call(method="m")
     said = {status: jsonrpc.parse_single(call, an_answer(b"<html>", status)).error for status in (200, 503)}
     assert said == {

@@ -81,12 +81,12 @@ def test_a_pruned_node_is_known_by_its_refusals(kept: int, code: int, words: str
     assert (again, asked) == (reading, []), "it is asked once"
 
 
-def test_an_archive_node_with_traces_is_known_by_its_answers() -> None:
+def test_an_archive_node_with_traces_is_detected_from_its_responses() -> None:
     reading, _, _ = probed(with_state_since(0, {}, NOT_FOUND))
     assert (reading.pruned, reading.features) == (0, ("archive", "debug", "trace"))
 
 
-def test_a_node_that_refuses_the_batch_is_asked_one_by_one() -> None:
+def test_a_node_that_refuses_the_batch_gets_single_calls() -> None:
     def refused(question: Question) -> Answer | None:
         is_refused = question.optional and question.body.startswith(b"[")
         return Answer(status=403, body=b"no traces here", duration=Seconds(0.01)) if is_refused else None
@@ -102,7 +102,7 @@ def test_a_node_that_has_no_time_says_nothing_of_its_past(code: int) -> None:
     assert (reading.pruned, reading.features) == (None, None)
 
 
-def test_what_the_operator_says_is_not_asked() -> None:
+def test_capabilities_that_the_operator_declares_are_not_probed() -> None:
     reading, _, asked = probed(with_state_since(0, {}), archive=False, debug=True, trace=False, first_block=7)
     assert (reading.pruned, reading.features, asked) == (HEAD - 200, ("debug",), [])
 
@@ -202,17 +202,17 @@ def test_short_indexes_do_not_count_as_missing_receipts() -> None:
     assert (reading.first_receipt, reading.first_indexed) == (0, HEAD - 500)
 
 
-def test_a_node_that_takes_no_batches_is_asked_for_its_past_one_by_one() -> None:
+def test_a_node_without_batch_support_has_its_history_probed_with_single_calls() -> None:
     reading, _, asked = probed(with_state_since(0, {}, NOT_FOUND), batch=False)
     assert (reading.pruned, reading.features) == (0, ("archive", "debug", "trace"))
     assert not any(question.body.startswith(b"[") for question in asked)
 
 
-def test_young_chains_have_no_old_state_to_ask_for() -> None:
+def test_a_young_chain_needs_fewer_probes_for_old_state() -> None:
     calls = {depth: len(evm_history._old_states(depth)) for depth in (201, 1_002, 11_002, 110_002)}
     assert calls == {201: 1, 1_002: 3, 11_002: 4, 110_002: 5}
 
 
 @pytest.mark.parametrize(("height", "asks"), [(200, False), (201, True)])
-def test_a_chain_is_asked_for_its_past_once_it_has_one(height: int, asks: bool) -> None:
+def test_a_chains_history_is_probed_once_it_has_one(height: int, asks: bool) -> None:
     assert bool(evm_history._calls({}, height)) is asks

@@ -30,7 +30,7 @@ def test_whole_numbers_may_be_written_as_fractions_while_they_are_exact() -> Non
     "value",
     [None, True, -1, 1.5, float("nan"), float("inf"), "", "0x", "0xg", " 0x1", "0x1\n", "1b4", "٣", [], {}],
 )
-def test_what_is_no_number_is_named_and_never_one(value: Any) -> None:
+def test_an_invalid_quantity_is_named_in_the_error_and_never_parsed(value: Any) -> None:
     assert optional_quantity(value) is None
     with pytest.raises(Malformed, match="height is "):
         quantity(value, "height")
@@ -44,7 +44,7 @@ def test_largest_quantity_is_64_bits() -> None:
             quantity(value, "x")
 
 
-def test_texts_lists_and_numbers_may_be_as_long_as_they_are_allowed_and_no_longer() -> None:
+def test_strings_lists_and_numbers_are_accepted_up_to_their_limits() -> None:
     longest = {"text": "x" * 256, "items": ["x"] * 64, "number": 2**63 - 1}
     assert fields.text(longest, "text") == longest["text"]
     assert fields.optional_strings(longest, "items") == ("x",) * 64
@@ -70,7 +70,7 @@ def test_texts_lists_and_numbers_may_be_as_long_as_they_are_allowed_and_no_longe
         (b" " * 481, '"…"'),
     ],
 )
-def test_what_a_node_sent_is_quoted_in_one_short_line(raw: bytes | str, quoted: str) -> None:
+def test_a_nodes_response_is_quoted_in_one_short_line(raw: bytes | str, quoted: str) -> None:
     assert fields.quote(raw) == quoted
 
 
@@ -83,5 +83,5 @@ def test_what_a_node_sent_is_quoted_in_one_short_line(raw: bytes | str, quoted: 
         (b"", "status 500"),
     ],
 )
-def test_a_refusal_is_explained_in_the_nodes_own_words(body: bytes, words: str) -> None:
+def test_a_refusal_is_explained_with_the_nodes_own_message(body: bytes, words: str) -> None:
     assert fields.explain(Answer(status=500, body=body, duration=Seconds(0.1))) == words

@@ -141,7 +141,7 @@ def test_a_node_with_neither_api_is_reported_with_its_first_response() -> None:
 
 
 @pytest.mark.parametrize("status", [302, 429, 500, 503])
-def test_a_failure_is_no_reason_to_ask_for_the_other_generation(status: int) -> None:
+def test_a_failure_does_not_trigger_a_probe_for_the_other_generation(status: int) -> None:
     answer = an_answer(b"<html>busy</html>", status)
     assert paths(a_node(), answer) == []
     with pytest.raises(Malformed, match=f"status {status}, body"):
@@ -219,7 +219,7 @@ _JSON = st.recursive(
 
 @settings(max_examples=200)
 @given(st.lists(st.tuples(_JSON, st.sampled_from([200, 403, 404, 503])), min_size=1, max_size=2))
-def test_any_answers_are_a_reading_or_malformed(said: list[tuple[Any, int]]) -> None:
+def test_any_responses_are_a_reading_or_malformed(said: list[tuple[Any, int]]) -> None:
     answers = tuple(an_answer(body, status) for body, status in said)
     try:
         reading = hornet.read(a_node(), answers)

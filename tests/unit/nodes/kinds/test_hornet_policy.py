@@ -108,7 +108,7 @@ def test_only_the_brokers_path_takes_websockets() -> None:
     assert lane(b"/api/core/v2/peers") == "method-denied"
 
 
-def test_what_a_plug_in_offers_goes_to_the_nodes_that_have_it() -> None:
+def test_a_plug_ins_routes_go_to_the_nodes_that_have_it() -> None:
     indexer, info = (
         validated(f"GET {path}").facts for path in ("/api/indexer/v1/outputs/basic", "/api/core/v2/info")
     )

@@ -21,12 +21,12 @@ def an_answer(status: int = 200, body: bytes = b"", location: str | None = None)
     return Answer(status=status, body=body, duration=Seconds(0.01), location=location)
 
 
-def test_asks_get_of_the_urls_own_path_by_default() -> None:
+def test_the_default_probe_is_a_get_of_the_urls_own_path() -> None:
     assert http.ask(a_node(), ()) == (Question(method="GET", path="", headers={"Accept": "*/*"}),)
     assert http.ask(a_node(), (an_answer(),)) == ()
 
 
-def test_asks_what_the_options_say() -> None:
+def test_the_probe_follows_the_options() -> None:
     (question,) = http.ask(a_node(method="HEAD", path="/health?deep=1"), ())
     assert (question.method, question.path) == ("HEAD", "/health?deep=1")
 
@@ -67,7 +67,7 @@ def test_expected_body() -> None:
     assert (reading.expected, reading.note) == (False, 'the body does not contain "größe: ok"')
 
 
-def test_no_answer_is_no_pass() -> None:
+def test_a_missing_response_is_malformed() -> None:
     with pytest.raises(Malformed):
         http.read(a_node(), ())
 
@@ -98,7 +98,7 @@ def test_bad_options_are_named(options: dict[str, Scalar], named: str) -> None:
     assert fault.startswith(f"{named}: ")
 
 
-def test_good_options_are_no_fault() -> None:
+def test_valid_options_have_no_faults() -> None:
     assert (
         http.faults(a_node(path="/h?x=1", method="GET", expect_status="200,300-399", expect_body="ok")) == ()
     )
@@ -106,7 +106,7 @@ def test_good_options_are_no_fault() -> None:
 
 @settings(max_examples=100)
 @given(status=st.integers(100, 599), body=st.binary(max_size=50), expect=st.text(max_size=8))
-def test_any_answer_is_a_reading_or_malformed(status: int, body: bytes, expect: str) -> None:
+def test_any_response_is_a_reading_or_malformed(status: int, body: bytes, expect: str) -> None:
     try:
         reading = http.read(a_node(expect_status=expect, expect_body="ok"), (an_answer(status, body),))
     except Malformed:

@@ -58,7 +58,7 @@ PROTECTED = an_answer({"error": "command [getNeighbors] is protected"}, 403)
 INVALID = an_answer({"exception": "Invalid parameters", "duration": 0}, 500)
 
 
-def test_asks_for_node_info_with_the_version_header() -> None:
+def test_the_probe_requests_node_info_with_the_version_header() -> None:
     (question,) = iri.ask(a_node(), ())
     assert (question.method, question.path) == ("POST", "")
     assert json.loads(question.body) == {"command": "getNodeInfo"}
@@ -151,7 +151,7 @@ def test_a_refusal_is_quoted(answer: Answer, words: str) -> None:
     assert len(str(caught.value)) < 300
 
 
-def test_the_limits_check_is_off_unless_asked_for() -> None:
+def test_the_limits_check_is_off_by_default() -> None:
     assert iri.ask(a_node(), (an_answer(),)) == ()
     assert iri.read(a_node(), (an_answer(),)).exposed == ()
 
@@ -172,7 +172,7 @@ def test_the_interrupt_is_never_sent_where_clients_may_attach() -> None:
     assert asked(a_node(check_exposed=True), an_answer(), REFUSED, REFUSED, REFUSED, INVALID) == []
 
 
-def test_nothing_more_is_asked_of_a_node_that_has_no_info() -> None:
+def test_the_probe_stops_if_the_node_returns_no_info() -> None:
     assert asked(a_node(check_exposed=True), an_answer(b"", 503)) == []
 
 
@@ -228,7 +228,7 @@ def test_options_are_checked() -> None:
     assert [fault.split(":")[0] for fault in faults] == ["api_version", "check_exposed", "colour"]
 
 
-def test_what_hangs_one_node_is_not_handed_to_the_next() -> None:
+def test_methods_that_can_hang_a_node_are_not_retried() -> None:
     assert "getTransactionsToApprove" not in idempotent_methods("iri")
     assert "attachToTangle" not in idempotent_methods("iri")
     assert {"getNodeInfo", "broadcastTransactions"} <= idempotent_methods("iri")

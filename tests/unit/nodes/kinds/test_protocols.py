@@ -124,7 +124,7 @@ def test_every_option_of_a_kind_is_documented(kind: str) -> None:
     assert [name for name in names if f"| `{name}` |" not in section] == []
 
 
-def test_a_kind_that_fails_has_no_single_question_and_others_have_their_first() -> None:
+def test_a_failing_kind_has_no_single_probe_request_and_others_use_their_first() -> None:
     node = Node(id="n", url="http://192.0.2.1", kind="http")
     failing = type("Failing", (Http,), {"ask": lambda *_: 1 / 0})()
     assert protocols.single_question(failing, node) is None

@@ -53,7 +53,7 @@ def asked(node: Node, *answers: Answer) -> list[tuple[str, list[Any]]]:
     return [(call["method"], call["params"]) for call in calls]
 
 
-def test_the_newest_checkpoint_is_asked_for_first_and_the_rest_only_of_a_node_that_answers() -> None:
+def test_the_newest_checkpoint_is_requested_first_and_the_rest_only_if_the_node_responds() -> None:
     assert asked(a_node()) == [("iota_getCheckpoints", [None, 1, True])]
     rest = [("iota_getChainIdentifier", []), ("iota_getCheckpoint", ["1"])]
     assert asked(a_node(), newest()) == rest
@@ -63,7 +63,7 @@ def test_the_newest_checkpoint_is_asked_for_first_and_the_rest_only_of_a_node_th
     assert asked(a_node(), an_answer({"error": {"code": -32050, "message": "try again"}})) == []
 
 
-def test_all_answers_are_a_reading() -> None:
+def test_all_responses_combine_into_a_reading() -> None:
     document = {"openrpc": "1.2.6", "info": {"title": "IOTA JSON-RPC", "version": "1.15.1"}, "methods": []}
     answers = (newest(), result("6364aad5"), result(CHECKPOINT), result(document))
     assert rebased.read(a_node(version=True), answers) == Reading(
@@ -103,7 +103,7 @@ def test_a_pruned_node_has_no_history() -> None:
     assert (unknown.features, unknown.pruned) == (None, None)
 
 
-def test_a_node_that_does_not_know_the_first_method_is_asked_for_its_list() -> None:
+def test_a_node_without_the_first_method_is_queried_for_its_method_list() -> None:
     unknown = an_answer(UNKNOWN)
     listed = result({"methods": [{"name": "iota_getCheckpointsV2"}, {}]})
     assert asked(a_node(), unknown) == [("rpc.discover", [])]
@@ -114,7 +114,7 @@ def test_a_node_that_does_not_know_the_first_method_is_asked_for_its_list() -> N
             rebased.read(a_node(), (unknown, nothing))
 
 
-def test_what_hardly_ever_changes_is_asked_for_now_and_then() -> None:
+def test_values_that_rarely_change_are_queried_only_occasionally() -> None:
     answers = (newest(), result("6364aad5"), result(CHECKPOINT))
     node = a_node(**rebased.learned(a_node(), answers))
     assert asked(node, newest()) == []
@@ -128,7 +128,7 @@ def test_what_hardly_ever_changes_is_asked_for_now_and_then() -> None:
     }
 
 
-def test_too_many_requests_are_no_pruned_history() -> None:
+def test_a_rate_limit_error_does_not_mean_pruned_history() -> None:
     busy = an_answer({"error": {"code": -32050, "message": "Too many requests"}})
     answers = (newest(), result("6364aad5"), busy)
     assert rebased.read(a_node(), answers).features is None
@@ -195,7 +195,7 @@ _JSON = st.recursive(
 
 @settings(max_examples=200)
 @given(st.lists(_JSON, min_size=1, max_size=4))
-def test_any_answers_are_a_reading_or_malformed(said: list[Any]) -> None:
+def test_any_responses_are_a_reading_or_malformed(said: list[Any]) -> None:
     node = a_node(version=True)
     answers = tuple(map(result, said))
     rebased.ask(node, answers)
@@ -206,7 +206,7 @@ def test_any_answers_are_a_reading_or_malformed(said: list[Any]) -> None:
     assert reading.height is not None
 
 
-def test_a_node_that_has_the_method_under_another_name_is_read_and_asked_by_it() -> None:
+def test_a_node_that_has_the_method_under_another_name_is_probed_by_that_name() -> None:
     unknown = an_answer(UNKNOWN)
     listed = result({"methods": [{"name": "iotax_getCheckpoints"}], "info": {"version": "2"}})
     answers = (unknown, listed, newest(), result("6364aad5"), result(CHECKPOINT))

@@ -74,7 +74,7 @@ SENT = [
 
 @pytest.mark.parametrize("path", ["/", "/json-rpc", "/public"])
 @pytest.mark.parametrize("body", SENT, ids=lambda body: str(body["method"]))
-def test_what_the_library_sends_is_let_through(body: dict[str, Any], path: str) -> None:
+def test_the_librarys_requests_are_allowed(body: dict[str, Any], path: str) -> None:
     verdict = validated(body, path)
     assert verdict.facts is not None, verdict.reason
     assert verdict.facts.method == body["method"]

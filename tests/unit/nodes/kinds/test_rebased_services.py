@@ -75,7 +75,7 @@ async def probed(url: str) -> Reading | Failure:
     return observation.outcome
 
 
-async def test_a_grpc_server_is_asked_over_http_2() -> None:
+async def test_a_grpc_server_is_probed_over_http_2() -> None:
     with GrpcNode("n", lowest=700) as node:
         reading = await probed(node.url)
         node.closed = True
@@ -91,7 +91,7 @@ async def test_a_grpc_server_is_asked_over_http_2() -> None:
     assert failure.text == 'gRPC status "14": "the node is starting: 5 %"'
 
 
-async def test_what_speaks_no_http_2_is_said_so() -> None:
+async def test_a_server_without_http_2_is_reported_as_such() -> None:
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1000)
         writer.write(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
@@ -107,7 +107,7 @@ async def test_what_speaks_no_http_2_is_said_so() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_grpc_answer_or_malformed(message: bytes) -> None:
+def test_any_bytes_are_a_grpc_response_or_malformed(message: bytes) -> None:
     body = b"\0" + len(message).to_bytes(4) + message
     node = Node(id="n", url="http://192.0.2.1:50051", kind="rebased-grpc")
     for each in (body, message):

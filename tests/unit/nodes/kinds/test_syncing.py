@@ -71,7 +71,7 @@ def test_a_node_that_has_just_begun_knows_of_no_block_yet() -> None:
 @given(
     height=st.integers(0, 2**63), behind=st.integers(1, 2**62), others=st.dictionaries(st.text(), st.text())
 )
-def test_who_names_a_newer_block_is_never_read_as_synced(
+def test_a_node_that_reports_a_newer_block_is_never_read_as_synced(
     height: int, behind: int, others: dict[str, str]
 ) -> None:
     said = others | {"highestBlock": hex(height + behind)}

@@ -73,12 +73,12 @@ def test_a_proxy_that_closes_its_health_says_nothing_against_it(status: int) -> 
     assert reading.expected
 
 
-def test_behind_another_path_there_is_no_health_to_ask_for() -> None:
+def test_behind_another_path_the_health_route_is_not_probed() -> None:
     public = Node(id="p", url="https://json-rpc.example", kind="evm", options=NODE.options)
     reading, asked = probed(REFUSED, node=public)
     assert asked == []
     assert (reading.peers, reading.rested) == (None, 300)
 
 
-def test_a_node_that_does_not_answer_is_not_asked_for_its_health() -> None:
+def test_the_health_route_of_an_unresponsive_node_is_not_probed() -> None:
     assert evm.ask(NODE, (REFUSED, REFUSED)) == ()

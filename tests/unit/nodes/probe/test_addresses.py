@@ -120,7 +120,7 @@ async def test_a_dead_address_is_given_up_after_a_while(names: Names, addresses:
     assert await settled(addresses) == ("192.0.2.3", "192.0.2.1", "192.0.2.2")
 
 
-async def test_silent_addresses_take_turns_until_one_answers(names: Names, addresses: Addresses) -> None:
+async def test_unresponsive_addresses_rotate_until_one_responds(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
     first = []
     for _ in range(4):
@@ -131,7 +131,7 @@ async def test_silent_addresses_take_turns_until_one_answers(names: Names, addre
     assert first == ["1", "2", "3", "1"]
 
 
-async def test_one_answer_forgives_all_failures(names: Names, addresses: Addresses) -> None:
+async def test_one_success_resets_all_failures(names: Names, addresses: Addresses) -> None:
     names.answer = ["192.0.2.1", "192.0.2.2"]
     await addresses.candidates(HOST, 80)
     addresses.record_success(HOST, 80, "192.0.2.1")
@@ -166,7 +166,7 @@ async def test_hosts_that_are_gone_are_forgotten(names: Names) -> None:
     assert (one._names, one._choices) == ({}, {})
 
 
-async def test_a_name_server_that_does_not_answer_is_a_timeout(names: Names) -> None:
+async def test_an_unresponsive_name_server_is_a_timeout(names: Names) -> None:
     names.gate.clear()
     target = Target.of(Node(id="n", url=f"http://{HOST}", kind="http"))
     async with Exchanger(max_bytes=100) as exchanger:

@@ -17,7 +17,7 @@ from nodegate.tools.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port
 
 
-async def test_nodes_are_what_the_first_that_answers_is() -> None:
+async def test_the_first_node_that_responds_determines_the_kind() -> None:
     async with Lab() as lab:
         (node,) = await lab.start(1, "evm")
         dead = f"http://127.0.0.1:{free_port()}"
@@ -57,7 +57,7 @@ async def test_an_http_service_is_one_and_a_page_for_people_is_not(serve: Any, s
     )
 
 
-async def test_a_kind_that_fails_on_the_answers_of_others_is_not_theirs(serve: Any, sending: Any) -> None:
+async def test_a_kind_that_raises_on_a_response_is_not_detected(serve: Any, sending: Any) -> None:
     server = await serve(sending(page(b"{}")))
     failing = type("Failing", (Http,), {"kind": "failing", "read": lambda *_: 1 / 0})()
     with installed(failing):

@@ -55,7 +55,7 @@ async def failure(exchanger: Exchanger, url: str, *, within: float = TEST_TIMEOU
     return outcome
 
 
-async def test_an_answer_that_this_machine_had_no_time_to_read_counts(
+async def test_a_response_counts_even_if_this_machine_was_too_busy_to_read_it_in_time(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     server = await serve(sending(OK))
@@ -78,7 +78,7 @@ async def test_time_in_which_the_event_loop_was_blocked_does_not_count_against_a
     assert deadline.at >= planned + 0.7
 
 
-async def test_sends_the_question_and_returns_the_answer(
+async def test_the_request_is_sent_and_its_response_returned(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     server = await serve(sending(OK))
@@ -98,7 +98,7 @@ async def test_sends_the_question_and_returns_the_answer(
     assert body == QUESTION.body
 
 
-async def test_the_question_s_path_is_appended(exchanger: Exchanger, serve: Any, sending: Any) -> None:
+async def test_the_requests_path_is_appended(exchanger: Exchanger, serve: Any, sending: Any) -> None:
     server = await serve(sending(OK))
     question = Question(method="GET", path="/health?a=%2F")
     await exchanger.send(a_target(f"{server.url}/base"), question, Deadline.within(TEST_TIMEOUT))
@@ -131,14 +131,14 @@ async def test_no_proxy_of_the_environment_is_used(
     assert isinstance((await ask(exchanger, server.url)).outcome, Answer)
 
 
-async def test_cookies_are_not_kept(exchanger: Exchanger, serve: Any, sending: Any) -> None:
+async def test_cookies_are_not_stored(exchanger: Exchanger, serve: Any, sending: Any) -> None:
     server = await serve(sending(b"HTTP/1.1 200 OK\r\nSet-Cookie: a=b\r\nContent-Length: 0\r\n\r\n"))
     await ask(exchanger, server.url)
     await ask(exchanger, server.url)
     assert b"ookie" not in server.requests[1]
 
 
-async def test_a_redirect_is_an_answer_that_is_not_followed(
+async def test_a_redirect_is_returned_and_not_followed(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     other = await serve(sending(OK))
@@ -158,7 +158,7 @@ async def test_refused(exchanger: Exchanger) -> None:
     assert found == Failure(kind=FailureKind.REFUSED, text=f"connection refused (127.0.0.1:{port})")
 
 
-async def test_accepts_but_never_answers(exchanger: Exchanger, serve: Any) -> None:
+async def test_a_server_that_accepts_but_never_responds_times_out(exchanger: Exchanger, serve: Any) -> None:
     async def hangs(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -184,7 +184,7 @@ async def test_does_not_even_accept(exchanger: Exchanger) -> None:
     assert found == Failure(kind=FailureKind.TIMEOUT, text=f"no connection to 127.0.0.1:{port} within 1 s")
 
 
-async def test_drips_its_answer(exchanger: Exchanger, serve: Any) -> None:
+async def test_a_server_that_trickles_its_response_times_out(exchanger: Exchanger, serve: Any) -> None:
     async def drips(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000\r\n\r\n")
         while True:
@@ -233,7 +233,7 @@ async def test_an_announced_length_over_the_bound_is_not_read(
 
 
 @pytest.mark.parametrize("announced", [True, False])
-async def test_where_the_beginning_will_do_a_long_body_is_read_up_to_the_bound(
+async def test_if_a_partial_body_is_allowed_a_large_body_is_read_up_to_the_limit(
     exchanger: Exchanger, serve: Any, sending: Any, announced: bool
 ) -> None:
     length = b"Content-Length: 1000000\r\n" if announced else b"Connection: close\r\n"
@@ -267,7 +267,7 @@ async def test_head_announces_a_body_that_does_not_come(
     assert isinstance(exchanged.outcome, Answer)
 
 
-async def test_a_compressed_answer_is_refused_and_not_unpacked(
+async def test_a_compressed_response_is_refused_and_not_decompressed(
     exchanger: Exchanger, serve: Any, sending: Any
 ) -> None:
     bomb = gzip.compress(b"0" * 5_000_000)
@@ -305,7 +305,7 @@ async def test_a_compressed_answer_is_refused_and_not_unpacked(
         "many headers",
     ],
 )
-async def test_what_is_not_a_whole_http_answer(
+async def test_an_incomplete_or_invalid_http_response_is_a_failure(
     exchanger: Exchanger, serve: Any, sending: Any, pieces: list[bytes], kind: FailureKind
 ) -> None:
     server = await serve(sending(*pieces))
@@ -332,7 +332,7 @@ async def test_a_reset_connection(exchanger: Exchanger, serve: Any, after: bytes
     assert (await failure(exchanger, server.url)).kind is FailureKind.CLOSED
 
 
-async def test_endless_interim_answers_end_with_the_deadline(exchanger: Exchanger, serve: Any) -> None:
+async def test_endless_interim_responses_end_at_the_deadline(exchanger: Exchanger, serve: Any) -> None:
     async def continues(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
             writer.write(b"HTTP/1.1 103 Early Hints\r\n\r\n")
@@ -359,7 +359,7 @@ async def test_verification_can_be_switched_off(
     assert isinstance((await ask(exchanger, server.url, verify=False)).outcome, Answer)
 
 
-async def test_the_pool_s_own_authority_is_trusted(
+async def test_the_pools_own_ca_is_trusted(
     exchanger: Exchanger, serve: Any, sending: Any, certificate: Any
 ) -> None:
     server = await serve(sending(OK), tls=certificate.server_context())
@@ -441,7 +441,7 @@ def test_failures_are_classified_correctly_on_uvloop_too(certificate: Any) -> No
 
 
 @pytest.mark.parametrize("number", [errno.EMFILE, errno.ENFILE, errno.ENOBUFS])
-async def test_what_this_machine_lacks_is_not_the_node_s_failure(
+async def test_a_local_resource_shortage_is_not_the_nodes_failure(
     exchanger: Exchanger, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     def no_socket(*_: Any, **__: Any) -> socket.socket:
@@ -472,7 +472,7 @@ def test_errors_that_are_hard_to_provoke(error: Exception, kind: FailureKind) ->
     assert "Error" not in found.text
 
 
-def test_authorities_that_cannot_be_read_are_named(tmp_path: Path) -> None:
+def test_an_unreadable_ca_file_is_named_in_the_error(tmp_path: Path) -> None:
     empty = tmp_path / "ca.pem"
     for path in (tmp_path / "missing.pem", empty):
         with pytest.raises(Unavailable, match=path.name):

@@ -56,7 +56,7 @@ async def outcome(url: str) -> Answer | Failure:
         return (await exchanger.send(target, QUESTION, Deadline.within(TEST_TIMEOUT))).outcome
 
 
-async def test_the_answer_counts_when_it_is_whole_with_the_headers_behind_it(serve: Any) -> None:
+async def test_a_response_counts_once_it_is_complete_with_its_trailers(serve: Any) -> None:
     heard: list[Any] = []
     server = await serve(speaking(answers(b"x" * MOST), heard))
     answer = await outcome(f"{server.url}/base")
@@ -75,7 +75,7 @@ async def test_the_answer_counts_when_it_is_whole_with_the_headers_behind_it(ser
         (lambda server: server.close_connection(), FailureKind.CLOSED, "ended the request"),
     ],
 )
-async def test_an_answer_that_is_too_long_or_breaks_off_is_a_failure_at_once(
+async def test_an_oversized_or_truncated_response_fails_at_once(
     serve: Any, respond: Respond, kind: FailureKind, words: str
 ) -> None:
     failure = await outcome((await serve(speaking(respond, []))).url)

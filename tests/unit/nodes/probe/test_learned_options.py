@@ -43,7 +43,7 @@ def test_the_record_takes_precedence() -> None:
         (Provider(requests_per_day=1_000), 1, 1_000),
     ],
 )
-def test_probes_take_one_percent_of_a_quota_with_those_that_ask_everything(
+def test_probes_including_full_ones_use_at_most_one_percent_of_a_quota(
     provider: Provider, days: int, quota: int
 ) -> None:
     learned = subject(replace(NODE, provider=provider))

@@ -34,7 +34,7 @@ async def test_a_node_that_closes_connections_has_what_that_may_mean_in_its_reas
     assert outcome.text.endswith(CLOSED)
 
 
-async def test_what_need_not_be_answered_may_fail_on_the_way(serve: Any) -> None:
+async def test_optional_requests_may_fail_without_failing_the_probe(serve: Any) -> None:
     async def closes_all_but_info(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if b"getNodeInfo" in server.requests[-1]:
             body = json.dumps(INFO).encode()
@@ -69,7 +69,7 @@ async def test_a_node_without_the_required_http2_fails_with_a_clear_reason(
     assert outcome.text.startswith(words)
 
 
-def test_a_node_without_its_key_is_not_asked_and_says_why() -> None:
+def test_a_node_without_its_key_is_not_probed_and_has_a_fault() -> None:
     node = Node(id="n", url="http://h:1/{key}", kind="iri", key="env:A", secret=Secret(fault="A is not set"))
     subject = subject_of(node, {})
     assert subject.fault == "its key is missing: A is not set"
@@ -81,7 +81,7 @@ def test_a_node_without_its_key_is_not_asked_and_says_why() -> None:
     [{"url": "http://h:2"}, {"kind": "evm"}, {"pool": "p"}, {"tls_verify": False}, {"options": {"pow": True}},
      {"address": "192.0.2.1"}, {"headers": {"A": "b"}}],
 )  # fmt: skip
-def test_what_is_sent_elsewhere_or_otherwise_is_another_question(change: dict[str, Any]) -> None:
+def test_a_changed_destination_or_request_changes_the_probe_config(change: dict[str, Any]) -> None:
     node = Node(id="n", url="http://h:1", kind="iri")
     assert probe_config_changed(node, replace(node, **change))
     assert not probe_config_changed(node, replace(node, weight=1, tier=2, version=3))

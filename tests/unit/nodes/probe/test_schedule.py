@@ -63,7 +63,7 @@ def simulate(
     return starts
 
 
-def test_a_lone_node_is_asked_almost_at_once() -> None:
+def test_a_single_node_is_probed_almost_at_once() -> None:
     schedule = Schedule(ProbeSettings(interval=10.0))
     schedule.update(["a"], T0)
     due = schedule.next_due()
@@ -125,7 +125,7 @@ def test_times_are_the_same_after_every_start() -> None:
     assert runs[0] == runs[1]
 
 
-def test_neighbours_in_name_are_not_asked_in_step() -> None:
+def test_nodes_with_similar_names_are_not_probed_in_lockstep() -> None:
     schedule = Schedule(ProbeSettings(interval=10.0, jitter=0.5))
     schedule.update(names(50), T0)
     starts = simulate(schedule, until=60.0)
@@ -148,7 +148,7 @@ def test_never_two_probes_of_one_node_and_none_forgotten(
     assert set(starts) == set(names(8))
 
 
-def test_a_slow_answer_does_not_shift_the_grid() -> None:
+def test_a_slow_response_does_not_shift_the_schedule() -> None:
     schedule = Schedule(ProbeSettings(interval=2.0, jitter=0.0))
     schedule.update(["a"], T0)
     times = simulate(schedule, until=40.0, takes=1.9)["a"][1:]
@@ -162,7 +162,7 @@ def test_a_probe_longer_than_the_interval_skips_cycles() -> None:
     assert all(gap == pytest.approx(4.0, abs=1e-3) for gap in gaps_of(times))
 
 
-def test_the_long_dead_are_asked_less_and_less_and_never_less_than_the_bound() -> None:
+def test_probes_of_long_dead_nodes_back_off_up_to_the_limit() -> None:
     schedule = Schedule(ProbeSettings(interval=2.0, jitter=0.5, backoff_after=20.0, backoff_max=30.0))
     schedule.update(["a"], T0)
     times = simulate(schedule, until=300.0, ok=False)["a"]
@@ -279,7 +279,7 @@ def test_asking_soon_again_and_again_does_not_grow_the_heap() -> None:
     assert len(schedule._healthy) + len(schedule._failing) < 200
 
 
-def test_a_node_whose_calls_count_is_asked_seldom_while_it_is_proven_to_be_healthy() -> None:
+def test_a_metered_node_is_probed_rarely_while_it_is_proven_healthy() -> None:
     schedule = Schedule(ProbeSettings(interval=2.0))
     schedule.intervals = {"node-0": Seconds(60.0)}
     schedule.update(names(1), T0)
@@ -318,7 +318,7 @@ def test_new_nodes_do_not_wait_behind_those_that_are_overdue() -> None:
 
 
 @pytest.mark.parametrize(("count", "interval"), [(10, 2.0), (1_000, 2.0), (5_000, 10.0), (50_000, 15.0)])
-def test_very_many_nodes_are_asked_less_often(count: int, interval: float) -> None:
+def test_a_very_large_fleet_is_probed_less_often(count: int, interval: float) -> None:
     schedule = Schedule(ProbeSettings(), max_interval=Seconds(15.0))
     schedule.update([f"n{number}" for number in range(count)], Instant(0.0))
     assert schedule.interval == interval

@@ -104,7 +104,7 @@ async def test_one_probe_of_a_healthy_node(serve: Any, sending: Any) -> None:
         (response(b"<html>", 503), FailureKind.STATUS, "status 503"),
     ],
 )
-async def test_what_is_no_reading_says_why(
+async def test_a_failed_probe_has_its_reason(
     serve: Any, sending: Any, answer: bytes, kind: FailureKind, words: str
 ) -> None:
     server = await serve(sending(answer))
@@ -122,7 +122,7 @@ async def test_a_node_that_cannot_be_reached_has_no_latency() -> None:
     assert (observation.latency, observation.address) == (None, "127.0.0.1")
 
 
-async def test_questions_that_use_up_the_time_take_no_node_down(serve: Any) -> None:
+async def test_optional_requests_that_time_out_do_not_take_a_node_down(serve: Any) -> None:
     async def serves_only_its_info(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if b"getNodeInfo" not in server.requests[-1]:
             await reader.read()
@@ -136,7 +136,7 @@ async def test_questions_that_use_up_the_time_take_no_node_down(serve: Any) -> N
     assert observation.outcome == replace(plain.outcome, exposed=())
 
 
-async def test_the_limits_check_asks_one_after_the_other(serve: Any) -> None:
+async def test_the_limits_check_sends_its_requests_sequentially(serve: Any) -> None:
     async def limits(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         info = b"getNodeInfo" in server.requests[-1]
         writer.write(response(INFO) if info else response({"error": "COMMAND x is not available"}, 401))
@@ -177,7 +177,7 @@ async def test_single_calls_do_not_wait_for_each_other(serve: Any) -> None:
     assert most > 1
 
 
-async def test_a_node_that_refuses_batches_is_not_asked_one_each_time(serve: Any) -> None:
+async def test_a_node_that_refuses_batches_is_not_sent_one_each_time(serve: Any) -> None:
     async def refusing(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         call = json.loads(server.requests[-1].partition(b"\r\n\r\n")[2])
         if isinstance(call, list):
@@ -243,11 +243,11 @@ async def test_a_password_is_hidden_in_the_form_of_basic_authentication_too(serv
     assert f"Authorization: Basic {sent}".encode() in server.requests[0]
 
 
-async def test_calls_that_reach_nobody_are_not_counted() -> None:
+async def test_calls_that_reach_no_node_are_not_counted() -> None:
     assert (await once(a_node(f"http://127.0.0.1:{free_port()}"))).calls == 0
 
 
-async def test_a_proven_node_with_a_quota_is_asked_seldom_and_the_others_as_usual(
+async def test_a_proven_node_with_a_quota_is_probed_rarely_and_the_others_as_usual(
     serve: Any, sending: Any
 ) -> None:
     own = await serve(sending(response(INFO)))
@@ -281,7 +281,7 @@ async def test_observes_all_nodes_again_and_again(serve: Any, sending: Any) -> N
     assert prober.take_lateness() == ()
 
 
-async def test_a_removed_node_is_forgotten_even_while_it_is_asked(serve: Any) -> None:
+async def test_a_removed_node_is_forgotten_even_during_its_probe(serve: Any) -> None:
     async def hangs(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -295,7 +295,9 @@ async def test_a_removed_node_is_forgotten_even_while_it_is_asked(serve: Any) ->
         assert prober.observations == {}
 
 
-async def test_a_changed_url_is_asked_at_once_and_the_old_answer_is_void(serve: Any, sending: Any) -> None:
+async def test_a_changed_url_is_probed_at_once_and_the_old_observation_is_dropped(
+    serve: Any, sending: Any
+) -> None:
     old = await serve(sending(response(INFO)))
     new = await serve(sending(response({**INFO, "latestSolidSubtangleMilestoneIndex": 77})))
     prober = Prober(ProbeSettings(interval=600.0), CLOCK)
@@ -308,7 +310,7 @@ async def test_a_changed_url_is_asked_at_once_and_the_old_answer_is_void(serve: 
     assert observation.outcome.height == 77
 
 
-async def test_a_changed_weight_asks_nothing_and_forgets_nothing(serve: Any, sending: Any) -> None:
+async def test_a_changed_weight_triggers_no_probe_and_keeps_the_observation(serve: Any, sending: Any) -> None:
     server = await serve(sending(response(INFO)))
     prober = Prober(ProbeSettings(interval=600.0), CLOCK)
     prober.update(an_inventory(a_node(server.url)))
@@ -320,7 +322,7 @@ async def test_a_changed_weight_asks_nothing_and_forgets_nothing(serve: Any, sen
     assert server.connections == 1
 
 
-async def test_an_answer_to_the_old_question_is_dropped(serve: Any, sending: Any) -> None:
+async def test_a_response_to_the_old_probe_is_dropped(serve: Any, sending: Any) -> None:
     release = asyncio.Event()
 
     async def late(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -450,7 +452,7 @@ async def test_a_callback_that_fails_does_not_stop_the_prober(
     assert "disk full" in caplog.text
 
 
-async def test_what_this_machine_lacks_says_nothing_about_the_node(
+async def test_a_local_resource_shortage_yields_no_observation_of_the_node(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def lacks(*_: Any) -> ExchangeResult:
@@ -474,7 +476,7 @@ async def test_what_this_machine_lacks_says_nothing_about_the_node(
         (a_node("http://127.0.0.1:1", kind="careless"), "fails on the node's options: ZeroDivisionError"),
     ],
 )
-async def test_a_node_that_cannot_be_asked_says_why(node: Node, words: str) -> None:
+async def test_a_node_that_cannot_be_probed_has_the_reason_in_its_observation(node: Node, words: str) -> None:
     careless = type("Careless", (Http,), {"kind": "careless", "faults": lambda *_: 1 / 0})()
     prober = Prober(QUICK, CLOCK)
     with installed(*adapters().values(), careless):
@@ -511,7 +513,7 @@ async def test_nodes_may_come_before_and_after_the_start(serve: Any, sending: An
         await until(seen(prober))
 
 
-async def test_nodes_that_rest_or_are_left_to_other_gateways_are_not_asked(serve: Any, sending: Any) -> None:
+async def test_nodes_in_cooldown_or_owned_by_other_gateways_are_not_probed(serve: Any, sending: Any) -> None:
     servers = {name: await serve(sending(response(INFO))) for name in ("own", "resting", "left")}
     prober = Prober(QUICK, CLOCK)
     recorded: list[str] = []

@@ -148,7 +148,7 @@ def test_a_nodes_own_blooms_or_receipts_reveal_its_exact_limit(limit: int, has_b
 
 @settings(max_examples=30, deadline=None)
 @given(first_log=st.integers(1, 2 * HEAD), spacing=st.sampled_from([1, 7, 5000]))
-def test_blocks_without_logs_are_no_gap(first_log: int, spacing: int) -> None:
+def test_blocks_without_logs_are_not_a_gap(first_log: int, spacing: int) -> None:
     pool = pool_of(Chain(first_log=first_log, spacing=spacing), a={}, b={})
     pool.run(12)
     assert pool.first_logs == {"a": 0, "b": 0}
@@ -219,7 +219,7 @@ def test_nodes_that_return_the_latest_state_are_found_in_two_probes() -> None:
 
 
 @pytest.mark.parametrize("balance", ["0x0", "0x5"])
-def test_a_balance_that_never_changes_is_no_sign(balance: str) -> None:
+def test_a_constant_balance_does_not_indicate_an_ignored_block_parameter(balance: str) -> None:
     pool = pool_of(a={})
     pool.nodes["a"].eth_getBalance = lambda account, name: balance  # type: ignore[method-assign]
     pool.run(20)

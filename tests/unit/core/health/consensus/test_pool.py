@@ -78,7 +78,7 @@ def test_with_slow_blocks_and_no_finality_a_fork_is_out_at_once_only_if_it_is_th
 @example(  # the leading node has another reorg during a tie
     delays=[0.0, 5.0, 1.05, 5.0, 1.19], block_time=2.0, reorgs=[(4.2, 5), (2.28, 4), (2.74, 2), (1.98, 5)]
 )
-def test_reorgs_that_reach_the_nodes_seconds_apart_eject_nobody(
+def test_reorgs_that_reach_the_nodes_seconds_apart_eject_no_node(
     delays: list[float], block_time: float, reorgs: list[tuple[float, int]]
 ) -> None:
     pool = Pool(len(delays), block_time)
@@ -164,7 +164,7 @@ def test_an_ejected_node_neither_causes_a_tie_nor_defines_the_chain_alone() -> N
         assert (pool.consensus.mismatches.keys(), pool.consensus.identity) == ({"n0"}, identity)
 
 
-def test_a_slow_index_is_no_fault() -> None:
+def test_a_slow_log_index_ejects_no_node() -> None:
     pool = Pool(block_time=1.0)
     newest = lambda: pool.chain.height(Instant(pool.now - 2.5))  # noqa: E731
     pool.override(
@@ -187,7 +187,7 @@ def test_a_node_that_flaps_stays_out_longer_each_time() -> None:
     assert waits[-1] > 60
 
 
-def test_errors_and_odd_results_are_no_evidence() -> None:
+def test_errors_and_malformed_results_are_not_mismatches() -> None:
     pool = Pool()
     failing = dict.fromkeys(
         ("eth_getLogs", "eth_getBalance", "eth_getTransactionReceipt"), lambda *_: {"error": "x" * 10**6}

@@ -39,7 +39,7 @@ def test_errors_of_nodes_name_the_pool_and_the_others_do_not_repeat_the_defaults
     assert all("pool x: " in line[line.index("string") + 1] for line in lines)
 
 
-def test_what_passes_says_when_to_come_back() -> None:
+def test_only_transient_errors_have_retry_after() -> None:
     lines = {line[2]: line for line in default_errors()}
     assert "Retry-After" in lines["503"]
     assert "Retry-After" not in lines["404"]

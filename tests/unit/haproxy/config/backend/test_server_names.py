@@ -90,7 +90,7 @@ def test_an_alias_does_not_reveal_the_address(made: str) -> None:
 
 
 @pytest.mark.parametrize("own", ["node-1", "iota1.example.org", "eu-west", "eu.node-12", "geth-1.15-2"])
-def test_an_id_that_somebody_chose_is_its_alias(own: str) -> None:
+def test_a_user_chosen_id_is_its_own_alias(own: str) -> None:
     assert server_names.alias(own, "key") == own
 
 

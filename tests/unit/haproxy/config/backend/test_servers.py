@@ -58,7 +58,7 @@ def test_odd_names_are_refused(name: str) -> None:
         server_line(a_server(name=name), Transport())
 
 
-def test_a_name_is_verified_against_the_authorities_and_sent_as_sni() -> None:
+def test_a_name_is_verified_against_the_ca_bundle_and_sent_as_sni() -> None:
     options = " ".join(server_options(a_server(tls=True, sni="n.example"), PUBLIC))
     assert "ssl verify required ca-file /etc/ca.pem sni str(n.example) check-sni n.example" in options
 
@@ -68,7 +68,7 @@ def test_verification_is_left_out_only_when_the_node_says_so() -> None:
     assert options[options.index("verify") + 1] == "none"
 
 
-def test_an_address_is_enough_for_a_private_authority_but_not_for_a_public_one() -> None:
+def test_an_address_is_enough_for_a_private_ca_but_not_for_a_public_one() -> None:
     assert "required" in server_options(a_server(tls=True), PRIVATE)
     with pytest.raises(Unsafe, match="has an IP address"):
         server_options(a_server(tls=True), PUBLIC)

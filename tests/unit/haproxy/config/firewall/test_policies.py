@@ -29,7 +29,7 @@ def test_the_lanes_of_a_pool_are_those_of_its_policy_unless_its_nodes_are_too_ma
     assert [(name, shape.once) for name, shape in found.lanes("web").items()] == [("once", True)]
 
 
-def test_answers_are_given_again_in_lanes_that_have_some_and_anywhere_in_a_crowded_pool() -> None:
+def test_caching_applies_to_lanes_with_cached_methods_and_to_all_lanes_of_a_crowded_pool() -> None:
     found = guarded(replace(IRI, cached=frozenset({"read"})), "main", "large", crowded=frozenset({"large"}))
     places = (("main", "read"), ("main", "write"), ("large", "write"), ("unknown", "read"))
     assert [found.is_cached(*place) for place in places] == [True, False, True, False]

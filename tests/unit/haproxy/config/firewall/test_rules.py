@@ -69,7 +69,7 @@ def test_requests_cost_their_account_where_they_are_answered_first() -> None:
     assert len(rules.retry_conditions("read")) == 1
 
 
-def test_old_reads_are_asked_for_again_in_lanes_that_have_some() -> None:
+def test_history_retries_are_configured_only_in_lanes_with_historical_reads() -> None:
     historic = LaneConfig(concurrency=None, queue_timeout=None, historic=("read",))
     found = guarded(
         replace(IRI, lanes={"read": historic, "write": replace(historic, historic=()), "history": historic})
@@ -82,7 +82,7 @@ def test_old_reads_are_asked_for_again_in_lanes_that_have_some() -> None:
         assert history.retry_lines(gateway(found), "main", lane) == ()
 
 
-def test_a_request_with_a_token_has_a_lane_that_asks_its_issuer_alone() -> None:
+def test_a_request_with_a_token_has_a_lane_that_routes_only_to_its_issuer() -> None:
     issuer = LaneConfig(concurrency=None, queue_timeout=None)
     assert tokens.is_enabled(guarded(replace(IRI, lanes={"issuer": issuer})))
     assert not tokens.is_enabled(ONE.guarded)
@@ -94,7 +94,7 @@ def all_rules(found: GuardedPools) -> str:
     return text(request_rules(gateway(found), speaks_grpc=False))
 
 
-def test_only_where_pools_differ_is_it_asked_which_policy_holds() -> None:
+def test_the_policy_variable_is_used_only_if_pools_have_different_policies() -> None:
     assert "var(txn.policy)" not in all_rules(ONE.guarded)
     assert "var(txn.policy)" in all_rules(TWO.guarded)
 
@@ -119,7 +119,7 @@ def test_rates_are_added_up_over_gateways_that_share_limits() -> None:
     assert shared.count("table_gpc0_rate(st_rates)") == shared.count("table_gpc1_rate(st_rates)") == 2
 
 
-def test_answers_are_looked_for_where_some_are_kept() -> None:
+def test_cache_lookups_are_configured_only_where_methods_are_cached() -> None:
     nothing = guarded(replace(EVM, cached=frozenset()))
     assert "nodegate_cache_wait" not in all_rules(nothing)
     assert cache.backends(gateway(nothing)) == ()
@@ -129,7 +129,7 @@ def test_answers_are_looked_for_where_some_are_kept() -> None:
         assert ("lua.nodegate_logged" in text(answered.lines)) is logged
 
 
-def test_a_lane_keeps_answers_only_if_it_has_some_and_remembers_nodes_whose_clients_stay() -> None:
+def test_a_lane_stores_responses_only_if_it_has_cached_methods_and_records_sticky_nodes() -> None:
     found = gateway(guarded(replace(EVM, cached=frozenset({"read"}))))
     assert cache.cache_store_lines(found, "main", "write", sticky=False) == ()
     assert cache.cache_store_lines(found, "unknown", "read", sticky=False) == ()

@@ -80,7 +80,7 @@ def test_peers_stay_in_the_file_when_servers_are_taken_out_of_it() -> None:
     assert "    server c 10.0.0.3:7" in kept
 
 
-def test_what_others_spent_is_added_for_each_of_them() -> None:
+def test_each_peers_usage_is_added() -> None:
     lines = list(spent_elsewhere("var(txn.account)", "table_gpc_rate(0,t)", TWO, "{", "x", "}"))
     assert [line[2] for line in lines] == [
         f"var(txn.account),concat({key_suffix(name)}),table_gpc_rate(0,t),add(txn.spent)"

@@ -43,7 +43,7 @@ def test_the_log_has_no_form_of_the_page() -> None:
 
 
 @pytest.mark.parametrize("backend", [BACKEND, acme.BACKEND])
-def test_what_nodegate_answers_by_itself_is_no_node_for_the_planner(backend: str) -> None:
+def test_nodegates_own_servers_are_not_nodes_for_the_planner(backend: str) -> None:
     states = (
         "1\n# be_id be_name srv_id srv_name srv_addr srv_op_state srv_admin_state srv_uweight srv_iweight "
         "srv_time_since_last_change srv_check_status srv_check_result srv_check_health srv_check_state "

@@ -84,7 +84,7 @@ def test_only_the_guards_own_samples_are_expanded() -> None:
 
 
 @pytest.mark.parametrize("text", ["a\nserver evil 192.0.2.1:1", "a\rb", "a\x00b", "\ud800"])
-def test_what_no_quoting_can_carry_is_refused(text: str) -> None:
+def test_a_string_that_cannot_be_quoted_is_refused(text: str) -> None:
     with pytest.raises(Unsafe, match="cannot carry"):
         quote(text)
 
@@ -160,7 +160,7 @@ def test_the_digest_changes_with_any_directive() -> None:
     assert hash_config(other) != hash_config(CONFIG)
 
 
-def test_a_text_that_looks_like_a_variable_is_not_that_variable_and_stays_text() -> None:
+def test_a_string_that_looks_like_a_variable_is_not_that_variable_and_stays_literal() -> None:
     typed = str(CACHE_STORE)
     assert CACHE_STORE == CACHE_STORE  # noqa: PLR0124
     assert not CACHE_STORE != CACHE_STORE  # noqa: PLR0124, SIM202

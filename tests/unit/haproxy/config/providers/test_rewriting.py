@@ -60,7 +60,7 @@ def test_a_provider_has_enough_when_it_says_so_and_not_of_one_call_alone(
     assert is_throttled("evm", Answer(status=status, body=body, duration=Seconds(0.1))) is enough
 
 
-def test_what_a_provider_grants_is_compared_as_numbers() -> None:
+def test_provider_limits_are_compared_as_numbers() -> None:
     compared = [
         word
         for line in request_lines("terms", has_lua=True)

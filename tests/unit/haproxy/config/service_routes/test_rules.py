@@ -60,7 +60,7 @@ def test_a_pool_that_only_services_make_goes_round_its_nodes() -> None:
     assert "balance roundrobin" not in text_of(PLAIN, pools={"web": {"kind": "http"}})
 
 
-def test_what_a_proxy_says_of_a_client_counts_only_if_it_is_trusted() -> None:
+def test_forwarding_headers_count_only_from_a_trusted_proxy() -> None:
     def said(text: str) -> list[str]:
         return [line for line in text.splitlines() if "req.fhdr(" in line and "ookie" not in line]
 

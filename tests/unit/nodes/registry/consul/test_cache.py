@@ -48,7 +48,7 @@ MEMORY = CachedInventory(
 )
 
 
-def test_what_is_kept_comes_back_as_it_was(tmp_path: Path) -> None:
+def test_the_cached_inventory_round_trips(tmp_path: Path) -> None:
     file = tmp_path / "inventory.json"
     write_cache(file, MEMORY)
     os.utime(file, (0.0, 0.0))
@@ -106,11 +106,11 @@ def test_a_file_cut_anywhere_is_left_aside(tmp_path: Path) -> None:
         assert read_cache(file) is None
 
 
-def test_no_file_is_no_memory(tmp_path: Path) -> None:
+def test_a_missing_cache_file_is_read_as_none(tmp_path: Path) -> None:
     assert read_cache(tmp_path / "inventory.json") is None
 
 
-def test_a_place_where_nothing_can_be_written_is_said(tmp_path: Path) -> None:
+def test_an_unwritable_cache_path_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="cannot cache the inventory"):
         write_cache(tmp_path / "missing" / "inventory.json", MEMORY)
     assert os.listdir(tmp_path) == []

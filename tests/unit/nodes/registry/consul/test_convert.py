@@ -40,7 +40,7 @@ def test_two_services_of_one_address_keep_their_names_and_tags(shop: str, blog: 
     }
 
 
-def test_an_id_and_a_pool_of_their_own_are_no_obstacle_where_one_service_is() -> None:
+def test_a_custom_id_and_pool_do_not_prevent_the_export_of_a_single_service() -> None:
     (found,) = service_definitions(
         [node("x", "web", port=81)],
         "route add shop /shop http://10.0.0.1:81/",
@@ -66,7 +66,7 @@ def test_a_node_added_by_command_does_not_take_the_name_of_a_service_at_its_addr
          "a host that is a pattern or has a port)"),
     ],
 )  # fmt: skip
-def test_what_a_route_would_be_in_the_file_is_said(tags: str, left: str) -> None:
+def test_an_import_reports_how_a_route_would_be_written_in_the_file(tags: str, left: str) -> None:
     taken = import_services([instance("web", f"urlprefix-{tags}")], FabioSettings())
     assert taken.warnings == (f"route {tags.split(maxsplit=1)[0]} to web: {left}",)
     assert [(node.id, node.source, node.version) for node in taken.nodes] == [("web-1", Source.REGISTRY, 0)]
@@ -79,7 +79,7 @@ def test_a_route_of_several_services_cannot_be_in_the_file() -> None:
     assert [sentence.rpartition("(")[2] for sentence in taken.warnings] == ["several services share it)"] * 2
 
 
-def test_what_another_nodegate_registered_comes_along_under_its_own_id_also_where_it_fails() -> None:
+def test_a_node_registered_by_another_nodegate_keeps_its_id_even_if_its_check_fails() -> None:
     meta = {"nodegate-record": "own", "nodegate-digest": "x", "nodegate-kind": "iri"}
     failing = Check(id="c", name="c", status="critical", service_id="web-1")
     (node,) = import_services(
