@@ -208,7 +208,9 @@ async def new_stage(browser: Browser) -> AsyncIterator[Stage]:
         yield Stage(gateway, browser, load, spare.url)
 
 
-async def test_every_page_is_whole_in_both_themes_and_on_a_phone_and_asks_nobody_else(stage: Stage) -> None:
+async def test_every_page_is_complete_in_both_themes_and_on_a_phone_and_contacts_no_other_host(
+    stage: Stage,
+) -> None:
     async with stage.logged_in(size=DESK, theme="dark", bypass_csp=True) as window:
         page = window.page
         for name, path in PATHS.items():
@@ -307,7 +309,7 @@ async def test_the_pages_own_policy_lets_their_scripts_run_and_no_others(stage: 
         assert await window.page.evaluate("window.pwned") is None
 
 
-async def test_a_wrong_password_is_said_and_the_right_one_leads_to_the_page(stage: Stage) -> None:
+async def test_a_wrong_password_shows_an_error_and_the_right_one_leads_to_the_page(stage: Stage) -> None:
     async with tab(stage.browser) as window:
         page = window.page
         await page.goto(f"{stage.url}/ui/nodes/iri-2")
@@ -649,7 +651,7 @@ async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_
         assert await page.evaluate("window.pwned") is None
 
 
-async def test_letting_through_a_method_that_controls_a_node_warns_and_asks(browser: Browser) -> None:
+async def test_allowing_an_admin_method_warns_and_needs_confirmation(browser: Browser) -> None:
     toml = QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "evm"\n')
     async with Gateway(toml=toml) as gateway, tab(browser) as window:
         call = {"jsonrpc": "2.0", "id": 1, "method": "debug_setHead", "params": ["0x0"]}
@@ -781,7 +783,7 @@ async def test_the_table_of_nodes_is_sorted_and_filtered_and_a_row_that_moves_ke
             assert held == "Change iri-4"
 
 
-async def test_theme_and_time_zone_are_kept_for_the_session(stage: Stage) -> None:
+async def test_theme_and_time_zone_persist_for_the_session(stage: Stage) -> None:
     async with stage.logged_in(theme="dark", timezone_id="Asia/Kolkata") as window:
         page = window.page
         is_dark = "document.body.classList.contains('body--dark')"

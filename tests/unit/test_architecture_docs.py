@@ -53,7 +53,7 @@ def test_the_map_has_each_package_of_a_folder_and_no_other() -> None:
     assert {name for name in rows() if "/" in name} == there
 
 
-def test_what_the_map_calls_pure_is_held_to_it() -> None:
+def test_packages_documented_as_pure_are_covered_by_the_purity_contract() -> None:
     held = {name.removeprefix("nodegate.").replace(".", "/") for name in PURE}
     for name, (_, pure) in rows().items():
         assert pure == (name in held or name.partition("/")[0] in held), name

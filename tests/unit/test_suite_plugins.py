@@ -112,7 +112,9 @@ def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester
         )
 
 
-def test_a_closed_tls_connection_whose_peer_has_not_responded_is_no_leak(pytester: pytest.Pytester) -> None:
+def test_a_closed_tls_connection_whose_peer_has_not_responded_is_not_a_leak(
+    pytester: pytest.Pytester,
+) -> None:
     pytester.makepyfile(test_tls=SLOW_TLS_PEER)
     result = pytester.runpytest_subprocess("-p", "support.leaks", "-W", "error::ResourceWarning")
     result.assert_outcomes(passed=1)

@@ -21,7 +21,7 @@ from nodegate.nodes import kubernetes as api
 from support.certificates import Authority
 
 
-def test_a_pod_trusts_authorities_that_python_3_13_finds_too_old(
+def test_a_pod_trusts_cas_that_python_3_13_rejects_as_too_old(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def strict(**options: str | None) -> ssl.SSLContext:

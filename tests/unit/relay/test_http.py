@@ -112,7 +112,9 @@ async def test_a_connection_ends_after_its_last_request(path: Path, monkeypatch:
     ],
     ids=["malformed", "endless", "pipelined"],
 )
-async def test_what_haproxy_never_sends_ends_the_connection(path: Path, request_text: bytes) -> None:
+async def test_a_request_that_haproxy_never_sends_closes_the_connection(
+    path: Path, request_text: bytes
+) -> None:
     async with serving(path, echo_client) as (_, connect):
         reader, writer = await connect()
         writer.write(request_text)

@@ -91,7 +91,7 @@ async def test_odd_parameters_are_the_clients_fault(tmp_path: Path, params: obje
     assert await asked(tmp_path, {"id": 1, "method": "eth_newFilter", "params": params}) == INVALID_PARAMS
 
 
-async def test_a_fault_of_the_service_is_an_internal_error(
+async def test_a_bug_in_the_relay_is_an_internal_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(SubscriptionCalls, "_ready")
@@ -119,7 +119,7 @@ def record(block: int, at: float, line: int, fails: Callable[[], None] | None = 
     return made
 
 
-def test_the_same_is_said_once_an_hour() -> None:
+def test_a_repeated_message_is_logged_once_an_hour() -> None:
     seldom = RepeatFilter()
     kinds = ((1, None), (2, None), (2, here), (2, there))
     for at, is_said in ((0.0, True), (1.0, False), (LOG_REPEAT_INTERVAL, True)):

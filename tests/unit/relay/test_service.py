@@ -180,7 +180,7 @@ async def test_other_calls_go_to_nodes_and_a_client_has_so_many_subscriptions(si
         assert "one client may have 3" in found[3]["message"]
 
 
-async def test_a_filter_gives_what_has_happened_since_it_was_asked_last(site: Site) -> None:
+async def test_a_filter_returns_the_changes_since_its_last_poll(site: Site) -> None:
     async with site.connected() as client:
         name = await client.call("eth_newBlockFilter")
         found = await client.call("eth_newFilter", {"address": CONTRACT})

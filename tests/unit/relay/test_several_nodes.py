@@ -119,7 +119,7 @@ def blocks(call: dict[str, Any]) -> range:
 
 
 @pytest.mark.parametrize("words", ["exceed maximum block range: 1000", "backend response too large"])
-async def test_a_range_that_nodes_refuse_is_asked_for_in_parts_and_put_together(words: str) -> None:
+async def test_a_range_that_nodes_refuse_is_split_and_reassembled(words: str) -> None:
     asked = []
 
     def respond(call: dict[str, Any]) -> list[int]:
@@ -192,7 +192,7 @@ async def test_the_parts_of_a_range_come_from_one_branch_or_the_client_gets_an_e
         assert "reorganised" in (await ask(logs(HEAD - 999, HEAD)))["error"]["message"]
 
 
-async def test_a_part_is_asked_for_again_when_its_node_dies() -> None:
+async def test_a_part_is_retried_when_its_node_dies() -> None:
     died = []
 
     def respond(call: dict[str, Any]) -> list[int]:
@@ -219,7 +219,7 @@ async def test_a_range_far_beyond_the_nodes_limit_gets_the_nodes_error() -> None
         assert (await ask(logs(0, 1500)))["result"] == []
 
 
-async def test_answers_that_do_not_fit_into_memory_are_refused() -> None:
+async def test_responses_that_do_not_fit_into_memory_are_refused() -> None:
     def respond(call: dict[str, Any]) -> list[int]:
         if len(blocks(call)) > 1000:
             raise ValueError("exceed maximum block range: 1000")
@@ -230,7 +230,7 @@ async def test_answers_that_do_not_fit_into_memory_are_refused() -> None:
         assert len((await ask(logs(8000)))["result"]) == 1001, "the memory was released"
 
 
-async def test_other_errors_and_whole_answers_pass_as_they_are() -> None:
+async def test_other_errors_and_complete_responses_pass_through_unchanged() -> None:
     def respond(call: dict[str, Any]) -> list[int]:
         if blocks(call).start == 1:
             raise ValueError("invalid block range params")
@@ -242,7 +242,7 @@ async def test_other_errors_and_whole_answers_pass_as_they_are() -> None:
 
 
 @pytest.mark.parametrize("fault", [ValueError("already known"), ConnectionError()])
-async def test_a_transaction_goes_to_several_nodes_and_the_first_good_answer_counts(fault: Exception) -> None:
+async def test_a_transaction_goes_to_several_nodes_and_the_first_success_wins(fault: Exception) -> None:
     reached = set()
 
     def respond(call: dict[str, Any]) -> str:
@@ -257,7 +257,7 @@ async def test_a_transaction_goes_to_several_nodes_and_the_first_good_answer_cou
     assert len(reached) >= 3
 
 
-async def test_other_nodes_are_asked_for_the_transactions_that_one_does_not_have() -> None:
+async def test_transactions_that_one_node_lacks_are_requested_from_others() -> None:
     hashes = [letter * 81 for letter in "ABCDEFGH"]
     have = iter([None, "ACD", "B", "", "EF", "G", ""])  # one node after the other; the first one fails
     asked = []
@@ -298,7 +298,7 @@ def batch(*methods: str) -> list[dict[str, Any]]:
 ALONE = "[methods.eth_gasPrice]\nbatch = false\n"
 
 
-async def test_calls_of_a_batch_that_go_alone_are_answered_in_their_place() -> None:
+async def test_batch_calls_that_are_sent_alone_keep_their_position_in_the_response() -> None:
     alone = []
 
     def respond(call: dict[str, Any]) -> str:
@@ -313,7 +313,7 @@ async def test_calls_of_a_batch_that_go_alone_are_answered_in_their_place() -> N
     assert set(alone) == {"eth_gasPrice"}
 
 
-async def test_reads_of_a_batch_are_asked_for_together_and_writes_wait_for_all_before_them() -> None:
+async def test_reads_of_a_batch_run_concurrently_and_writes_wait_for_all_earlier_calls() -> None:
     in_flight: list[str] = []
     together: list[tuple[str, ...]] = []
 
@@ -332,7 +332,7 @@ async def test_reads_of_a_batch_are_asked_for_together_and_writes_wait_for_all_b
     assert [each for each in together if "eth_sendRawTransaction" in each] == [("eth_sendRawTransaction",)]
 
 
-async def test_calls_whose_node_fails_have_an_error_and_the_others_their_answers() -> None:
+async def test_calls_whose_node_fails_get_an_error_and_the_others_their_results() -> None:
     def respond(call: dict[str, Any]) -> str:
         if call["method"] == "eth_gasPrice":
             raise web.HTTPBadGateway
@@ -358,7 +358,7 @@ async def test_a_long_part_of_a_batch_goes_to_another_node_when_one_fails() -> N
     assert not fails
 
 
-async def test_calls_with_kept_answers_are_asked_for_apart_so_that_nodes_need_not_see_them() -> None:
+async def test_cached_calls_are_sent_separately_so_that_nodes_need_not_see_them() -> None:
     alone = []
 
     def respond(call: dict[str, Any]) -> str:

@@ -323,7 +323,7 @@ def test_a_document_is_read_however_it_was_saved(tmp_path: Path, encoding: str, 
         ("a\u00a0= 1", "f:1: not valid TOML: .*; the line has a no-break space, write a plain space"),
     ],
 )  # fmt: skip
-def test_what_only_looks_like_a_quote_or_a_space_is_named(text: str, words: str) -> None:
+def test_lookalike_quotes_and_spaces_are_named_in_the_error(text: str, words: str) -> None:
     with pytest.raises(BadDocument, match=words):
         parse(text, file="f")
 

@@ -71,7 +71,7 @@ async def test_peoples_own_files_beside_those_of_typed_keys_stay_and_are_read(tm
     assert {path.name for path in keys.iterdir()} == {"example", "folder"}
 
 
-async def test_a_file_may_take_the_place_of_a_typed_key(tmp_path: Path) -> None:
+async def test_a_key_file_can_replace_a_literal_key(tmp_path: Path) -> None:
     registry = gateway(Memory(), tmp_path)
     typed = await registry.put(keyed("eth", TYPED))
     place = typed.key
@@ -82,7 +82,7 @@ async def test_a_file_may_take_the_place_of_a_typed_key(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["\ufeffsecret\r\n", "secret", "  secret \n\n"])
-async def test_what_editors_leave_around_a_key_does_not_belong_to_it(tmp_path: Path, text: str) -> None:
+async def test_whitespace_that_editors_add_around_a_key_is_stripped(tmp_path: Path, text: str) -> None:
     file = tmp_path / "example"
     file.write_text(text)
     (node,) = (await gateway(Memory(), tmp_path / "keys", keyed("n", f"file:{file}")).read()).nodes
@@ -153,7 +153,7 @@ async def test_nodes_without_keys_are_given_back_as_they_are(tmp_path: Path) -> 
     assert not (tmp_path / "keys").exists()
 
 
-def test_a_key_is_read_at_its_place_or_is_the_text_itself() -> None:
+def test_a_key_is_read_from_its_reference_or_taken_literally() -> None:
     environ = {"A": " from A ", "C": "a\x00b"}
     assert [read_key(key, environ) for key in ("typed", "env:A")] == ["typed", "from A"]
     for key, words in (("env:B", "the variable B is not set"), ("env:C", "only the key, on one line")):

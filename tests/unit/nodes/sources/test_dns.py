@@ -36,7 +36,7 @@ def source(path: str = "", **options: object) -> DnsSource:
     return DnsSource(SourceSettings(url=f"dns://example.org:8545{path}", kind="evm", **options))
 
 
-async def test_each_address_is_a_node_and_outlives_an_answer_without_it(
+async def test_each_address_is_a_node_and_survives_a_response_without_it(
     answers: list[tuple[str, ...]],
 ) -> None:
     answers += [("192.0.2.2", "2001:db8::1"), ("192.0.2.1",)]
@@ -48,7 +48,7 @@ async def test_each_address_is_a_node_and_outlives_an_answer_without_it(
             await anext(lists)
 
 
-async def test_an_address_goes_when_no_answer_has_it_for_long(
+async def test_an_address_is_removed_when_it_is_absent_for_long(
     answers: list[tuple[str, ...]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dns, "LINGER_SECONDS", 0.0)
@@ -125,7 +125,7 @@ async def test_a_failed_lookup_does_not_end_the_grace_period(answers: list[tuple
         assert await anext(lists) == both
 
 
-async def test_a_name_without_srv_records_is_no_empty_list(
+async def test_a_name_without_srv_records_is_an_error_and_not_an_empty_list(
     names: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dns, "LOOKUP_INTERVAL", 0.0)
@@ -136,7 +136,7 @@ async def test_a_name_without_srv_records_is_no_empty_list(
             await anext(lists)
 
 
-async def test_with_tls_nodes_are_asked_under_their_name(answers: list[tuple[str, ...]]) -> None:
+async def test_with_tls_nodes_are_addressed_by_their_host_name(answers: list[tuple[str, ...]]) -> None:
     answers.append(("192.0.2.1",))
     async with aclosing(source(tls=True).lists()) as lists:
         (node,) = await anext(lists)

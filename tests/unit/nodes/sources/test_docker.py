@@ -175,7 +175,7 @@ async def test_an_event_stream_that_ends_is_reopened(
         assert await anext(lists) == []
 
 
-def test_a_socket_that_this_user_may_not_open_is_said_with_what_helps(tmp_path: Path) -> None:
+def test_a_permission_error_on_the_socket_is_reported_with_advice(tmp_path: Path) -> None:
     refused = PermissionError(13, "Permission denied")
     assert (
         source(DockerEngine(tmp_path))

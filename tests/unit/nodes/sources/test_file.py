@@ -13,7 +13,7 @@ from nodegate.nodes.sources import file
 from nodegate.nodes.sources.file import FileSource
 
 
-async def test_a_changed_file_is_read_again_once_it_stands_still(
+async def test_a_changed_file_is_reread_once_it_is_stable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(file, "POLL_INTERVAL", 0.02)

@@ -166,7 +166,7 @@ async def test_a_registry_node_with_a_declared_id_is_a_fault_and_the_file_takes_
     assert (await gateway(memory).read()).nodes == (own,)  # it is there again once the file lets go
 
 
-async def test_an_overlay_that_asks_for_removal_drains_and_is_a_fault(
+async def test_an_overlay_with_the_intent_remove_drains_and_is_a_fault(
     registry: SourcedRegistry, inner: MemoryRegistry
 ) -> None:
     written = await inner.put(replace(FILE, intent=Intent.REMOVE))
@@ -175,7 +175,7 @@ async def test_an_overlay_that_asks_for_removal_drains_and_is_a_fault(
     assert "'file'" in inventory.faults[0]
 
 
-async def test_faults_of_the_registry_are_kept(inner: MemoryRegistry) -> None:
+async def test_faults_of_the_registry_are_preserved(inner: MemoryRegistry) -> None:
     class Faulty(MemoryRegistry):
         async def read(self) -> Any:
             return replace(await super().read(), faults=("record x: odd",))
@@ -183,7 +183,7 @@ async def test_faults_of_the_registry_are_kept(inner: MemoryRegistry) -> None:
     assert (await SourcedRegistry(Faulty(FixedClock()), [FILE]).read()).faults == ("record x: odd",)
 
 
-async def test_what_is_not_declared_is_the_registrys_alone(
+async def test_undeclared_nodes_are_handled_by_the_registry_alone(
     registry: SourcedRegistry, inner: MemoryRegistry
 ) -> None:
     put = await registry.put(a_node("own"))

@@ -82,7 +82,7 @@ def test_a_source_that_lists_no_node_any_more_keeps_those_that_it_had() -> None:
     assert not take(SourceList(name="s")).emptied
 
 
-def test_nodes_that_were_about_to_go_are_no_loss_and_the_last_of_a_pool_stays_until_another_comes() -> None:
+def test_draining_nodes_are_not_a_loss_and_the_last_of_a_pool_stays_until_another_comes() -> None:
     leaving = take(SourceList(name="s"), {**A, "intent": "drain"}, {**B, "pool": "q"})
     ended = take(leaving, {**B, "pool": "q"})
     assert (ids(ended), ended.emptied, ended.ended) == (["b", "a"], False, {"a": 7.0})
@@ -101,7 +101,7 @@ def test_an_unchanged_node_is_not_rebuilt() -> None:
     assert after.nodes[1].weight == 5
 
 
-async def test_a_kind_that_nobody_says_is_that_of_the_pools_node_that_answers(
+async def test_an_unspecified_kind_is_detected_from_a_responding_node_of_the_pool(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[list[str]] = []
@@ -146,7 +146,7 @@ async def test_the_last_list_outlives_errors_and_restarts_with_its_age(
     assert (later.listed.error, later.listed.read_at) == (words, 1000.0)
 
 
-async def test_a_later_list_is_kept_when_the_gateway_ends(tmp_path: Path) -> None:
+async def test_the_latest_list_is_persisted_when_the_gateway_stops(tmp_path: Path) -> None:
     first = watch(tmp_path, [A, B])
     await first.start()
     async with running(first.run()):
@@ -157,7 +157,7 @@ async def test_a_later_list_is_kept_when_the_gateway_ends(tmp_path: Path) -> Non
     assert ids(later.listed) == ["a"]
 
 
-def test_a_kept_list_is_private_and_in_no_support_bundle(tmp_path: Path) -> None:
+def test_a_persisted_list_is_private_and_excluded_from_support_bundles(tmp_path: Path) -> None:
     keyed = {**A, "url": "http://192.0.2.1/{key}", "key": "0123456789abcdef"}
     asyncio.run(watch(tmp_path, [keyed]).start())
     (file,) = tmp_path.iterdir()
@@ -165,7 +165,7 @@ def test_a_kept_list_is_private_and_in_no_support_bundle(tmp_path: Path) -> None
     assert [item.text for item in state_files(tmp_path) if "0123456789abcdef" in item.text] == []
 
 
-async def test_those_that_an_emptied_source_kept_go_when_an_operator_confirms_it(tmp_path: Path) -> None:
+async def test_nodes_retained_from_an_emptied_source_go_when_an_operator_confirms(tmp_path: Path) -> None:
     await watch(tmp_path, [A]).start()
     emptied = watch(tmp_path, [])
     await emptied.start()
@@ -174,7 +174,7 @@ async def test_those_that_an_emptied_source_kept_go_when_an_operator_confirms_it
     assert (ids(emptied.listed), emptied.confirm()) == ([], ())
 
 
-async def test_a_list_that_cannot_be_kept_or_read_again_is_said_and_stops_nothing(
+async def test_a_list_that_cannot_be_saved_or_reread_is_logged_and_stops_nothing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "file").write_text("in the way")
@@ -191,7 +191,7 @@ async def test_a_list_that_cannot_be_kept_or_read_again_is_said_and_stops_nothin
     assert "the list of an earlier run cannot be read" in caplog.text
 
 
-async def test_of_many_faults_of_a_list_the_first_is_said_and_the_others_counted(tmp_path: Path) -> None:
+async def test_the_first_of_many_faults_is_shown_and_the_others_are_counted(tmp_path: Path) -> None:
     faults = [Fault(file="f", line=None, key="k", message=str(number)) for number in range(3)]
     broken = watch(tmp_path, BadDocument(faults))
     await broken.start()

@@ -49,7 +49,7 @@ def test_a_port_that_is_not_found_is_explained(ports: list[Port], wanted: str, s
 
 
 @pytest.mark.parametrize("port", ["auth-rpc", "engine", True])
-def test_the_engine_api_cannot_be_asked_for(port: str | bool) -> None:
+def test_the_engine_api_port_is_refused(port: str | bool) -> None:
     with pytest.raises(ValueError, match="write the port for clients"):
         checked_port(SourceSettings(url="kubernetes://x", port=port))
 

@@ -39,7 +39,7 @@ def test_a_result_must_be_about_the_requested_height(
     assert decimal_height_of(json.dumps(result, indent=1).encode(), block, fields) == expected
 
 
-def test_a_node_is_no_source_for_a_result_that_depends_on_a_block_which_it_lacks() -> None:
+def test_a_node_is_not_a_source_for_a_result_that_depends_on_a_block_which_it_lacks() -> None:
     state = PoolState(
         kind="ledger",
         identity="chain",

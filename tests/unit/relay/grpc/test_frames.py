@@ -28,7 +28,7 @@ def test_base64_may_end_in_the_middle_of_a_call(parts: list[bytes]) -> None:
 
 
 @given(st.binary())
-def test_what_is_no_base64_is_malformed_and_nothing_else(text: bytes) -> None:
+def test_invalid_base64_raises_only_malformed(text: bytes) -> None:
     with suppress(Malformed):
         decode_base64(text)
 

@@ -216,7 +216,7 @@ async def test_an_upload_that_stalls_is_ended(haproxy: Haproxy, monkeypatch: pyt
     writer.close()
 
 
-async def test_what_is_no_call_is_refused_and_sent_to_nobody(haproxy: Haproxy) -> None:
+async def test_an_invalid_call_is_refused_and_not_forwarded(haproxy: Haproxy) -> None:
     async with haproxy.call(WEB, b"odd") as response:
         assert response.headers["grpc-status"] == "3"
     assert haproxy.asked == []
@@ -237,7 +237,7 @@ HAS = field(1, field(1, b"x"))
         (status(5), status(5), 0),
     ],
 )
-async def test_a_node_with_more_history_is_asked_for_what_one_does_not_have(
+async def test_missing_data_is_retried_on_a_node_with_more_history(
     haproxy: Haproxy, first: bytes, second: bytes, wins: int
 ) -> None:
     haproxy.answers = [first.replace(b"x-node: a", b"x-node: 0"), second.replace(b"x-node: a", b"x-node: 1")]
@@ -256,7 +256,7 @@ async def test_a_message_that_comes_in_pieces_is_looked_at_as_a_whole(haproxy: H
     assert len(haproxy.asked) == 2
 
 
-async def test_what_a_node_has_or_fails_at_is_asked_for_once(haproxy: Haproxy) -> None:
+async def test_a_successful_or_failed_call_is_not_retried_for_history(haproxy: Haproxy) -> None:
     for said in (answer(HAS), status(13)):
         haproxy.answers = [said]
         async with haproxy.call(WEB) as response:

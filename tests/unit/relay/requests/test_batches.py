@@ -54,7 +54,7 @@ async def test_a_batch_of_which_nothing_was_done_may_be_sent_again_after_the_lon
 
 
 @pytest.mark.parametrize("length", [1, CHUNK_BYTES])
-async def test_answers_keep_the_order_of_the_calls_however_long_they_are(ask: Ask, length: int) -> None:
+async def test_responses_of_any_size_keep_the_order_of_the_calls(ask: Ask, length: int) -> None:
     long = "x" * length
 
     async def mixed(answers: BatchWriter) -> None:
@@ -69,6 +69,6 @@ def call(number: int, *, cached_for: str = "0") -> BatchCall:
     return BatchCall(text=b"", group=0, serialized=f"ok{'9' * 31}{cached_for}\n{number}\n")
 
 
-def test_calls_with_answers_those_whose_answers_are_to_be_kept_and_others_go_apart() -> None:
+def test_cached_cacheable_and_other_calls_are_grouped_separately() -> None:
     calls = [call(1, cached_for="c"), call(2), call(3, cached_for="h"), call(4, cached_for="c"), call(5)]
     assert [each.group for each in group_by_cache(calls, "10010")] == [0, 2, 1, 0, 2]

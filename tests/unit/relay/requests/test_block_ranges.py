@@ -85,7 +85,7 @@ def test_a_part_differs_from_its_call_in_nothing_but_the_range() -> None:
 @pytest.mark.parametrize(
     "criteria", [{"fromBlock": "finalized"}, {"fromBlock": "0x1", "toBlock": "safe"}, {"toBlock": "0x5"}]
 )
-def test_a_range_whose_ends_only_nodes_know_is_not_divided(criteria: dict[str, str]) -> None:
+def test_a_range_whose_bounds_only_nodes_know_is_not_split(criteria: dict[str, str]) -> None:
     with pytest.raises(Malformed):
         parse_range(Call(b"", "1", "eth_getLogs", [criteria]), 99)
 
@@ -103,5 +103,5 @@ def test_a_range_whose_ends_only_nodes_know_is_not_divided(criteria: dict[str, s
         (b"", None),
     ],
 )
-def test_the_items_of_an_answer_are_cut_out_as_text(answer: bytes, items: bytes | None) -> None:
+def test_the_items_of_a_response_are_extracted_as_raw_text(answer: bytes, items: bytes | None) -> None:
     assert items_of(answer, "1") == items

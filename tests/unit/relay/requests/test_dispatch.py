@@ -214,7 +214,7 @@ async def test_bodies_wait_for_memory_and_are_refused_when_there_is_none(
         assert gateway.bodies == [b"", READ]
 
 
-async def test_without_a_policy_the_connection_ends_so_that_haproxy_answers() -> None:
+async def test_without_a_policy_the_connection_is_closed_so_that_haproxy_responds() -> None:
     async with running() as gateway:
         gateway.paths.map_file(GUARD).write_text("")
         assert await ask(gateway, READ) == b""

@@ -71,7 +71,7 @@ async def store(tmp_path: Path) -> AsyncIterator[RegistrationStore]:
     await opened.close()
 
 
-async def test_a_node_that_rejects_the_fee_recipient_is_not_asked_for_the_block(
+async def test_a_node_that_rejects_the_fee_recipient_gets_no_block_request(
     store: RegistrationStore,
 ) -> None:
     lane = TwoNodes(lambda node, path, _: (400 if (node, path) == (0, FEE_RECIPIENTS.path) else 200, node))
@@ -90,7 +90,7 @@ async def test_a_block_from_another_node_than_the_prepared_one_is_discarded(stor
     assert await lane.produce(store) == (200, "1")
 
 
-async def test_a_node_that_was_skipped_because_indices_shifted_is_asked_too(store: RegistrationStore) -> None:
+async def test_a_node_that_was_skipped_because_indices_shifted_is_tried_too(store: RegistrationStore) -> None:
     lane = TwoNodes(lambda node, *_: (500, node) if len(lane.requests) <= 2 else (200, 9))
     assert await lane.produce(store) == (200, "9")
 

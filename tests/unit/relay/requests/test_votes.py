@@ -49,7 +49,7 @@ def test_a_response_in_json_rpc_1_is_the_same_vote_as_in_version_2() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"[]", b"{}", b"<html>", b"[" * 100_000, b'{"jsonrpc":"2.0","result":"0x1","result":"0x2"}']
 )
-def test_what_is_not_a_clear_response_is_no_vote(body: bytes) -> None:
+def test_an_ambiguous_response_is_not_a_vote(body: bytes) -> None:
     assert vote_of(body) is None
 
 

@@ -34,7 +34,7 @@ def offered(chain: Chain, head: Block, known: dict[str, Block]) -> Change:
 
 
 @given(trees(), st.data())
-def test_who_follows_the_changes_has_the_nodes_chain(tree: list[Block], data: st.DataObject) -> None:
+def test_applying_the_changes_reproduces_the_nodes_chain(tree: list[Block], data: st.DataObject) -> None:
     known = {each.hash: each for each in tree}
     chain = Chain()
     offered(chain, tree[0], known)
@@ -82,7 +82,7 @@ def test_a_reorg_has_a_gap_only_if_it_begins_before_the_known_blocks() -> None:
 
 
 @pytest.mark.parametrize("odd", [None, [], {}, {"hash": "0x1", "parentHash": "0x0", "number": None}])
-def test_what_is_no_block_is_malformed(odd: object) -> None:
+def test_an_invalid_block_is_malformed(odd: object) -> None:
     with pytest.raises(Malformed):
         parse_block(odd)
 

@@ -43,7 +43,7 @@ LOG = {"address": A, "topics": [ONE, TWO], "blockNumber": "0x10"}
         ({"fromBlock": 17}, False),
     ],
 )
-def test_a_log_is_taken_if_each_place_has_what_is_wanted_there(wish: object, takes: bool) -> None:
+def test_a_log_matches_if_each_position_matches_the_filter(wish: object, takes: bool) -> None:
     found = parse_filter(wish)
     assert found.matches(LOG) is takes
     if takes:

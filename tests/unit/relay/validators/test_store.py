@@ -72,7 +72,9 @@ async def test_a_clients_change_wins_over_a_peer_whose_clock_is_ahead(store: Reg
     assert await recipients(store) == {"1": ALICE}
 
 
-async def test_a_full_pool_has_room_for_known_validators_and_after_expiry(store: RegistrationStore) -> None:
+async def test_a_full_pool_accepts_known_validators_and_new_ones_after_expiry(
+    store: RegistrationStore,
+) -> None:
     scope = SCOPE._replace(topic=replace(FEE_RECIPIENTS, capacity=2))
     await store.put(scope, parsed(scope.topic, [fee_recipient(1), fee_recipient(2)], NOW))
     newcomer = parsed(scope.topic, [fee_recipient(3)], NOW)

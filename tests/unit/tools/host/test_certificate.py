@@ -34,7 +34,7 @@ def test_chain_and_key_may_be_in_files_of_their_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, whose files the gateway cannot read")
-def test_the_gateways_user_can_read_it_although_nobody_named_the_state_directory(
+def test_the_gateways_user_can_read_the_certificate_without_an_explicit_state_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chain = tmp_path / "chain.pem"

@@ -128,7 +128,7 @@ def test_without_systemd_it_says_what_runs_nodegate_instead(monkeypatch: pytest.
         install(None, replace=False, report=print)
 
 
-def test_another_configuration_is_not_lost_and_the_same_one_is_no_other(
+def test_a_different_configuration_is_not_overwritten_and_an_identical_one_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = ready(tmp_path, monkeypatch)

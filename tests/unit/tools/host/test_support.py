@@ -40,7 +40,7 @@ def state(tmp_path: Path) -> Path:
     return folder
 
 
-def test_texts_are_taken_and_links_pipes_and_secrets_are_not(state: Path) -> None:
+def test_text_files_are_included_and_links_pipes_and_secrets_are_not(state: Path) -> None:
     items = {item.name: item for item in state_files(state)}
     assert {name for name, item in items.items() if item.missing is None} == {
         "state/LISTING",
@@ -61,7 +61,7 @@ def test_a_link_is_not_read_by_its_own_name_either(state: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
-def test_a_text_of_windows_is_read_as_what_it_says_so_that_its_secrets_are_known(
+def test_a_windows_encoded_file_is_decoded_so_that_its_secrets_are_found(
     tmp_path: Path, encoding: str
 ) -> None:
     path = tmp_path / "nodegate.toml"

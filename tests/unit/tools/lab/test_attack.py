@@ -60,7 +60,7 @@ def test_an_unknown_attack_is_named_with_those_there_are() -> None:
         select_attacks(["teapot"])
 
 
-async def test_nobody_is_attacked_who_does_not_answer_before() -> None:
+async def test_an_unresponsive_target_is_not_attacked() -> None:
     with pytest.raises(Unavailable, match="before any attack"):
         await run(options(f"http://127.0.0.1:{free_port()}", "pow"))
 

@@ -81,7 +81,7 @@ def test_a_refused_attack_is_harmless() -> None:
     assert report().harmless
 
 
-def test_a_good_answer_to_a_forbidden_request_is_harm() -> None:
+def test_a_successful_response_to_a_forbidden_request_is_harm() -> None:
     got = report(sent=AttackCounters(sent=10, by_status={403: 9, 200: 1}))
     assert (got.got_through, got.harmless) == (1, False)
 
@@ -130,6 +130,6 @@ def test_one_harmful_attack_makes_the_run_harmful() -> None:
     assert document["quiet"]["reads"]["p99_ms"] == 200.0
 
 
-def test_an_answer_is_good_below_400() -> None:
+def test_a_status_below_400_counts_as_success() -> None:
     sent = AttackCounters(by_status=Counter({200: 1, 399: 2, 400: 4, 503: 8}))
     assert (sent.succeeded, sent.refused) == (3, 12)

@@ -98,7 +98,7 @@ def test_faults_are_given_shown_and_taken_away(running: dict[str, Any], run: Run
         (["heal", "iri-9"], 6, "no node"),
     ],
 )
-def test_what_cannot_be_done_is_one_line_and_an_exit_code(
+def test_a_failure_is_a_short_message_and_an_exit_code(
     running: dict[str, Any], run: Run, arguments: list[str], code: int, words: str
 ) -> None:
     done = run(*arguments, "--control", running["control"])

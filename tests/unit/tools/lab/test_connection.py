@@ -52,7 +52,7 @@ async def test_a_request_in_many_small_pieces_is_one_request(lab: Lab, connect: 
     assert node.requests.total() == 1
 
 
-async def test_what_is_not_http_is_answered_400_without_a_body_and_closed(lab: Lab, connect: Connect) -> None:
+async def test_invalid_http_gets_an_empty_400_and_is_closed(lab: Lab, connect: Connect) -> None:
     (node,) = await lab.start(1)
     raw = await connect(node)
     raw.send(INFO)
@@ -63,7 +63,7 @@ async def test_what_is_not_http_is_answered_400_without_a_body_and_closed(lab: L
     assert answer.endswith(b"Content-Length: 0\r\nConnection: close\r\n\r\n")
 
 
-async def test_a_client_that_asks_for_it_is_closed_after_the_answer(lab: Lab, connect: Connect) -> None:
+async def test_connection_close_is_honoured_after_the_response(lab: Lab, connect: Connect) -> None:
     (node,) = await lab.start(1)
     raw = await connect(node)
     raw.send(INFO, headers="X-IOTA-API-Version: 1\r\nConnection: close\r\n")

@@ -54,7 +54,7 @@ def test_a_node_reports_its_chain_height_and_peers(node: EvmNode) -> None:
     assert call(node, "net_peerCount") == "0x8"
 
 
-def test_every_method_answers(node: EvmNode) -> None:
+def test_every_method_returns_a_result(node: EvmNode) -> None:
     for name in METHODS:
         answer = call(node, name, "latest" if name == "eth_getBlockByNumber" else "0x0", False)
         assert not isinstance(answer, dict) or "code" not in answer
@@ -144,7 +144,7 @@ def test_faults_of_speech_show(node: EvmNode) -> None:
         max_leaves=8,
     ).map(lambda value: json.dumps(value).encode())
 )
-def test_any_bytes_get_a_json_rpc_answer(body: bytes) -> None:
+def test_any_bytes_get_a_json_rpc_response(body: bytes) -> None:
     node = EvmNode(Chain(seed="test", now=NOW, history=2), name="n", delay=Seconds(0.0))
     status, document = sent(node, body)
     assert status == 200

@@ -41,7 +41,7 @@ JSON = st.recursive(
         ("// nothing", None),
     ],
 )
-def test_lenient_texts_mean_what_they_mean_to_a_node(text: str, wanted: dict[Any, Any] | None) -> None:
+def test_lenient_json_is_parsed_as_a_node_parses_it(text: str, wanted: dict[Any, Any] | None) -> None:
     assert request_map(text) == wanted
 
 
@@ -70,7 +70,7 @@ def test_lenient_texts_mean_what_they_mean_to_a_node(text: str, wanted: dict[Any
         "{'a':" + "[" * (MAX_DEPTH + 2) + "}",
     ],
 )
-def test_what_gson_refuses_is_malformed(text: str) -> None:
+def test_input_that_gson_refuses_is_malformed(text: str) -> None:
     with pytest.raises(Malformed):
         request_map(text)
 

@@ -58,7 +58,7 @@ async def test_the_command_serves_peers_some_of_them_silent_and_ends_in_order() 
 
 
 @pytest.mark.parametrize(("generation", "unit"), [(1, "Messages"), (2, "Blocks")])
-async def test_each_generation_has_its_own_words(generation: Literal[1, 2], unit: str) -> None:
+async def test_each_generation_has_its_own_peers_api(generation: Literal[1, 2], unit: str) -> None:
     async with (
         HornetNode(1, generation=generation) as node,
         httpx.AsyncClient(base_url=node.url, trust_env=False) as client,
@@ -74,7 +74,7 @@ async def test_each_generation_has_its_own_words(generation: Literal[1, 2], unit
         assert node.peers == ()
 
 
-async def test_a_port_that_is_taken_is_said() -> None:
+async def test_a_port_in_use_is_an_error() -> None:
     async with HornetNode() as node:
         port = int(node.url.rpartition(":")[2])
         with pytest.raises(Unavailable, match=f"port {port} cannot be used"):

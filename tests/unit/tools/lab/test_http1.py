@@ -69,7 +69,7 @@ def test_requests_before_a_malformed_one_are_still_good(read: Read) -> None:
         b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nfffffff\r\n",
     ],
 )
-def test_what_is_not_http_is_malformed(read: Read, stream: bytes) -> None:
+def test_invalid_http_is_malformed(read: Read, stream: bytes) -> None:
     found, malformed = read(stream)
     assert found == []
     assert malformed is not None
@@ -89,9 +89,7 @@ def test_a_line_without_end_is_cut_off(read: Read, stream: bytes, monkeypatch: p
     ("version", "connection", "kept"),
     [("1.1", "", True), ("1.1", "close", False), ("1.0", "", False), ("1.0", "Keep-Alive", True)],
 )
-def test_connections_are_kept_as_the_version_says(
-    read: Read, version: str, connection: str, kept: bool
-) -> None:
+def test_keep_alive_follows_the_http_version(read: Read, version: str, connection: str, kept: bool) -> None:
     line = f"Connection: {connection}\r\n" if connection else ""
     (request,), _ = read(f"GET / HTTP/{version}\r\n{line}\r\n".encode())
     assert request.keep_alive is kept

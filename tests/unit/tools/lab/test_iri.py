@@ -104,7 +104,7 @@ def test_each_fault_of_a_request_has_its_status_and_words(
 
 @pytest.mark.parametrize(("release", "status", "key"), [(NEW, 400, "error"), (OLD, 500, "exception")])
 @pytest.mark.parametrize("body", [b"hello", b"[1]", b'{"command":"a","command":"b"}', b"\xff{"])
-def test_what_is_not_json_is_named_so(
+def test_invalid_json_is_reported_as_a_syntax_error(
     asked: Callable[..., Any], release: str, status: int, key: str, body: bytes
 ) -> None:
     answered, document = asked(release).raw(body)
@@ -112,7 +112,7 @@ def test_what_is_not_json_is_named_so(
     assert document[key].startswith("Invalid JSON syntax: ")
 
 
-def test_the_header_is_asked_for_before_all_else(asked: Callable[..., Any]) -> None:
+def test_the_version_header_is_checked_first(asked: Callable[..., Any]) -> None:
     too_long = b"x" * (MAX_BODY_CHARACTERS + 1)
     assert asked().raw(too_long, version=None) == (400, {"error": "Invalid API Version"})
     assert asked().raw(INFO, version=None) == (400, {"error": "Invalid API Version"})
@@ -160,7 +160,7 @@ def test_the_duration_is_in_whole_milliseconds(tangle: Tangle) -> None:
     | st.sampled_from(sorted(COMMANDS)).map(lambda name: f"{{command:{name}}}".encode())
 )
 @pytest.mark.parametrize("release", sorted(RELEASES))
-def test_any_bytes_get_an_answer_that_iri_could_give(
+def test_any_bytes_get_a_response_that_iri_could_give(
     asked: Callable[..., Any], release: str, body: bytes
 ) -> None:
     status, document = asked(release, remote_limited=frozenset()).raw(body)
@@ -187,14 +187,14 @@ VALUE = st.recursive(
     params=st.dictionaries(st.sampled_from(PARAMS), VALUE, max_size=5),
 )
 @pytest.mark.parametrize("release", sorted(RELEASES))
-def test_any_parameters_get_an_answer_that_iri_could_give(
+def test_any_parameters_get_a_response_that_iri_could_give(
     asked: Callable[..., Any], release: str, command: str, params: dict[str, Any]
 ) -> None:
     status, _ = asked(release, remote_limited=frozenset())(**{**params, "command": command})
     assert status in {200, 400, 500}
 
 
-def test_what_is_counted_is_bounded(tangle: Tangle) -> None:
+def test_the_set_of_counted_commands_is_bounded(tangle: Tangle) -> None:
     node = IriNode(IriProfile(id="n"), tangle, COMMANDS)
     for body in (INFO, b'{"command":"made up 1"}', b'{"command":"getTips"}', b"?"):
         request = Request(

@@ -259,7 +259,7 @@ def test_a_transaction_is_included_once_a_milestone_the_node_has_solid_confirms_
     assert ask(**question) == (200, {"states": [True, False]})
 
 
-def test_the_old_release_asks_for_tips_to_look_from(asked: Ask, tangle: Tangle) -> None:
+def test_the_old_release_requires_tips_for_inclusion_states(asked: Ask, tangle: Tangle) -> None:
     name = stored(tangle, "one")
     old = asked("1.4.1.7")
     question = {"command": "getInclusionStates", "transactions": [name]}
@@ -269,7 +269,7 @@ def test_the_old_release_asks_for_tips_to_look_from(asked: Ask, tangle: Tangle) 
     assert old(**question, tips=[name]) == (200, {"states": [True]})
 
 
-def test_a_node_that_lags_says_so_where_it_cannot_answer(asked: Ask) -> None:
+def test_a_lagging_node_refuses_the_commands_that_need_it_to_be_synced(asked: Ask) -> None:
     ask = asked()
     ask.node.set_fault(fault("lag", milestones=2), NOW)
     assert ask(command="getInclusionStates", transactions=[]) == (400, NOT_SYNCED)

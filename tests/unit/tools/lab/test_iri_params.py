@@ -18,13 +18,13 @@ def test_numbers_are_cut_as_java_cuts_them(asked: Callable[..., Any], value: flo
 
 
 @pytest.mark.parametrize("value", ["3", True, [3], {}])
-def test_what_is_not_a_number_is_invalid(asked: Callable[..., Any], value: object) -> None:
+def test_a_value_that_is_not_a_number_is_invalid(asked: Callable[..., Any], value: object) -> None:
     with pytest.raises(Rejected) as caught:
         iri.integer(asked().node, {"depth": value}, "depth")
     assert caught.value.reply.document == {"exception": "Invalid depth input"}
 
 
-def test_a_hash_of_nines_is_no_search_term(asked: Callable[..., Any]) -> None:
+def test_a_hash_of_nines_is_not_a_search_term(asked: Callable[..., Any]) -> None:
     with pytest.raises(Rejected):
         iri.hashes(asked().node, {"bundles": ["9" * 81]}, "bundles")
 

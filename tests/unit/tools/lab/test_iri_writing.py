@@ -200,7 +200,7 @@ def test_exactly_the_synchronized_commands_share_the_lock(asked: Ask) -> None:
     assert {name for name, work in works.items() if work.interrupts} == {"interruptAttachingToTangle"}
 
 
-def test_what_is_to_be_approved_is_there_also_where_the_reference_is_not(asked: Ask, tangle: Tangle) -> None:
+def test_the_tips_to_approve_exist_even_if_the_reference_does_not(asked: Ask, tangle: Tangle) -> None:
     status, answer = asked()(command="getTransactionsToApprove", depth=3, reference=OLD_REFERENCE)
     assert status == 200
     assert tangle.get(answer["trunkTransaction"]) is not None

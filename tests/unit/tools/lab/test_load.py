@@ -68,7 +68,7 @@ async def run(options: LoadOptions) -> Load:
     return load
 
 
-async def test_good_answers_are_counted_timed_and_their_connections_kept(lab: Lab) -> None:
+async def test_successful_responses_are_counted_and_timed_and_their_connections_reused(lab: Lab) -> None:
     (node,) = await lab.start(1)
     report = (await run(LoadOptions(url=node.url, connections=4, requests=200, expect=b"appName"))).report()
     assert (report.ok, report.failures, dict(report.by_status)) == (200, 0, {200: 200})
@@ -90,7 +90,7 @@ async def test_bodies_are_sent_in_turn(lab: Lab) -> None:
     assert node.requests == {"getNodeInfo": 10, "getNodeAPIConfiguration": 10}
 
 
-async def test_answers_are_counted_by_the_node_that_the_gateway_names(serve: Serve) -> None:
+async def test_responses_are_counted_by_the_node_that_the_gateway_names(serve: Serve) -> None:
     url = await serve(lambda place: good(headers=f"X-Nodegate-Node: n{place % 2}\r\n"))
     assert (await run(get(url))).report().by_node == {"n0": 5, "n1": 5}
 
@@ -150,13 +150,13 @@ async def test_every_way_to_frame_a_body_is_read(serve: Serve, answer: bytes) ->
     assert (report.ok, report.samples) == (4, [])
 
 
-async def test_a_connection_closed_between_two_requests_is_no_failure(serve: Serve) -> None:
+async def test_a_connection_closed_between_two_requests_is_not_a_failure(serve: Serve) -> None:
     url = await serve(lambda place: good() + b"!close")
     report = (await run(get(url, requests=5, connections=1, rate=50.0))).report()
     assert (report.ok, report.samples) == (5, [])
 
 
-async def test_a_rate_is_kept_and_a_latency_counts_from_the_moment_a_request_was_due(lab: Lab) -> None:
+async def test_the_rate_is_maintained_and_latency_counts_from_when_a_request_was_due(lab: Lab) -> None:
     (node,) = await lab.start(1)
     began = time.monotonic()
     report = (await run(LoadOptions(url=node.url, connections=3, requests=30, rate=100.0))).report()

@@ -23,7 +23,7 @@ async def _echo(request: web.Request) -> web.StreamResponse:
     return socket
 
 
-async def test_a_plug_in_answers_under_the_nodes_own_address() -> None:
+async def test_a_plug_in_is_served_under_the_nodes_own_address() -> None:
     app = web.Application()
     app.router.add_route("*", "/api/poi/v1{rest:.*}", _echo)
     async with TestServer(app) as plugin, ClientSession() as session:

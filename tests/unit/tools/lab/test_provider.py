@@ -35,7 +35,7 @@ async def test_a_start_that_is_called_twice_gives_the_same_node(lab: Lab, contro
     assert json.loads(first[1]) == {"url": node.url}
 
 
-async def test_a_stop_that_is_called_twice_is_no_error(lab: Lab, control: str) -> None:
+async def test_stopping_twice_is_not_an_error(lab: Lab, control: str) -> None:
     await lab.add("iri", name="main-auto-abc123")
     for _ in range(2):
         assert (await call("stop", control, NODEGATE_NODE="main-auto-abc123"))[0] == 0

@@ -98,7 +98,7 @@ def differences(answer: Any, example: Any, path: str = "") -> list[str]:
     return [] if same else [f"{path}: {answer!r}, not like {example!r}"]
 
 
-def test_answers_have_the_form_of_the_specifications_examples(ledger: Ledger) -> None:
+def test_responses_have_the_form_of_the_specifications_examples(ledger: Ledger) -> None:
     node = a_node(ledger)
     coin = call(node, "iotax_getCoins", SENDER)["data"][0]["coinObjectId"]
     options = {
@@ -241,7 +241,7 @@ _VALUES = st.recursive(
 
 @settings(max_examples=200)
 @given(st.sampled_from(sorted(METHODS)), st.lists(_VALUES, max_size=4))
-def test_any_parameters_get_an_answer(name: str, params: list[Any]) -> None:
+def test_any_parameters_get_a_response(name: str, params: list[Any]) -> None:
     call(a_node(Ledger(seed="test", now=NOW)), name, *params)
 
 
@@ -290,7 +290,7 @@ def test_coins_come_in_pages_and_only_those_of_the_kind(ledger: Ledger) -> None:
     assert (none["coinObjectCount"], none["totalBalance"]) == (0, "0")
 
 
-def test_an_object_shows_what_was_asked_for_and_a_missing_one_says_so(ledger: Ledger) -> None:
+def test_an_object_has_the_requested_fields_and_a_missing_one_is_reported(ledger: Ledger) -> None:
     node = a_node(ledger)
     coin = call(node, "iotax_getCoins", SENDER)["data"][0]["coinObjectId"]
     plain, owned = call(node, "iota_multiGetObjects", [coin, "0x7"], {"showOwner": True})
@@ -322,7 +322,7 @@ def test_a_dry_run_needs_no_payment_and_changes_nothing(ledger: Ledger) -> None:
     assert call(node, "iotax_getBalance", SENDER) == before
 
 
-def test_health_is_asked_for_by_get_and_in_seconds(ledger: Ledger) -> None:
+def test_the_health_route_takes_a_get_and_a_threshold_in_seconds(ledger: Ledger) -> None:
     node = a_node(ledger)
     assert sent(node, b"", "/health?threshold_seconds=soon", "GET")[0] == 400
     assert sent(node, b"{}", "/health")[0] == 404

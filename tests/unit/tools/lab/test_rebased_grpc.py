@@ -32,7 +32,7 @@ def channel(node: NodeServer) -> grpc.aio.Channel:
     return grpc.aio.insecure_channel(f"{node.host}:{node.port}")
 
 
-async def test_a_stream_brings_each_checkpoint_from_the_asked_one_to_the_last(lab: Lab) -> None:
+async def test_a_stream_yields_each_checkpoint_from_the_requested_one_to_the_last(lab: Lab) -> None:
     (node,) = await lab.start(1, "rebased-grpc")
     async with channel(node) as client:
         height = fields(await client.unary_unary(f"{LEDGER}/GetServiceInfo")(b""))[HEIGHT]
@@ -45,7 +45,7 @@ async def test_a_stream_brings_each_checkpoint_from_the_asked_one_to_the_last(la
     assert node.requests == {"GetServiceInfo": 1, "StreamCheckpoints": 1}
 
 
-async def test_what_a_node_lacks_or_does_not_know_has_the_status_of_the_real_one(lab: Lab) -> None:
+async def test_missing_data_and_unknown_methods_have_the_real_nodes_status(lab: Lab) -> None:
     (node,) = await lab.start(1, "rebased-grpc")
     await lab.fault(node.id, "pruned", milestones=5)
     async with channel(node) as client:
@@ -122,7 +122,7 @@ async def test_nodes_with_grpc_may_share_a_port_too(lab: Lab) -> None:
     assert (one.requests.total(), two.requests.total()) == (0, 1)
 
 
-def test_a_stream_without_checkpoints_gives_a_sign_of_life_as_often_as_asked() -> None:
+def test_an_idle_stream_sends_heartbeats_at_the_requested_interval() -> None:
     node = RebasedGrpcNode(Ledger(seed="test", now=NOW), name="n", delay=Seconds(0.0))
     height = node.height(NOW)
     _, stream = node.begin(f"{LEDGER}/StreamCheckpoints", number(1, height + 10**6) + number(7, 1500), NOW)
@@ -136,7 +136,7 @@ def test_a_stream_without_checkpoints_gives_a_sign_of_life_as_often_as_asked() -
     ]
 
 
-def test_a_transaction_waits_for_the_next_checkpoint_no_longer_than_asked() -> None:
+def test_a_transaction_waits_for_the_next_checkpoint_no_longer_than_its_timeout() -> None:
     node = RebasedGrpcNode(Ledger(seed="test", now=NOW), name="n", delay=Seconds(0.0))
 
     def turns(wait: int, *times: float) -> list[int]:

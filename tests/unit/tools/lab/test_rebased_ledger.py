@@ -136,7 +136,7 @@ def test_without_a_payment_a_transaction_is_tried_out_with_a_coin_of_nobodys(led
     assert effects.gas_coin not in {coin.id for coin in own(ledger)}
 
 
-def test_what_no_node_would_sign_is_refused(ledger: Ledger) -> None:
+def test_a_transaction_that_no_node_would_sign_is_refused(ledger: Ledger) -> None:
     transaction = made(ledger)
     theirs = own(ledger, RECIPIENT)[0]
     for changes, words in (

@@ -123,7 +123,7 @@ async def test_a_range_counts_with_both_ends(provider: LabProvider, wanted: Any,
     assert provider.refused["range"] == ("exceeds limit" in str(answer))
 
 
-async def test_what_is_no_call_is_refused_and_not_counted(provider: LabProvider) -> None:
+async def test_an_invalid_call_is_refused_and_not_counted(provider: LabProvider) -> None:
     for body in ([], 5, {"id": 1}, [call("eth_chainId"), {"method": 5}]):
         refused = await ask(provider, body)
         assert (refused.status_code, refused.json()["error"]["code"]) == (400, -32700)

@@ -34,7 +34,7 @@ async def height(raw: Any) -> tuple[int, int]:
     return info["latestMilestoneIndex"], info["latestSolidSubtangleMilestoneIndex"]
 
 
-async def test_a_healthy_node_answers_again_and_again_on_one_connection(lab: Lab, connect: Connect) -> None:
+async def test_a_healthy_node_serves_many_requests_on_one_connection(lab: Lab, connect: Connect) -> None:
     (node,) = await lab.start(1)
     raw = await connect(node)
     for _ in range(3):
@@ -64,7 +64,7 @@ async def test_lag_keeps_the_solid_milestone_behind_at_once_on_an_open_connectio
     assert latest - solid <= 1
 
 
-async def test_frozen_stands_still_while_the_others_go_on(lab: Lab, connect: Connect) -> None:
+async def test_a_frozen_node_stalls_while_the_others_advance(lab: Lab, connect: Connect) -> None:
     one, two = await lab.start(2)
     await lab.fault(one.id, "frozen")
     frozen = await connect(one)
@@ -102,7 +102,9 @@ async def test_wrong_chain_has_another_coordinator(lab: Lab, connect: Connect) -
     assert len(coordinators) == 2
 
 
-async def test_slow_answers_late_and_healing_releases_what_waits(lab: Lab, connect: Connect) -> None:
+async def test_a_slow_node_responds_late_and_healing_releases_waiting_requests(
+    lab: Lab, connect: Connect
+) -> None:
     (node,) = await lab.start(1)
     raw = await connect(node)
     await lab.fault(node.id, "slow", seconds=0.2)
@@ -118,7 +120,7 @@ async def test_slow_answers_late_and_healing_releases_what_waits(lab: Lab, conne
     assert (await raw.receive())[0] == 200
 
 
-async def test_hang_accepts_and_never_answers_until_healed(lab: Lab, connect: Connect) -> None:
+async def test_a_hung_node_accepts_and_does_not_respond_until_healed(lab: Lab, connect: Connect) -> None:
     (node,) = await lab.start(1)
     await lab.fault(node.id, "hang")
     raw = await connect(node)
@@ -130,7 +132,7 @@ async def test_hang_accepts_and_never_answers_until_healed(lab: Lab, connect: Co
     assert (await raw.receive())[0] == 200
 
 
-async def test_error_answers_everything_with_the_status_and_marks_it_as_simulated(
+async def test_the_error_fault_returns_its_status_for_everything_and_marks_it_as_simulated(
     lab: Lab, connect: Connect
 ) -> None:
     (node,) = await lab.start(1)
@@ -156,7 +158,7 @@ async def test_garbage_in_the_body_is_good_http_and_no_json(lab: Lab, connect: C
         json.loads(body)
 
 
-async def test_garbage_on_the_wire_is_no_http_and_ends_the_connection(lab: Lab, connect: Connect) -> None:
+async def test_wire_garbage_is_not_http_and_closes_the_connection(lab: Lab, connect: Connect) -> None:
     (node,) = await lab.start(1)
     raw = await connect(node)
     await lab.fault(node.id, "garbage", layer="wire")
@@ -262,7 +264,7 @@ async def test_a_client_that_leaves_does_not_end_its_request_and_its_socket_stay
     await until(lambda: node.open == 1, what="the left connection is closed once its request is done")
 
 
-async def test_when_all_workers_wait_for_the_lock_the_node_answers_nothing(connect: Connect) -> None:
+async def test_when_all_workers_wait_for_the_lock_the_node_does_not_respond(connect: Connect) -> None:
     options = LabOptions(interval=Seconds(60.0), workers=2)
     async with Lab(options) as lab:
         (node,) = await lab.start(1)

@@ -130,7 +130,7 @@ def test_only_a_node_that_offers_it_does_the_work_of_others(network: Stardust) -
     ("body", "kind", "status"),
     [(b"{", "application/json", 400), (b"\2", RAW, 400), (b"a=b", "application/x-www-form-urlencoded", 415)],
 )
-def test_what_is_no_block_is_refused(node: StardustNode, body: bytes, kind: str, status: int) -> None:
+def test_an_invalid_block_is_refused(node: StardustNode, body: bytes, kind: str, status: int) -> None:
     assert asked(node, "/api/core/v2/blocks", method="POST", body=body, content_type=kind)[0] == status
 
 
@@ -162,7 +162,7 @@ def test_each_fault_is_seen_in_the_info(node: StardustNode) -> None:
     assert (seen["unhealthy"].height, seen["unhealthy"].healthy) == (well.height, False)
 
 
-def test_a_frozen_node_stands_still_and_calls_itself_healthy(node: StardustNode, network: Stardust) -> None:
+def test_a_frozen_node_stalls_and_reports_itself_healthy(node: StardustNode, network: Stardust) -> None:
     node.set_fault(fault("frozen"), NOW)
     network.extend(Instant(NOW + 2))
     later = reading(node, Instant(NOW + 2))

@@ -33,7 +33,7 @@ def test_a_machine_is_read_with_its_addresses_on_one_network() -> None:
     assert disk_of(XML, "d") == "vda"
 
 
-def test_what_is_not_xml_is_an_error_that_names_the_domain() -> None:
+def test_invalid_xml_is_an_error_that_names_the_domain() -> None:
     with pytest.raises(Malformed, match="node-7: the hypervisor's description is not XML"):
         parse_machine("<domain>", "node-7", "brbm", {})
 

@@ -62,7 +62,9 @@ def test_servers_stand_in_natural_order_with_both_their_names() -> None:
         ),
     ],
 )
-def test_who_cannot_stand_in_the_file_is_left_out_and_named(servers: list[CloudServer], problem: str) -> None:
+def test_a_server_that_cannot_be_written_to_the_file_is_skipped_and_reported(
+    servers: list[CloudServer], problem: str
+) -> None:
     found = entries_of([*servers, server("good", "192.0.2.9")], "ctlplane")
     assert [entry.names for entry in found.entries] == [("good",)]
     assert problem in " ".join(found.problems)
@@ -118,7 +120,7 @@ def test_a_name_that_a_hand_written_line_gives_to_another_address_is_left_out() 
     )
 
 
-def test_the_same_name_with_the_same_address_or_in_the_block_itself_is_no_collision() -> None:
+def test_the_same_name_with_the_same_address_or_in_the_block_itself_is_not_a_collision() -> None:
     text = updated("192.168.24.20 compute0\n", (CONTROLLER,), "lab")
     moved = Entry(address="192.168.24.11", names=CONTROLLER.names)
     assert without_collisions(text, Entries(entries=(moved, COMPUTE)), "lab").problems == ()

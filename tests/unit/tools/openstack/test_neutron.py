@@ -131,7 +131,7 @@ def test_subnets_go_along_with_their_network_and_trunks_use_all_their_ports() ->
     assert uses(there["trunk/t1"]) == ["port/p1", "port/p2"]
 
 
-def test_what_others_use_or_is_protected_is_spared() -> None:
+def test_shared_and_protected_resources_are_spared() -> None:
     there = found(
         thing(Kind.NETWORK, "mine"),
         thing(Kind.NETWORK, "ext", is_router_external=True, is_shared=True),
@@ -182,5 +182,5 @@ def test_a_share_goes_along_with_what_is_shared_and_that_of_an_external_network_
     assert there["rbac-policy/b1"].name == "access_as_shared on network"
 
 
-def test_what_belongs_to_another_project_is_left_out_whatever_was_listed() -> None:
+def test_another_projects_resources_are_excluded_even_if_listed() -> None:
     assert found(thing(Kind.NETWORK, "theirs", project_id="other")) == {}

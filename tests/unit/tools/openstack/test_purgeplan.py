@@ -88,7 +88,7 @@ def test_a_spared_thing_goes_when_it_is_named_but_others_things_never_do() -> No
     }
 
 
-def test_what_is_kept_keeps_all_that_it_needs() -> None:
+def test_a_kept_resource_keeps_its_dependencies() -> None:
     found = decide(keep=("po*",))
     assert names(found) == set()
     assert why(found, "port") == "kept by --keep po*"
@@ -175,11 +175,11 @@ def test_independent_things_go_side_by_side() -> None:
     assert numbers(levels([thing(2), thing(1)])) == [[1, 2]]
 
 
-def test_what_is_used_goes_after_its_users() -> None:
+def test_a_resource_is_deleted_after_its_users() -> None:
     assert numbers(levels([thing(3), thing(1, uses=(3,)), thing(2, uses=(1,))])) == [[2], [1], [3]]
 
 
-def test_what_a_thing_uses_that_goes_along_waits_for_the_whole() -> None:
+def test_a_dependency_of_a_child_resource_waits_for_the_parents_deletion() -> None:
     """A subnet (2) vanishes with its network (1), which a router (0) still uses: its pool (3) comes last."""
     router = thing(0, uses=(1,))
     network = thing(1)

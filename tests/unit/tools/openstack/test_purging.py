@@ -71,7 +71,7 @@ def test_a_subnet_goes_along_with_its_network_after_the_ports() -> None:
     assert heard == ["port", "net", "sub"]
 
 
-def test_what_conflicts_is_tried_again_while_that_gets_something_away() -> None:
+def test_conflicts_are_retried_while_deletions_make_progress() -> None:
     neutron = Neutron(net=[sdk.ConflictException], port=[sdk.ConflictException])
     results, _ = run(neutron, NETWORK, PORT, made(Kind.ROUTER, "r"))
     assert {outcome for outcome, _ in results.values()} == {Deletion.DELETED}
@@ -84,14 +84,14 @@ def test_what_conflicts_is_tried_again_while_that_gets_something_away() -> None:
     assert (stuck.asked, heard) == (["delete_network net"], [])
 
 
-def test_a_busy_server_is_asked_a_few_times() -> None:
+def test_a_busy_server_is_retried_a_few_times() -> None:
     for failures, outcome in ((MAX_ATTEMPTS - 1, Deletion.DELETED), (MAX_ATTEMPTS, Deletion.STAYED)):
         neutron = Neutron(port=[sdk.HttpException] * failures)
         assert run(neutron, PORT)[0]["port"][0] is outcome
         assert len(neutron.asked) == MAX_ATTEMPTS
 
 
-def test_what_somebody_else_took_away_is_gone() -> None:
+def test_a_resource_deleted_by_someone_else_counts_as_gone() -> None:
     assert run(Neutron(port=[sdk.NotFoundException]), PORT)[0] == {"port": (Deletion.GONE, "")}
 
 

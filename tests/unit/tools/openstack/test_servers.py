@@ -179,7 +179,7 @@ def test_a_server_that_fails_is_deleted_and_one_that_is_late_stays() -> None:
 
 
 @pytest.mark.parametrize("changes", [{"image": "none"}, {"flavor": "none"}, {"network": "none"}])
-def test_what_the_cloud_lacks_is_named(changes: dict[str, str]) -> None:
+def test_a_missing_cloud_resource_is_named_in_the_error(changes: dict[str, str]) -> None:
     wanted = Template(**{"image": "debian", "flavor": "small", "network": "nodes", **changes})
     with pytest.raises(NotFound, match=r"the cloud has no .* 'none'"):
         start(around(Nova()), "a", wanted, timeout=SERVER_TIMEOUT)

@@ -92,7 +92,7 @@ def test_a_file_that_is_a_mount_is_written_in_place_or_refused(hosts: Path, opti
 
 
 @root_only
-def test_an_ordinary_user_is_refused_in_words() -> None:
+def test_an_unprivileged_user_is_refused_with_a_clear_error() -> None:
     with tempfile.TemporaryDirectory() as folder:  # pytest's own folders are closed to other users
         hosts = Path(folder) / "hosts"
         hosts.write_text("127.0.0.1 localhost\n")

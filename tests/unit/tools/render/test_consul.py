@@ -84,7 +84,7 @@ def test_the_gossip_key_is_in_a_file_of_its_own_that_only_its_owner_reads() -> N
     assert secret.mode == 0o600
 
 
-def test_newer_consuls_have_the_same_in_their_own_words() -> None:
+def test_newer_consul_versions_get_the_same_settings_in_their_own_syntax() -> None:
     text = text_of(replace(SERVER, modern=True))
     assert "tls {\n  defaults {\n" in text
     assert "verify_server_hostname = true" in text
@@ -103,7 +103,9 @@ def test_newer_consuls_have_the_same_in_their_own_words() -> None:
         ({"key": "secret"}, "--gossip-key-file: no gossip key"),
     ],
 )
-def test_what_would_leave_the_cluster_open_or_split_is_named(changes: dict[str, Any], words: str) -> None:
+def test_settings_that_would_leave_the_cluster_open_or_split_are_refused(
+    changes: dict[str, Any], words: str
+) -> None:
     with pytest.raises(BadDocument) as caught:
         render_consul(replace(SERVER, **changes))
     assert words in str(caught.value)

@@ -46,7 +46,7 @@ def test_a_gateway_is_read_as_people_type_it(text: str) -> None:
         ("eu=192.0.2.11@91,8", "'91,8' is not a location"),
     ],
 )
-def test_what_is_no_gateway_is_refused(text: str, words: str) -> None:
+def test_an_invalid_gateway_is_refused(text: str, words: str) -> None:
     with pytest.raises(ValueError, match=re.escape(words)):
         parse_site(text)
 
@@ -73,7 +73,7 @@ def test_what_is_no_gateway_is_refused(text: str, words: str) -> None:
         ({"listen": ["eth0"]}, "--listen: 'eth0' is not an IP address"),
     ],
 )
-def test_what_cannot_work_is_refused(changes: dict[str, Any], words: str) -> None:
+def test_an_unworkable_configuration_is_refused(changes: dict[str, Any], words: str) -> None:
     with pytest.raises(BadDocument) as refusal:
         render_dns(replace(WANTED, **changes))
     assert words in str(refusal.value)
@@ -87,7 +87,7 @@ def test_the_name_server_listens_on_any_address(address: str) -> None:
     assert f'listen => [ "{address}" ]' in config.text
 
 
-def test_a_gateway_without_a_place_is_enough_where_networks_are_known() -> None:
+def test_a_gateway_needs_no_location_if_networks_are_configured() -> None:
     sites = [Site(name="eu", addresses=parse_site("eu=192.0.2.11").addresses)]
     config, _ = render_dns(replace(WANTED, sites=sites, database=None, networks={"10.0.0.0/8": "eu"}))
     assert '"10.0.0.0/8" => [ eu ]' in config.text

@@ -37,7 +37,7 @@ def test_panels_lie_side_by_side_and_none_covers_another(board: dict[str, Any]) 
 
 
 @pytest.mark.parametrize("board", boards().values(), ids=boards())
-def test_ids_are_unique_and_every_query_asks_the_chosen_source_and_gateway(board: dict[str, Any]) -> None:
+def test_ids_are_unique_and_every_query_uses_the_chosen_source_and_gateway(board: dict[str, Any]) -> None:
     assert len({panel["id"] for panel in board["panels"]}) == len(board["panels"])
     for panel in board["panels"]:
         assert len({target["refId"] for target in panel["targets"]}) == len(panel["targets"]) > 0

@@ -75,7 +75,7 @@ def test_the_unit_of_keepalived_restarts_always() -> None:
     assert "Restart=always" in text_of(VRRP, "keepalived.service.d/nodegate.conf")
 
 
-def test_the_address_stays_where_it_is_unless_asked_otherwise() -> None:
+def test_the_virtual_ip_is_not_preempted_by_default() -> None:
     assert "nopreempt" in text_of(VRRP)
     assert "nopreempt" not in text_of(replace(VRRP, preempt=True))
 
@@ -98,7 +98,7 @@ def test_the_address_stays_where_it_is_unless_asked_otherwise() -> None:
         ({"name": "a b"}, "--name: 'a b' is not a valid name"),
     ],
 )
-def test_what_keepalived_could_not_use_is_named(changes: dict[str, Any], words: str) -> None:
+def test_settings_that_keepalived_could_not_use_are_refused(changes: dict[str, Any], words: str) -> None:
     with pytest.raises(BadDocument) as caught:
         render_keepalived(replace(VRRP, **changes))
     assert words in str(caught.value)
@@ -183,5 +183,5 @@ def test_one_bad_look_is_not(tmp_path: Path, statuses: tuple[int, ...]) -> None:
         assert looks(port, tmp_path) == 0
 
 
-def test_nobody_there_is_not_well(tmp_path: Path) -> None:
+def test_the_check_fails_when_nothing_listens(tmp_path: Path) -> None:
     assert looks(free_port(), tmp_path) == 1

@@ -48,7 +48,7 @@ def run(*command: str) -> str:
     return done.stdout
 
 
-def test_both_jobs_ask_every_gateway_with_the_token_from_a_file() -> None:
+def test_both_jobs_scrape_every_gateway_with_the_token_from_a_file() -> None:
     document = yaml.safe_load(rendered(targets=["10.0.0.1:9780", "10.0.0.2:9780"])["prometheus.yml"].text)
     jobs = {job["job_name"]: job for job in document["scrape_configs"]}
     assert {name: job["metrics_path"] for name, job in jobs.items()} == {
@@ -60,7 +60,7 @@ def test_both_jobs_ask_every_gateway_with_the_token_from_a_file() -> None:
         assert job["static_configs"] == [{"targets": ["10.0.0.1:9780", "10.0.0.2:9780"]}]
 
 
-def test_a_gateway_behind_a_tls_proxy_is_asked_with_tls() -> None:
+def test_a_gateway_behind_a_tls_proxy_is_scraped_over_https() -> None:
     files = rendered(host=True, targets=["10.0.0.1:9780", "https://gw.example.org:443"])
     jobs = {job["job_name"]: job for job in yaml.safe_load(files["prometheus.yml"].text)["scrape_configs"]}
     assert jobs["nodegate"]["static_configs"] == [
@@ -82,7 +82,7 @@ def test_the_rules_of_the_machine_come_with_its_exporter_and_not_without() -> No
     "fields",
     [{"targets": ["127.0.0.1"]}, {"targets": []}, {"interval": 0}, {"alertmanagers": ["alerts\n:9093"]}],
 )
-def test_what_prometheus_could_not_use_is_a_fault(fields: dict[str, Any]) -> None:
+def test_settings_that_prometheus_could_not_use_are_refused(fields: dict[str, Any]) -> None:
     with pytest.raises(BadDocument):
         rendered(**fields)
 

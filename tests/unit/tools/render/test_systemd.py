@@ -120,7 +120,7 @@ def test_open_files_suffice_for_the_connections() -> None:
         ({"user": "a b"}, "--user: 'a b' is not a valid user name"),
     ],
 )
-def test_what_systemd_could_not_use_is_named(changes: dict[str, str], words: str) -> None:
+def test_settings_that_systemd_could_not_use_are_refused(changes: dict[str, str], words: str) -> None:
     with pytest.raises(BadDocument) as caught:
         render_systemd(replace(HOST, **changes))
     assert words in str(caught.value)

@@ -68,7 +68,7 @@ async def kinds(api: httpx.AsyncClient, query: str = "") -> list[str]:
     return [row["kind"] for row in (await api.get(f"/api/v1/events{query}")).json()["events"]]
 
 
-async def test_what_happened_can_be_asked_for_and_followed(desk: Desk, api: httpx.AsyncClient) -> None:
+async def test_events_can_be_queried_and_followed(desk: Desk, api: httpx.AsyncClient) -> None:
     desk.alerting.emit(
         event(T0, Kind.STARTED, "gateway", "started"), event(Instant(T0 + 5), Kind.INTENT, "node/a", "drain")
     )
@@ -92,7 +92,7 @@ async def test_what_happened_can_be_asked_for_and_followed(desk: Desk, api: http
 
 
 @pytest.mark.parametrize("query", ["kind=nonsense", "limit=0", "wait=61", "after=-1", "since=x"])
-async def test_a_question_that_makes_no_sense_is_422(api: httpx.AsyncClient, query: str) -> None:
+async def test_an_invalid_query_is_422(api: httpx.AsyncClient, query: str) -> None:
     assert (await api.get(f"/api/v1/events?{query}")).status_code == 422
 
 

@@ -83,7 +83,7 @@ async def test_a_document_with_errors_changes_nothing_and_every_line_is_named(
     assert daemon.policies.version("iri") == before
 
 
-async def test_what_haproxy_refuses_is_refused(daemon: DaemonDouble, api: httpx.AsyncClient):
+async def test_a_policy_that_haproxy_refuses_is_403(daemon: DaemonDouble, api: httpx.AsyncClient):
     daemon.policies.refusal = "HAProxy did not take the map"
     response = await api.put("/api/v1/policies/iri", json={"toml": TIPS_CLOSED})
     assert response.status_code == 403
@@ -144,7 +144,7 @@ async def test_impossible_bans_are_refused(
     assert daemon.firewall.counts.bans == ()
 
 
-async def test_without_haproxy_there_are_no_clients_rather_than_none(
+async def test_without_haproxy_the_clients_are_unavailable_rather_than_empty(
     daemon: DaemonDouble, api: httpx.AsyncClient
 ):
     daemon.firewall.lost = "HAProxy does not answer"
@@ -155,7 +155,7 @@ async def test_without_haproxy_there_are_no_clients_rather_than_none(
     assert "nodegate_policy_info" in text
 
 
-async def test_a_scrape_reads_the_counters_and_nobody_can_make_up_labels(
+async def test_a_scrape_reads_the_counters_and_clients_cannot_make_up_labels(
     daemon: DaemonDouble, api: httpx.AsyncClient
 ):
     count: dict[str, Any] = {"kind": "iri", "rate": 0, "errors": 2, "failures": 1, "bytes_out": 100}

@@ -84,5 +84,5 @@ async def test_a_nodes_height_and_latency_are_returned_and_an_unknown_node_is_no
 
 
 @pytest.mark.parametrize("query", ["points=0", "points=3601", "since=-1", "points=many"])
-async def test_what_makes_no_sense_is_refused(api: httpx.AsyncClient, query: str) -> None:
+async def test_an_invalid_query_is_422(api: httpx.AsyncClient, query: str) -> None:
     assert (await api.get(f"/api/v1/history?{query}")).status_code == 422

@@ -161,7 +161,7 @@ async def test_a_body_that_a_web_form_could_send_is_refused(api: httpx.AsyncClie
 @pytest.mark.parametrize(
     "path", ["/healthz", "/api/v1/nodes", "/api/v1/nodes/nope", "/api/docs", "/metrics", "/x"]
 )
-async def test_every_answer_forbids_framing_sniffing_and_storing_and_allows_no_other_origin(
+async def test_every_response_forbids_framing_sniffing_and_storing_and_allows_no_other_origin(
     anyone: httpx.AsyncClient, path: str
 ):
     for headers in ({}, {"Authorization": f"Bearer {TOKEN}"}):
@@ -173,7 +173,9 @@ async def test_every_answer_forbids_framing_sniffing_and_storing_and_allows_no_o
         assert not [name for name in response.headers if name.startswith("access-control-")]
 
 
-async def test_a_fault_of_our_own_is_said_without_its_details(daemon: DaemonDouble, api: httpx.AsyncClient):
+async def test_an_internal_error_is_reported_without_its_details(
+    daemon: DaemonDouble, api: httpx.AsyncClient
+):
     async def broken() -> object:
         raise RuntimeError("secret detail")
 
@@ -201,7 +203,7 @@ async def test_a_wrong_method_gets_405_with_the_methods_that_the_path_allows(
     assert (answer.status_code, answer.headers["allow"]) == (405, allowed)
 
 
-async def test_wrong_paths_and_methods_answer_in_the_same_form(api: httpx.AsyncClient):
+async def test_wrong_paths_and_methods_get_the_same_error_format(api: httpx.AsyncClient):
     missing = await api.get("/api/v2/nodes")
     assert missing.status_code == 404
     assert "/api/v2/nodes" in missing.json()["error"]["message"]
@@ -227,5 +229,7 @@ PROXIES = ("10.0.0.0/8", "2001:db8::/32")
         ("a socket", "198.51.100.1", "a socket"),
     ],
 )
-def test_the_client_is_the_last_one_that_is_no_trusted_proxy(peer: str, forwarded: str, client: str) -> None:
+def test_the_client_is_the_last_entry_that_is_not_a_trusted_proxy(
+    peer: str, forwarded: str, client: str
+) -> None:
     assert client_of(peer, Headers({"X-Forwarded-For": forwarded}), PROXIES) == client

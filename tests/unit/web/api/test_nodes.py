@@ -178,9 +178,7 @@ async def test_an_id_that_is_taken_is_a_conflict_and_changes_nothing(
     assert daemon.registry.nodes["a"] == before
 
 
-async def test_an_id_that_somebody_takes_in_the_same_moment_is_a_conflict(
-    daemon: DaemonDouble, api: httpx.AsyncClient
-):
+async def test_an_id_that_is_taken_concurrently_is_a_conflict(daemon: DaemonDouble, api: httpx.AsyncClient):
     daemon.registry.rivals = [lambda: daemon.registry.store(an_iri("a", weight=1))]
     response = await api.post("/api/v1/nodes", json=NEW | {"id": "a"})
     assert response.status_code == 409
@@ -244,7 +242,7 @@ async def test_every_fault_of_a_document_is_named_not_only_the_first(api: httpx.
         b"\x00",
     ],
 )
-async def test_a_body_that_is_no_json_document_is_refused(
+async def test_a_body_that_is_not_a_json_document_is_refused(
     daemon: DaemonDouble, api: httpx.AsyncClient, body: bytes
 ):
     response = await api.post("/api/v1/nodes", content=body, headers={"Content-Type": "application/json"})
@@ -447,7 +445,9 @@ async def test_a_lost_registry_is_unavailable_for_writers_and_hides_nothing_from
     assert [row["id"] for row in (await api.get("/api/v1/nodes")).json()["nodes"]] == ["a"]
 
 
-async def test_a_write_answers_in_time_although_no_pass_sees_it(daemon: DaemonDouble, api: httpx.AsyncClient):
+async def test_a_write_returns_in_time_even_if_no_reconciliation_sees_it(
+    daemon: DaemonDouble, api: httpx.AsyncClient
+):
     daemon.asleep = True
     response = await api.post("/api/v1/nodes", json=NEW, params={"wait": 0.05})
     assert response.status_code == 201
@@ -499,7 +499,7 @@ async def test_new_nodes_are_added_and_known_ones_are_not_added_again(
     assert len(daemon.registry.nodes) == 2
 
 
-async def test_what_a_list_does_not_say_of_a_known_node_stays(
+async def test_fields_that_an_import_omits_stay_unchanged(
     daemon: DaemonDouble, api: httpx.AsyncClient
 ) -> None:
     daemon.add(an_iri("a", weight=5, address="192.0.2.1", intent=Intent.DRAIN))
@@ -589,7 +589,7 @@ async def test_a_node_that_is_named_twice_is_a_fault(daemon: DaemonDouble, api: 
     assert [fault["key"] for fault in response.json()["error"]["faults"]] == ["nodes[1].id", "nodes[3].id"]
 
 
-async def test_what_is_no_list_is_refused(api: httpx.AsyncClient) -> None:
+async def test_an_invalid_import_list_is_refused(api: httpx.AsyncClient) -> None:
     for body in ({}, {"nodes": {}}, {"nodes": [{"url": "http://h:1"}]}, {"nodes": [], "force": True}):
         assert (await api.post("/api/v1/nodes/import", json=body)).status_code == 422
 

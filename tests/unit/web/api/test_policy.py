@@ -52,7 +52,7 @@ def test_headers_count() -> None:
 
 
 @pytest.mark.parametrize("field", [{"headers": "no colon"}, {"headers": ": x"}, {"client": "somewhere"}])
-def test_what_cannot_be_sent_is_said(field: dict[str, str]) -> None:
+def test_invalid_headers_and_client_addresses_are_errors(field: dict[str, str]) -> None:
     with pytest.raises(BadDocument, match=r"NAME: VALUE|IP address"):
         dry_run(**field)
 

@@ -70,7 +70,7 @@ async def test_a_ban_ends_what_it_means_and_can_be_lifted(portal: httpx.AsyncCli
 
 
 @pytest.mark.parametrize("subject", ["", "nobody", "@", "a@b@c", "192.0.2.0/99", "@-x"])
-async def test_what_nobody_can_be_banned_by_is_refused(portal: httpx.AsyncClient, subject: str) -> None:
+async def test_an_invalid_ban_subject_is_refused(portal: httpx.AsyncClient, subject: str) -> None:
     answer = await portal.post("/registrations/bans", json={"subject": subject})
     assert answer.status_code == 422
     assert answer.json()["error"]["faults"][0]["key"] == "subject"

@@ -59,7 +59,7 @@ async def test_the_status_shows_ages_that_grow_while_no_pass_is_made(
     assert first["haproxy"]["pid"] == 4711
 
 
-async def test_the_status_says_what_is_wrong_in_words(daemon: DaemonDouble, api: httpx.AsyncClient):
+async def test_the_status_describes_its_faults(daemon: DaemonDouble, api: httpx.AsyncClient):
     daemon.facts = {"registry_error": "registry.db is locked", "haproxy_error": "no answer on haproxy.sock"}
     daemon.refresh()
     document = (await api.get("/api/v1/status")).json()
@@ -72,7 +72,7 @@ async def test_the_status_says_what_is_wrong_in_words(daemon: DaemonDouble, api:
     assert document["faults"] == ["registry: registry.db is locked", "HAProxy: no answer on haproxy.sock"]
 
 
-async def test_before_the_first_pass_all_answers_and_nothing_is_ready(
+async def test_before_the_first_reconciliation_all_routes_respond_but_the_gateway_is_not_ready(
     daemon: DaemonDouble, api: httpx.AsyncClient
 ):
     daemon.snapshot = Snapshot(at=T0, started_at=T0)
@@ -94,7 +94,9 @@ async def test_readiness_and_health_need_no_token(daemon: DaemonDouble, anyone: 
     assert "nodes" not in (await anyone.get("/healthz")).text
 
 
-async def test_readiness_says_what_is_wrong_and_names_nobody(daemon: DaemonDouble, anyone: httpx.AsyncClient):
+async def test_readiness_describes_problems_without_naming_nodes(
+    daemon: DaemonDouble, anyone: httpx.AsyncClient
+):
     assert (await anyone.get("/readyz")).json() == {"ok": True, "text": "ready"}
     daemon.add(an_iri("a"), a_verdict("a"), a_server("a"))
     daemon.add(an_iri("b"), a_verdict("b", Status.DOWN, reasons=("gone",)))
@@ -114,7 +116,7 @@ async def test_a_daemon_that_makes_no_pass_for_a_minute_is_not_healthy(
     assert response.json() == {"ok": False, "text": "no reconciliation for 61 s"}
 
 
-async def test_metrics_come_in_the_format_that_the_scraper_asks_for(
+async def test_metrics_come_in_the_format_that_the_scraper_accepts(
     daemon: DaemonDouble, api: httpx.AsyncClient
 ):
     daemon.add(an_iri("a"), a_verdict("a"))
@@ -126,7 +128,7 @@ async def test_metrics_come_in_the_format_that_the_scraper_asks_for(
     assert modern.text.endswith("# EOF\n")
 
 
-async def test_haproxys_own_metrics_pass_through_or_are_said_to_be_unavailable(
+async def test_haproxys_own_metrics_pass_through_or_are_reported_as_unavailable(
     daemon: DaemonDouble, api: httpx.AsyncClient
 ):
     assert (await api.get("/metrics/haproxy")).text == "# HELP haproxy_up\nhaproxy_up 1\n"

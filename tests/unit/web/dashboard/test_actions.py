@@ -104,7 +104,7 @@ async def test_a_removed_node_that_is_forgotten_comes_back_as_it_was(rig: Rig) -
     assert again.address == "192.0.2.77"
 
 
-async def test_an_undo_does_not_overwrite_what_somebody_else_did(rig: Rig) -> None:
+async def test_an_undo_does_not_overwrite_another_users_change(rig: Rig) -> None:
     done = await rig.do(actions.change_node, "a", {"weight": 5})
     await rig.do(actions.change_node, "a", {"weight": 9})
     assert done.undo is not None
@@ -113,12 +113,12 @@ async def test_an_undo_does_not_overwrite_what_somebody_else_did(rig: Rig) -> No
     assert rig.daemon.registry.nodes["a"].weight == 9
 
 
-async def test_what_changes_nothing_has_no_undo(rig: Rig) -> None:
+async def test_an_action_without_effect_has_no_undo(rig: Rig) -> None:
     assert (await rig.do(actions.change_node, "a", {"weight": 70})).undo is None
 
 
 @pytest.mark.parametrize("who", ["viewer", "expired", "nobody"])
-async def test_whoever_may_only_look_changes_nothing(rig: Rig, who: str) -> None:
+async def test_a_viewer_or_an_invalid_session_changes_nothing(rig: Rig, who: str) -> None:
     session = {"viewer": rig.viewer, "expired": rig.operator, "nobody": "x"}[who]
     if who == "expired":
         rig.time = 61.0
@@ -149,7 +149,7 @@ async def test_an_undo_needs_the_session_too(rig: Rig) -> None:
     assert rig.daemon.registry.nodes["a"].weight == 5
 
 
-async def test_what_the_registry_refuses_is_refused(rig: Rig) -> None:
+async def test_the_registrys_errors_reach_the_caller(rig: Rig) -> None:
     rig.daemon.add(an_iri("f", source=DeclaredBy.FILE))
     with pytest.raises(Refused):
         await rig.do(actions.change_node, "f", {"intent": "remove"})

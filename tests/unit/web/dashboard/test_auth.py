@@ -278,9 +278,7 @@ async def test_a_form_is_bounded(browser: httpx.AsyncClient) -> None:
         [{"type": "http.request", "body": b"pass", "more_body": True}, {"type": "http.disconnect"}],
     ],
 )
-async def test_a_form_of_many_fields_or_half_of_one_is_no_fault_of_ours(
-    rig: Rig, said: list[Message]
-) -> None:
+async def test_an_oversized_or_truncated_form_is_a_client_error(rig: Rig, said: list[Message]) -> None:
     sent: list[Message] = []
 
     async def receive() -> Message:
@@ -352,7 +350,9 @@ async def test_clients_behind_a_trusted_proxy_have_a_limit_each_and_a_secure_coo
     assert (other.status_code, "Secure" in other.headers["set-cookie"]) == (303, False)
 
 
-async def test_a_broken_password_file_is_said_and_opens_nothing(rig: Rig, browser: httpx.AsyncClient) -> None:
+async def test_a_broken_password_file_is_reported_and_accepts_no_password(
+    rig: Rig, browser: httpx.AsyncClient
+) -> None:
     rig.passwords.path.write_text("{")
     assert (await login(browser)).status_code == 503
     assert (await login(browser, TOKEN)).status_code == 303
@@ -377,7 +377,7 @@ async def test_the_login_leads_nowhere_but_to_pages(browser: httpx.AsyncClient, 
     assert (await login(browser, next=following)).headers["location"] == "/ui/"
 
 
-async def test_what_a_link_says_stands_in_the_form_as_text(browser: httpx.AsyncClient) -> None:
+async def test_the_next_parameter_is_escaped_in_the_form(browser: httpx.AsyncClient) -> None:
     answer = await browser.get('/ui/login?next=/ui/"><script>alert(1)</script>')
     assert "<script" not in answer.text
 
@@ -402,7 +402,9 @@ async def test_a_stolen_cookie_is_worth_nothing_after_the_logout(browser: httpx.
     assert (await browser.get("/ui/", headers={"Cookie": cookie})).status_code == 303
 
 
-async def test_files_are_no_clicks(rig: Rig, browser: httpx.AsyncClient) -> None:
+async def test_requests_for_static_files_do_not_extend_a_session(
+    rig: Rig, browser: httpx.AsyncClient
+) -> None:
     await login(browser)
     for _ in range(3):
         rig.clock.time += 25
@@ -417,7 +419,9 @@ async def test_a_new_password_logs_its_role_out(rig: Rig, browser: httpx.AsyncCl
     assert (await browser.get("/ui/")).status_code == 303
 
 
-async def test_every_answer_has_the_headers_and_pages_cannot_loosen_them(browser: httpx.AsyncClient) -> None:
+async def test_every_response_has_the_security_headers_and_pages_cannot_loosen_them(
+    browser: httpx.AsyncClient,
+) -> None:
     await login(browser)
     answers = [await browser.get(path) for path in ("/ui/", "/ui/login", "/ui")]
     async with httpx.AsyncClient(transport=browser._transport, base_url=f"http://{HOST}") as anonymous:

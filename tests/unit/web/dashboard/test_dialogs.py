@@ -37,7 +37,7 @@ def test_only_what_was_changed_is_written(typed: tuple[Any, ...], changes: dict[
         (BAN_MINUTES, (1, 34_560), (0, 34_561)),
     ],
 )
-def test_a_number_that_cannot_be_is_said_with_the_range(
+def test_a_number_out_of_range_is_reported_with_the_range(
     allowed: range, good: tuple[float, ...], bad: tuple[float | None, ...]
 ) -> None:
     assert [_out_of_range("x", value, allowed) for value in good] == ["", ""]

@@ -122,7 +122,7 @@ async def test_a_browser_that_goes_away_leaves_no_half_file_for_the_next_one() -
         assert (await client.get("/ui/_nicegui/1/vue.js")).text == SCRIPT
 
 
-async def test_a_page_has_its_nonce_in_its_scripts_and_nowhere_else_and_is_packed() -> None:
+async def test_a_page_has_its_nonce_only_in_its_scripts_and_is_compressed() -> None:
     async with browser(ScriptNonces(Pages().app)) as client:
         page = await client.get("/ui/")
         assert page.headers["content-encoding"] == "gzip"
@@ -133,7 +133,7 @@ async def test_a_page_has_its_nonce_in_its_scripts_and_nowhere_else_and_is_packe
         assert int(plain.headers["content-length"]) == len(page.text)
 
 
-async def test_what_the_first_viewer_needs_is_ready_before_they_come() -> None:
+async def test_the_first_viewers_files_are_preloaded() -> None:
     pages = Pages()
     files = Files(ScriptNonces(pages.app))
     await preload(files, ["/ui/", "/ui/nodes"], "a-session")

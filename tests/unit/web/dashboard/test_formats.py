@@ -138,5 +138,5 @@ def test_a_zone_that_this_machine_does_not_know_counts_by_its_offset(name: objec
 
 
 @pytest.mark.parametrize("at", [None, "", "soon", Instant(1e300)])
-def test_what_is_no_time_is_a_dash(at: Instant | str | None) -> None:
+def test_an_invalid_time_is_shown_as_a_dash(at: Instant | str | None) -> None:
     assert UTC_ZONE.date(at) == "-"

@@ -44,7 +44,7 @@ async def test_rows_are_made_once_for_one_snapshot(hub: Hub) -> None:
     assert (await hub.refresh()).rows is (await hub.refresh()).rows
 
 
-async def test_a_haproxy_that_is_away_is_said_and_hides_no_nodes(hub: Hub, daemon: DaemonDouble) -> None:
+async def test_an_unreachable_haproxy_is_reported_and_hides_no_nodes(hub: Hub, daemon: DaemonDouble) -> None:
     daemon.firewall.lost = "HAProxy does not answer"
     data = await hub.refresh()
     assert data.tables is None
@@ -90,7 +90,7 @@ async def test_a_page_that_fails_does_not_take_others_with_it(
     assert caplog.text.count("a page of the dashboard failed") == 1
 
 
-async def test_while_nobody_looks_nothing_is_read(
+async def test_nothing_is_read_while_no_page_is_open(
     hub: Hub, daemon: DaemonDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(hubs, "UPDATE_INTERVAL", 0.01)
@@ -104,7 +104,7 @@ async def test_while_nobody_looks_nothing_is_read(
         assert not hub._has_pages.is_set()
 
 
-async def test_a_look_that_fails_is_said_and_the_next_one_is_shown(
+async def test_a_failed_update_is_logged_and_the_next_one_is_shown(
     hub: Hub, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(hubs, "UPDATE_INTERVAL", 0.01)

@@ -31,7 +31,7 @@ async def test_the_root_leads_to_the_dashboard_and_that_to_the_login(daemon: Dae
         assert (await client.get("/ui/")).headers["location"].startswith("/ui/login")
 
 
-async def test_a_session_is_no_key_to_the_api(daemon: DaemonDouble) -> None:
+async def test_a_session_does_not_authorise_the_api(daemon: DaemonDouble) -> None:
     async with browser(daemon) as client:
         headers = {"Origin": "http://127.0.0.1:9780"}
         assert (await client.post("/ui/login", data={"password": TOKEN}, headers=headers)).status_code == 303

@@ -38,7 +38,7 @@ def test_a_password_determines_the_role(passwords: Passwords) -> None:
     assert passwords.role_of("") is None
 
 
-def test_without_a_file_nobody_gets_in(passwords: Passwords) -> None:
+def test_without_a_file_no_password_is_accepted(passwords: Passwords) -> None:
     assert passwords.hashes() == {}
     assert passwords.role_of(GOOD) is None
 
@@ -90,7 +90,7 @@ def test_a_removed_password_opens_nothing(passwords: Passwords) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"king": "x"}', "\xff"])
-def test_a_broken_file_is_no_empty_one(passwords: Passwords, text: str) -> None:
+def test_a_broken_file_is_an_error_and_not_an_empty_one(passwords: Passwords, text: str) -> None:
     passwords.path.write_bytes(text.encode("latin-1"))
     with pytest.raises(Unavailable, match="set the passwords again"):
         passwords.hashes()
@@ -161,7 +161,7 @@ def test_never_more_failures_in_a_window_than_allowed(steps: list[tuple[str, flo
         assert all(sum(name == one for name, _ in recent) <= MAX_FAILURES_PER_CLIENT for one in "abc")
 
 
-def test_two_passwords_that_are_set_at_once_are_both_kept(tmp_path: Path) -> None:
+def test_two_passwords_that_are_set_concurrently_are_both_stored(tmp_path: Path) -> None:
     wanted = {Role.OPERATOR: "the operator's own", Role.VIEWER: "the viewer's own"}
     with ThreadPoolExecutor() as pool:
         list(pool.map(Passwords(tmp_path).put, wanted, wanted.values()))

@@ -24,7 +24,7 @@ def test_a_login_is_known_by_its_cookie() -> None:
 
 @given(text=st.text(max_size=80))
 @settings(max_examples=200)
-def test_what_was_not_given_here_is_no_cookie(text: str) -> None:
+def test_a_cookie_that_this_process_did_not_issue_is_invalid(text: str) -> None:
     sessions = make()
     good = sessions.begin(Role.OPERATOR, "proof", 0.0)
     assert sessions.get(text, 0.0) is None
@@ -91,7 +91,7 @@ def test_the_theme_stays_with_the_session() -> None:
     assert painted.theme == "dark"
 
 
-def test_the_longest_idle_one_makes_room() -> None:
+def test_the_longest_idle_session_is_evicted() -> None:
     sessions = make()
     cookies = [
         sessions.begin(Role.OPERATOR, "proof", index / MAX_SESSIONS) for index in range(MAX_SESSIONS + 1)

@@ -28,7 +28,7 @@ addresses = st.one_of(st.ip_addresses(v=4), st.ip_addresses(v=6))
         "2001::1", "100::1", "3fff::1", "5f00::1", "4000::1",
     ],
 )  # fmt: skip
-def test_what_is_not_of_the_public_internet_is_refused_in_words(address: str) -> None:
+def test_an_address_that_is_not_public_is_refused_with_the_reason(address: str) -> None:
     why = forbidden(address)
     assert why is not None
     assert why.startswith(address)
@@ -96,7 +96,7 @@ def test_an_allowed_network_allows_its_own_addresses_and_no_others(
         ("[2a00:1450::1]:1234", "iri", "http://[2a00:1450::1]:1234"),
     ],
 )
-def test_what_owners_type_becomes_a_url(typed: str, kind: str, url: str) -> None:
+def test_an_owners_input_is_normalised_to_a_url(typed: str, kind: str, url: str) -> None:
     assert url_of(typed, kind=kind) == url
 
 
@@ -115,7 +115,7 @@ def test_the_path_is_the_pools_own_or_none() -> None:
         "h\r\nX: 1", "<b>", "http://0x7f.1:14265/a",
     ],
 )  # fmt: skip
-def test_what_is_no_address_of_a_node_is_refused_in_words(typed: str) -> None:
+def test_an_invalid_node_address_is_refused_with_a_clear_error(typed: str) -> None:
     with pytest.raises(ValueError, match=r"\w+ \w+"):
         url_of(typed, kind="iri")
 

@@ -35,7 +35,7 @@ async def confirmed(rig: Rig, browser: Browser, email: str = "owner@example.org"
 
 
 @pytest.mark.parametrize("text", ["=?utf-8?q?victim?=@example.org", "a=?us-ascii?q?b?=@example.org"])
-def test_what_looks_like_the_mail_address_of_somebody_else_to_a_machine_is_none(text: str) -> None:
+def test_a_lookalike_of_another_mail_address_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="has invalid characters"):
         checked_mailbox(text)
     with pytest.raises(ValueError, match="has invalid characters"):
@@ -57,9 +57,7 @@ def test_a_mail_address_in_any_script_is_taken_and_shown_as_typed() -> None:
 
 
 @pytest.mark.parametrize("path", ["/link/", "/mine/", "/badge/x.svg/", "/style.css/"])
-async def test_nobody_is_sent_to_the_host_that_a_request_makes_up(
-    rig: Rig, browser: Browser, path: str
-) -> None:
+async def test_no_redirect_uses_a_forged_host_header(rig: Rig, browser: Browser, path: str) -> None:
     answer = await browser.http.get(path, headers={"host": "evil.example"})
     assert answer.status_code == 404
     assert "evil.example" not in answer.text + str(answer.headers)
@@ -136,7 +134,7 @@ async def test_names_that_cost_nothing_do_not_let_a_node_be_checked_more_often(
     assert "checked many times" in answers[-1].text
 
 
-async def test_this_machine_is_not_asked_at_its_public_address_whatever_the_port(
+async def test_this_machines_public_address_is_not_probed_on_any_port(
     rig: Rig, browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(check, "is_local", lambda address: address == "9.9.9.9")
@@ -145,7 +143,7 @@ async def test_this_machine_is_not_asked_at_its_public_address_whatever_the_port
     assert (page.status_code, "is this gateway itself" in browser.text) == (422, True)
 
 
-def test_an_address_is_here_if_it_is_asked_from_itself() -> None:
+def test_an_address_is_local_if_it_is_its_own_source_address() -> None:
     assert is_local("127.0.0.1")
     assert is_local("127.9.9.9")
     assert not is_local("8.8.8.8")
@@ -336,7 +334,7 @@ async def test_one_mail_that_cannot_be_written_holds_up_no_other(
 
 
 @pytest.mark.parametrize("rig", [{"client_checks": 2}], indirect=True)
-async def test_a_clock_that_was_ahead_before_a_restart_shuts_nobody_out(rig: Rig, browser: Browser) -> None:
+async def test_a_clock_that_was_ahead_before_a_restart_locks_no_user_out(rig: Rig, browser: Browser) -> None:
     rig.clock.forward(10 * 365 * 86_400)
     for _ in range(2):
         await browser.register("10.0.0.1")
@@ -360,7 +358,7 @@ async def test_a_link_opens_only_what_its_purpose_says(rig: Rig, browser: Browse
     assert Instant(one.created_at) <= rig.clock.now()
 
 
-async def test_a_link_to_a_registration_that_has_ended_thanks_nobody(rig: Rig, browser: Browser) -> None:
+async def test_a_link_to_an_ended_registration_does_not_confirm_it(rig: Rig, browser: Browser) -> None:
     await browser.register(rig.node.url)
     [mail] = await rig.post()
     await rig.service.operator.ban("owner@example.org", "noise")

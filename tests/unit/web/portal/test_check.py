@@ -60,7 +60,7 @@ async def test_a_node_that_calls_itself_syncing_may_join_where_it_stands_with_th
         ((), "192.0.2.81", 8080, False),
     ],
 )
-def test_the_gateway_itself_is_no_node_and_neither_is_what_only_this_machine_reaches(
+def test_the_gateway_itself_and_local_only_addresses_are_not_nodes(
     networks: tuple[str, ...], address: str, port: int, is_gateway: bool
 ) -> None:
     settings = Settings.model_validate(

@@ -84,7 +84,7 @@ async def test_a_ban_an_owners_departure_and_a_removal_for_downtime_emit_events(
     assert set(new_events(rig)) == {("registration", "banned"), ("registration-ban", None)}
 
 
-async def test_a_ban_is_audited_but_the_end_of_an_unconfirmed_form_is_no_event(
+async def test_a_ban_is_audited_but_ending_an_unconfirmed_registration_emits_no_event(
     rig: Rig, browser: Browser
 ) -> None:
     await browser.register(rig.node.url)

@@ -31,12 +31,12 @@ def test_a_new_url_does_not_keep_the_address_of_the_old_one() -> None:
 
 
 @pytest.mark.parametrize("address", ["node.example", "", "fe80::1%eth0", "8.8.8.8/32", "8.8.8"])
-def test_what_is_no_address_is_refused(address: str) -> None:
+def test_an_invalid_pinned_address_is_refused(address: str) -> None:
     with pytest.raises(BadDocument, match="address"):
         new_node({"url": NODE.url, "kind": "iri", "address": address})
 
 
-async def test_a_name_that_does_not_resolve_is_asked_at_its_pinned_address() -> None:
+async def test_a_name_that_does_not_resolve_is_probed_at_its_pinned_address() -> None:
     async with quick_lab() as lab:
         [real] = await lab.start(1)
         port = real.url.rpartition(":")[2]
@@ -46,7 +46,7 @@ async def test_a_name_that_does_not_resolve_is_asked_at_its_pinned_address() -> 
     assert observation.address == "127.0.0.1"
 
 
-def test_what_serves_is_the_pinned_address_whatever_a_former_probe_proved() -> None:
+def test_the_pinned_address_serves_whatever_an_earlier_probe_found() -> None:
     verdict = NodeHealth(node_id="n", status=Status.UP, since=T0, address="192.0.2.9")
     wanted = desired_routing(facts_of([NODE], health=FleetHealth(nodes={"n": verdict})), a_shape())
     assert [server.address for server in wanted.servers.values()] == ["8.8.8.8"]

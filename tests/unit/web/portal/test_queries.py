@@ -99,7 +99,7 @@ async def test_the_outbox_reports_the_age_of_its_oldest_mail_and_the_abandoned_o
     await store.transact(work)
 
 
-async def test_the_time_to_confirm_begins_with_the_mail_that_asks_for_it(store: queries.Store) -> None:
+async def test_the_confirmation_period_starts_when_its_mail_is_sent(store: queries.Store) -> None:
     def work(db: queries.DB) -> list[Instant | None]:
         notified_at = []
         for kind, state in (
@@ -147,7 +147,7 @@ async def test_requests_are_counted_within_a_window_and_those_over_the_limit_get
     assert await store.transact(work) == [None, None, 40.0, 1.0, None, 5.0, None, None]
 
 
-async def test_what_has_expired_is_deleted(store: queries.Store) -> None:
+async def test_expired_rows_are_deleted(store: queries.Store) -> None:
     def work(db: queries.DB) -> tuple[list[str], bool, bool]:
         unconfirmed = replace(ONE, id="unconfirmed", state=State.UNCONFIRMED)
         for registration in (

@@ -42,7 +42,7 @@ async def test_a_node_joins_with_the_address_that_was_checked_and_a_small_weight
 
 
 @pytest.mark.parametrize("answers", [("8.8.8.8", "10.0.0.1"), ("169.254.169.254",), ("::ffff:10.0.0.1",), ()])
-async def test_a_name_with_one_forbidden_address_is_not_asked_at_all(
+async def test_a_name_with_one_forbidden_address_is_not_probed_at_all(
     rig: Rig, browser: Browser, answers: tuple[str, ...]
 ) -> None:
     rig.names["node.example.org"] = answers
@@ -131,7 +131,7 @@ async def test_bodies_are_bounded_and_of_one_kind(
     assert answer.status_code == status
 
 
-async def test_every_answer_has_the_headers_that_keep_others_out(rig: Rig, browser: Browser) -> None:
+async def test_every_response_has_the_security_headers(rig: Rig, browser: Browser) -> None:
     for path in ("/", "/nowhere", "/confirm/x", "/style.css", "/link"):
         headers = (await browser.http.get(path)).headers
         assert "default-src 'none'" in headers["content-security-policy"]
@@ -145,7 +145,7 @@ async def test_every_answer_has_the_headers_that_keep_others_out(rig: Rig, brows
     assert (await browser.http.put("/")).status_code == 405
 
 
-async def test_what_programs_fill_in_leads_nowhere(rig: Rig, browser: Browser) -> None:
+async def test_a_filled_honeypot_field_sends_no_mail(rig: Rig, browser: Browser) -> None:
     page = await browser.register(rig.node.url, website="http://spam.example")
     assert page.status_code == 200
     assert await rig.post() == []
@@ -176,7 +176,7 @@ async def test_an_owner_may_leave_the_kind_out_and_has_one_check_for_it(rig: Rig
 
 
 @pytest.mark.parametrize("rig", [{"recipient_mails": 2, "domain_registrations": 4}], indirect=True)
-async def test_nobody_can_flood_a_mailbox_or_a_mail_domain(rig: Rig, browser: Browser) -> None:
+async def test_a_mailbox_or_a_mail_domain_cannot_be_flooded(rig: Rig, browser: Browser) -> None:
     for _ in range(4):
         assert (await browser.register(rig.node.url)).status_code == 200
     assert len(await rig.post()) == 2
@@ -195,7 +195,7 @@ async def test_an_address_is_registered_once_by_whoever_confirms_first(rig: Rig,
     assert len(rig.registry.nodes) == 1
 
 
-async def test_what_an_operator_declared_cannot_be_registered(rig: Rig, browser: Browser) -> None:
+async def test_a_node_that_an_operator_declared_cannot_be_registered(rig: Rig, browser: Browser) -> None:
     rig.registry.store(Node(id="mine", url=rig.node.url, kind="iri"))
     await browser.register(rig.node.url)
     [mail] = await rig.post()
@@ -259,7 +259,7 @@ async def test_an_owner_cannot_resume_what_an_operator_has_drained_after_the_own
         (None, "an operator has rejected this node"),
     ],
 )
-async def test_what_an_operator_has_decided_holds_when_the_node_is_registered_again(
+async def test_an_operators_decision_persists_when_the_node_is_registered_again(
     rig: Rig, browser: Browser, change: dict[str, object] | None, why: str
 ) -> None:
     name = await registered(rig, browser)
@@ -286,7 +286,7 @@ async def test_what_an_operator_has_decided_holds_when_the_node_is_registered_ag
     await registered(rig, browser)  # an operator has taken it back
 
 
-async def test_who_had_paused_before_an_upgrade_can_resume(rig: Rig, browser: Browser) -> None:
+async def test_an_owner_who_paused_before_an_upgrade_can_resume(rig: Rig, browser: Browser) -> None:
     name = await registered(rig, browser)
     [one] = await rig.service.store.transact(listed)
 
@@ -322,7 +322,7 @@ async def test_an_owner_gets_at_no_node_of_others(rig: Rig, browser: Browser) ->
     await thief.http.aclose()
 
 
-async def test_signing_out_ends_the_session_for_whoever_kept_its_cookie(rig: Rig, browser: Browser) -> None:
+async def test_signing_out_invalidates_a_copied_cookie(rig: Rig, browser: Browser) -> None:
     await registered(rig, browser)
     kept = browser.http.cookies["nodegate_owner"]
     await browser.get("/mine")

@@ -21,7 +21,7 @@ def made(subject: str = "abc", nonce: str = "n1", purpose: Purpose = Purpose.CON
 
 @given(names, names, st.sampled_from(Purpose), st.floats(1, 1e6))
 @settings(max_examples=100)
-def test_what_was_signed_is_read_back_until_its_end(
+def test_a_signed_token_is_valid_until_it_expires(
     subject: str, nonce: str, purpose: Purpose, life: float
 ) -> None:
     token = signer.read(purpose, signer.sign(purpose, subject, nonce, now=NOW, life=Seconds(life)))
@@ -51,7 +51,7 @@ def test_any_other_text_is_refused_and_nothing_else_is_raised(text: str) -> None
 
 
 @pytest.mark.parametrize("other", [purpose for purpose in Purpose if purpose is not Purpose.CONFIRM])
-def test_a_text_is_good_for_its_own_purpose_only(other: Purpose) -> None:
+def test_a_token_is_valid_only_for_its_own_purpose(other: Purpose) -> None:
     with pytest.raises(Refused):
         signer.read(other, made())
 

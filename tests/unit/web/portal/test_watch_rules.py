@@ -62,7 +62,7 @@ def test_the_weight_is_written_a_few_times_only() -> None:
     assert len(set(weights)) == 11
 
 
-def test_a_gap_in_which_nobody_looked_proves_little() -> None:
+def test_a_gap_without_observations_earns_only_bounded_credit() -> None:
     before = replace(ACTIVE, proven=Seconds(5))
     assert after(before, seen(Status.UP), elapsed=86_400)[0].proven == 5 + MAX_CREDITED_SECONDS
     assert after(before, seen(Status.UP), elapsed=-2)[0].proven == 5

@@ -90,7 +90,7 @@ def test_no_bytes_of_a_record_do_any_harm(value: bytes) -> None:
     assert found.stored["own"].node == OWN
 
 
-def test_the_marker_is_no_node_and_an_unchanged_record_is_not_read_again() -> None:
+def test_the_marker_is_not_a_node_and_an_unchanged_record_is_not_parsed_again() -> None:
     good = entry(write_stored(OWN, "n"))
     memo = Memo[str, StoredNode | str]()
     first = read_records({MARKER_KEY: Entry(key=MARKER_KEY, value=b"{}", version=1), good.key: good}, memo)
@@ -126,7 +126,7 @@ def test_meta_makes_a_node_of_a_service() -> None:
     )
 
 
-def test_what_did_not_change_stays_the_same_object_whatever_it_is_made_of() -> None:
+def test_unchanged_nodes_stay_the_same_objects_whatever_their_source() -> None:
     before = AssemblyCache()
     drained = Node(
         id="b", url="http://x:1", kind="iri", intent=Intent.DRAIN, source=Source.SERVICE, version=3
@@ -237,7 +237,7 @@ def test_the_key_of_a_service_holds_its_intent_and_nothing_else() -> None:
     assert assembled([], kept).nodes == ()
 
 
-def test_a_record_wins_over_a_service_of_the_same_id_and_it_is_said() -> None:
+def test_a_record_takes_precedence_over_a_service_with_the_same_id_and_that_is_a_fault() -> None:
     found = assembled([instance("own")], OWN)
     assert found.nodes == (OWN,)
     assert "'own'" in found.faults[0]
@@ -277,7 +277,7 @@ def test_a_lost_agent_says_nothing_about_the_nodes_that_were_registered_on_it() 
     assert assembled([picture], OWN).nodes == (OWN,)
 
 
-def test_a_service_whose_record_is_gone_is_no_node() -> None:
+def test_a_service_whose_record_is_gone_is_not_a_node() -> None:
     assert (
         assembled([instance("nodegate-own", meta={RECORD_META_KEY: "own", "nodegate-kind": "iri"})]).nodes
         == ()
@@ -293,5 +293,5 @@ def test_tags_make_nodes_too() -> None:
     assert len(found.routes) == 1
 
 
-def test_what_is_stored_is_plain_json() -> None:
+def test_a_stored_record_is_plain_json() -> None:
     assert json.loads(write_stored(OWN, "n"))["agent"] == "n"

@@ -83,7 +83,7 @@ def lives(agent: ConsulAgent) -> None:
     agent.register("nodegate", "nodegate-g1", Port=14267, Check=check)
 
 
-async def test_a_name_that_a_route_asks_for_leads_to_the_gateway_as_long_as_the_route_lives(
+async def test_a_name_that_a_route_registers_points_to_the_gateway_while_the_route_exists(
     agent: ConsulAgent, make: Make, clock: Clock
 ) -> None:
     lives(agent)
@@ -145,7 +145,7 @@ async def test_a_gateway_that_stops_takes_its_further_names_along_and_leaves_tho
 
 
 @pytest.mark.parametrize(("name", "gateway"), [("nodegate", "g1"), ("Consul", "g1"), ("shop", None)])
-async def test_a_name_that_cannot_be_taken_is_said(
+async def test_a_name_that_cannot_be_registered_is_a_fault(
     agent: ConsulAgent, make: Make, name: str, gateway: str | None
 ) -> None:
     web(agent, f"urlprefix-/shop register={name}")
@@ -157,7 +157,7 @@ async def test_a_name_that_cannot_be_taken_is_said(
     assert agent.get("/v1/agent/services").keys() == {"web-1"}
 
 
-async def test_what_fabio_has_in_consuls_keys_and_has_no_effect_is_said_until_it_is_gone(
+async def test_ineffective_fabio_keys_in_consul_are_a_fault_until_they_are_removed(
     agent: ConsulAgent, make: Make, clock: Clock
 ) -> None:
     agent.put(

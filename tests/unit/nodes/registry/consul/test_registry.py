@@ -100,7 +100,7 @@ async def test_a_token_that_cannot_read_the_keys_is_refused(agent: ConsulAgent, 
             await open_(token, memory=None).read()
 
 
-async def test_a_listing_that_was_overtaken_on_its_way_is_no_sign_of_lost_data(agent: ConsulAgent) -> None:
+async def test_an_out_of_order_listing_does_not_indicate_lost_data(agent: ConsulAgent) -> None:
     async with ConsulClient((agent.url,), agent.acl) as client:
         records = RecordKeys(client, SteadyClock())
         await records.update(await records.listing())
@@ -128,7 +128,7 @@ async def read_with_report(registry: ConsulRegistry) -> Inventory:
     return await registry.read()
 
 
-async def test_what_consul_has_lost_is_kept_by_all_gateways_over_restarts_until_one_confirms(
+async def test_all_gateways_retain_nodes_that_consul_lost_across_restarts_until_one_confirms(
     agent: ConsulAgent, open_: Open
 ) -> None:
     register(agent)
@@ -210,7 +210,7 @@ async def test_nodes_in_the_cache_of_a_release_without_a_copy_are_written_back(
     assert [node.id for node in (await open_(memory=None).read()).nodes] == ["n1"]
 
 
-async def test_what_is_removed_on_purpose_is_no_loss_whoever_does_it(agent: ConsulAgent, open_: Open) -> None:
+async def test_an_intentional_removal_is_not_a_loss_on_any_gateway(agent: ConsulAgent, open_: Open) -> None:
     here = open_(memory="here.json")
     there = open_(memory="there.json")
     nodes = [await here.put(a_node(f"n{number}")) for number in range(4)]
@@ -241,7 +241,7 @@ async def test_an_old_snapshot_of_consul_takes_nothing_newer_away(tmp_path: Path
         await registry.close()
 
 
-async def test_another_consul_is_not_taken_for_the_one_that_was_known_until_somebody_confirms(
+async def test_a_different_consul_does_not_replace_the_known_one_until_an_operator_confirms(
     agent: ConsulAgent, open_: Open, tmp_path: Path
 ) -> None:
     first = open_()
@@ -285,7 +285,7 @@ async def test_the_error_for_a_damaged_marker_shows_how_to_restore_it(
     assert [node.id for node in (await registry.read()).nodes] == ["n1"]
 
 
-async def test_the_last_inventory_is_there_without_consul_with_its_time_and_is_never_an_answer(
+async def test_the_cached_inventory_is_available_without_consul_but_read_still_fails(
     agent: ConsulAgent, open_: Open
 ) -> None:
     register(agent)
@@ -304,7 +304,7 @@ async def test_the_last_inventory_is_there_without_consul_with_its_time_and_is_n
     assert open_(url=f"http://127.0.0.1:{free_port()}", memory="none.json").cached() is None
 
 
-async def test_what_vanished_while_nodegate_was_away_is_held_back_too(
+async def test_instances_that_vanished_while_nodegate_was_down_are_held_too(
     agent: ConsulAgent, open_: Open
 ) -> None:
     for number in range(4):
@@ -431,7 +431,9 @@ async def test_a_node_that_was_added_while_its_agent_was_away_is_adopted(
     assert len(agent.instances("nodegate-iri")) == 1
 
 
-async def test_what_the_agent_does_not_take_is_a_fault_in_words(agent: ConsulAgent, open_: Open) -> None:
+async def test_a_registration_that_the_agent_refuses_is_a_clear_fault(
+    agent: ConsulAgent, open_: Open
+) -> None:
     token = agent.new_token(
         f"readonly-{uuid.uuid4().hex}",
         'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" } agent_prefix "" { policy = "read" } '
@@ -445,7 +447,7 @@ async def test_what_the_agent_does_not_take_is_a_fault_in_words(agent: ConsulAge
     assert "service_prefix" in fault
 
 
-async def test_a_further_name_that_the_token_may_not_take_is_said_with_the_right_that_it_needs(
+async def test_an_extra_name_that_the_token_may_not_register_is_reported_with_the_needed_permission(
     agent: ConsulAgent, open_: Open
 ) -> None:
     check = {"CheckID": "web-ttl", "TTL": "600s", "Status": "passing"}
@@ -487,7 +489,7 @@ async def test_verdicts_are_published_republished_after_a_loss_and_withdrawn(
     assert not names & agent.get("/v1/agent/checks").keys()
 
 
-async def test_blocking_queries_that_failed_in_an_outage_are_no_error_once_consul_is_back(
+async def test_blocking_queries_that_failed_in_an_outage_are_not_errors_once_consul_is_back(
     open_: Open,
 ) -> None:
     with ConsulAgent() as own:

@@ -56,7 +56,7 @@ def test_the_name_is_the_operators_to_choose() -> None:
         RegistrySettings(service="{nonsense}")
 
 
-def test_the_http_check_asks_what_the_kind_asks_first() -> None:
+def test_the_http_check_sends_the_kinds_first_probe_request() -> None:
     (check,) = defined()["Checks"]
     assert (check["HTTP"], check["Method"], check["Interval"]) == (
         "https://10.0.0.1:14265/api",
@@ -67,7 +67,7 @@ def test_the_http_check_asks_what_the_kind_asks_first() -> None:
     assert check["Header"]["X-IOTA-API-Version"] == ["1"]
 
 
-def test_the_http_check_of_an_evm_node_is_no_batch_as_some_nodes_refuse_those() -> None:
+def test_the_http_check_of_an_evm_node_is_not_a_batch_because_some_nodes_refuse_those() -> None:
     (check,) = defined(Node(id="e", url="http://10.0.0.1:8545", kind="evm"))["Checks"]
     assert json.loads(check["Body"])["method"] == "eth_chainId"
 

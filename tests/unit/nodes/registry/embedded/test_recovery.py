@@ -106,7 +106,7 @@ async def test_a_first_start_has_lost_nothing(opener: Opener) -> None:
     assert (found.nodes, found.loss) == ((), None)
 
 
-async def test_nodes_of_a_file_that_was_moved_away_are_kept_over_every_restart_until_confirmed(
+async def test_nodes_of_a_moved_file_are_retained_across_restarts_until_confirmed(
     opener: Opener, path: Path
 ) -> None:
     a, b = await filled(opener, a_node("a"), a_node("b", intent=Intent.DRAIN))
@@ -143,7 +143,7 @@ async def test_lost_nodes_are_restored_as_they_were(opener: Opener, path: Path) 
     assert not (path.parent / "lost-registry.db").exists()
 
 
-async def test_what_is_deleted_on_purpose_is_no_loss_one_by_one_or_all(opener: Opener) -> None:
+async def test_intentional_deletions_are_not_a_loss(opener: Opener) -> None:
     put = await filled(opener, *(a_node(f"n{number}") for number in range(5)))
     registry = opener()
     await registry.read()
@@ -177,7 +177,7 @@ async def test_lost_nodes_obey_every_order_and_do_not_return_after_it(opener: Op
         registry = opener()
 
 
-async def test_an_old_copy_in_the_files_place_does_not_take_newer_nodes_away(
+async def test_an_old_copy_that_replaces_the_file_does_not_remove_newer_nodes(
     opener: Opener, path: Path
 ) -> None:
     await filled(opener, a_node("old"))
@@ -205,7 +205,7 @@ async def test_intents_of_declared_nodes_are_lost_too_but_not_where_they_say_not
     assert lost(await opener().read()) == ("drained",)
 
 
-async def test_a_copy_that_is_damaged_is_said_and_no_obstacle(
+async def test_a_damaged_backup_is_logged_and_ignored(
     opener: Opener, path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     await filled(opener, a_node())

@@ -106,7 +106,7 @@ async def test_the_file_and_its_companions_are_for_the_owner_alone(
     assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
 
 
-async def test_what_was_confirmed_is_there_after_a_restart(opener: Opener, path: Path) -> None:
+async def test_committed_writes_survive_a_restart(opener: Opener, path: Path) -> None:
     first = opener()
     put = await first.put(a_node(weight=3))
     before = await first.read()
@@ -213,7 +213,7 @@ async def test_a_killed_process_loses_nothing_that_was_confirmed(
     assert (inventory.index, inventory.faults) == (len(held), ())
 
 
-async def test_a_locked_file_can_be_read_and_refuses_writes_in_words_until_it_is_free(
+async def test_a_locked_file_can_be_read_and_refuses_writes_until_it_is_unlocked(
     registry: SqliteRegistry, path: Path, process: Callable[..., Process]
 ) -> None:
     node = await registry.put(a_node())
@@ -402,7 +402,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> bytes:
     return path.read_bytes()
 
 
-async def test_a_schema_that_is_no_text_any_more_is_damage(whole: bytes, tmp_path: Path) -> None:
+async def test_a_schema_that_is_no_longer_text_counts_as_damage(whole: bytes, tmp_path: Path) -> None:
     (tmp_path / "registry.db").write_bytes(whole.replace(b"NOT NULL", b"NOT \xc0ULL"))
     registry = SqliteRegistry(tmp_path / "registry.db", FixedClock())
     with pytest.raises(Unavailable, match=r"is damaged \(its schema is not text\)"):
@@ -546,7 +546,7 @@ async def test_a_cancelled_put_is_done_whole_or_not_at_all(registry: SqliteRegis
 
 
 @pytest.mark.parametrize("ends", ["put", "delete", "close"])
-async def test_who_waits_need_not_wait_for_the_next_look(
+async def test_a_waiter_is_woken_without_waiting_for_the_next_poll(
     registry: SqliteRegistry, monkeypatch: pytest.MonkeyPatch, ends: str
 ) -> None:
     monkeypatch.setattr(embedded, "POLL_INTERVAL", 3600.0)

@@ -52,7 +52,7 @@ unique_nodes = st.lists(nodes(), max_size=4, unique_by=lambda node: node.id)
 
 @given(listed=unique_nodes, format=st.sampled_from(["json", "toml"]))
 @settings(max_examples=150)
-def test_what_is_exported_is_imported_the_same(listed: list[Node], format: Format) -> None:
+def test_export_and_import_round_trip(listed: list[Node], format: Format) -> None:
     text = format_nodes([replace(node, version=9, source=Source.FILE) for node in listed], format)
     with installed(*map(AnyOptions, {node.kind for node in listed})):
         back = parse_nodes(text, format, "export")
@@ -203,7 +203,7 @@ def test_new_nodes_are_added_and_known_ones_changed_only_on_request() -> None:
     assert steps(*listed, update=False) == [(ImportStatus.DIFFERS, "a", ("weight",)), added]
 
 
-def test_what_a_list_does_not_say_of_a_node_stays_and_one_without_an_id_is_known_by_its_url() -> None:
+def test_omitted_fields_stay_unchanged_and_a_node_without_an_id_is_matched_by_its_url() -> None:
     named = replace(KNOWN, id="named")
     assert steps({"url": KNOWN.url}, known=[named]) == [(ImportStatus.UNCHANGED, "named", ())]
     assert steps({"url": KNOWN.url, "id": "new"}, known=[named]) == [(ImportStatus.ADDED, "new", ())]
@@ -214,7 +214,7 @@ def test_a_node_that_is_being_removed_comes_back_with_the_list() -> None:
     assert steps({"id": "a", "url": KNOWN.url}, known=[leaving]) == [(ImportStatus.UPDATED, "a", ("intent",))]
 
 
-def test_a_key_that_is_typed_again_is_no_change() -> None:
+def test_the_same_key_given_again_is_not_a_change() -> None:
     url = "http://192.0.2.1:14265/{key}"
     keyed = replace(KNOWN, url=url, key="file:/keys/a", secret=Secret(value="0123456789abcdef"))
     assert steps({"id": "a", "url": url, "key": "0123456789abcdef"}, known=[keyed]) == [
@@ -232,7 +232,7 @@ def test_of_a_node_that_others_declare_a_list_can_change_only_the_intent() -> No
     ) == ["nodes[1].weight: nodegate.toml declares this node: change it there"]
 
 
-def test_every_node_that_cannot_be_taken_is_named_by_its_place() -> None:
+def test_every_rejected_node_is_named_by_its_index() -> None:
     found = faults(
         {"id": "b", "url": "http://h:1", "kind": "nem"}, {"id": "a", "url": KNOWN.url, "kind": "nem"}
     )

@@ -89,7 +89,7 @@ def test_credentials_become_the_nodes_key():
     assert (login.url, login.key, login.provider.requests_per_second) == (A, "me:p@ss/word", 3)
 
 
-def test_what_has_no_equivalent_is_reported_without_its_secret():
+def test_settings_without_an_equivalent_are_reported_without_their_secrets():
     found = erpc(
         f"{{endpoint: '{A}', failsafe: {{}}}}", "{id: paid, endpoint: 'alchemy://s3cret'}", "endpoint: $URL"
     )

@@ -97,7 +97,7 @@ def test_a_server_of_haproxy_needs_no_brackets(place: str) -> None:
         (f'["{A}",\n]', "f.json:2: not valid JSON: there is a comma after the last element"),
     ],
 )
-def test_what_editors_let_pass_in_json_is_named(text: str, words: str) -> None:
+def test_json_errors_that_editors_tolerate_are_named(text: str, words: str) -> None:
     with pytest.raises(BadDocument, match=words):
         read_list(text, "f.json", kind="iri")
 
@@ -218,7 +218,7 @@ def test_the_format_is_detected_from_the_content(text: str, form: str) -> None:
     assert form_of(text, "list.txt") == form
 
 
-def test_what_a_provider_grants_may_stand_in_columns_and_others_names_mean_nothing() -> None:
+def test_provider_limits_can_be_columns_and_ambiguous_columns_are_ignored() -> None:
     table = "url,kind,Requests per day,methods,price,provider\nhttp://192.0.2.1:8545,evm,5000,eth_* net_version,free,Infura\n"
     found = read_list(table, "x.csv")
     assert found.nodes[0].node().provider == Provider(requests_per_day=5000, methods=("eth_*", "net_version"))

@@ -98,6 +98,6 @@ def test_any_bytes_are_a_node_or_malformed(stored: str | bytes) -> None:
         replace(NODE, options={"x": "\ud800"}),
     ],
 )
-def test_what_could_not_be_read_back_is_not_written(node: Node) -> None:
+def test_a_record_that_could_not_be_read_back_is_not_written(node: Node) -> None:
     with pytest.raises(BadDocument):
         write_record(node)

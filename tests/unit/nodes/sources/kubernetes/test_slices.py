@@ -53,7 +53,7 @@ def test_a_pod_drains_from_its_end_on_and_stays_while_it_is_not_ready() -> None:
     assert seen[5] == [GETH_1]
 
 
-def test_the_follower_of_a_pod_that_is_about_to_go_takes_its_place() -> None:
+def test_the_successor_of_a_terminating_pod_replaces_it() -> None:
     old = endpoint("a-0", "10.0.0.9", "1", terminating=True)
     new = endpoint("a-0", "10.0.0.1", "2")
     for endpoints in ((old, new), (new, old)):

@@ -107,7 +107,7 @@ async def test_a_refusal_is_an_error_with_its_reason_and_no_empty_list(
         await anext(source().lists())
 
 
-async def test_an_api_that_is_away_or_hangs_is_said_in_few_words(
+async def test_an_unreachable_or_hung_api_is_reported_briefly(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "REQUEST_TIMEOUT", 0.1)
@@ -137,7 +137,7 @@ async def test_without_a_way_to_a_cluster_the_sentence_says_what_is_missing(
 
 
 @pytest.mark.parametrize("url", ["kubernetes://Main", "kubernetes://a/b", "kubernetes://a:1"])
-def test_what_is_no_namespace_is_refused(url: str) -> None:
+def test_an_invalid_namespace_is_refused(url: str) -> None:
     with pytest.raises(ValueError, match="write kubernetes://NAMESPACE"):
         KubernetesSource(SourceSettings(url=url))
 
@@ -154,6 +154,6 @@ def test_events_change_what_is_known_until_one_of_them_says_nothing() -> None:
     assert slices.keys() == {"b", "c"}
 
 
-def test_an_option_that_is_no_text_is_named() -> None:
+def test_an_option_that_is_not_a_string_is_named_in_the_error() -> None:
     with pytest.raises(ValueError, match="`context` must be a string"):
         KubernetesSource(SourceSettings(url="kubernetes://default", context=1))

@@ -53,7 +53,7 @@ def traffic(seed: int = 1) -> Traffic:
     return Traffic(random.Random(seed))
 
 
-def test_every_request_of_a_day_is_counted_with_its_answer() -> None:
+def test_every_request_of_a_day_is_counted_with_its_response() -> None:
     day = daily(600, hung=20)
     report = analysed(day.sorted())
     assert {row.command: row.calls for row in report.commands} == day.asked
@@ -98,14 +98,14 @@ def test_messages_of_every_form_are_understood(call: Call, server: str) -> None:
     }
 
 
-def test_the_answer_to_head_has_no_body() -> None:
+def test_a_response_to_head_has_no_body() -> None:
     made = traffic()
     head = Call(b"", method="HEAD", target="/health", answer=b"x" * 400)
     made.exchange("198.51.100.7", [head, INFO, head, INFO], name=lambda call: call.method)
     assert calls(analysed(made.packets)) == {"HEAD /health": (2, 2, 0), "getNodeInfo": (2, 2, 0)}
 
 
-def test_an_answer_until_the_connection_closes_is_one() -> None:
+def test_a_response_delimited_by_connection_close_is_counted() -> None:
     made = traffic()
     made.exchange("198.51.100.7", [Call(command("getNodeInfo"), answer=b"x" * 5000, until_close=True)])
     assert calls(analysed(made.packets)) == {"getNodeInfo": (1, 1, 0)}
@@ -138,7 +138,7 @@ def test_bytes_that_come_one_at_a_time_make_the_same_requests() -> None:
     assert calls(analysed(made.packets)) == {"getNodeInfo": (1, 1, 0), "getTransactionsToApprove": (1, 0, 1)}
 
 
-def test_an_answer_before_the_request_is_whole_is_an_answer() -> None:
+def test_a_response_before_the_request_is_complete_is_counted() -> None:
     made = traffic()
     line = made.connection("198.51.100.7")
     line.open(1000)
@@ -261,7 +261,7 @@ def test_packets_that_come_twice_count_once() -> None:
     assert (report.answered, report.unanswered) == (200, 5)
 
 
-def test_packets_that_swapped_places_count_all_the_same() -> None:
+def test_reordered_packets_are_counted_correctly() -> None:
     day = daily(300, hung=5)
     dice = random.Random(3)
     packets = sorted(day.packets, key=lambda packet: packet.time + dice.random() * 0.0005)

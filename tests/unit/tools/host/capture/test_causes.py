@@ -62,7 +62,7 @@ def test_every_rule_and_key_that_is_named_is_in_the_default_policy() -> None:
         assert place
 
 
-def test_what_waits_behind_the_stall_is_what_shares_its_lock() -> None:
+def test_the_commands_blocked_by_the_stall_are_those_that_share_its_lock() -> None:
     assert LOCKED | {APPROVE} == SERIALISED
 
 
@@ -80,7 +80,7 @@ def test_what_waits_behind_the_stall_is_what_shares_its_lock() -> None:
         ("iri", "findTransactions", "heavy-method", "classes.heavy.concurrency"),
     ],
 )
-def test_what_the_policy_of_the_nodes_kind_says_of_a_method_is_its_cause(
+def test_a_methods_cause_comes_from_the_policy_of_the_nodes_kind(
     kind: str, command: str, cause: str, key: str
 ) -> None:
     seen = {

@@ -39,7 +39,9 @@ from support.captures import rpc
         ("GET", b"", b"", ["GET /"]),
     ],
 )
-def test_the_name_is_what_is_asked_for(method: str, target: bytes, body: bytes, names: list[str]) -> None:
+def test_a_request_is_named_after_its_commands(
+    method: str, target: bytes, body: bytes, names: list[str]
+) -> None:
     assert list(commands_of(method, target, body)) == names
 
 

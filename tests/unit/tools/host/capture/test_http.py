@@ -90,13 +90,13 @@ def test_a_capture_that_begins_within_a_message_waits_for_the_next_one() -> None
         ((b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n\x81", OK, 9), [(101, 0), 0, "loss"]),
     ],
 )  # fmt: skip
-def test_answers_are_read_with_their_place_and_size(parts: tuple[bytes | int, ...], seen: Seen) -> None:
+def test_responses_are_parsed_with_their_offset_and_size(parts: tuple[bytes | int, ...], seen: Seen) -> None:
     found = answers(*parts)
     assert [item for item in found if item != "loss"] == [item for item in seen if item != "loss"]
     assert ("loss" in found) == ("loss" in seen)
 
 
-def test_an_answer_to_head_has_no_body_whatever_its_headers_say() -> None:
+def test_a_response_to_head_has_no_body_whatever_its_headers_say() -> None:
     assert answers(OK, OK, head=True) == [(200, 37), (200, 75)]
     assert answers(OK[:20], OK[20:], head=True) == [(200, 37)]
     assert answers(b"HTTP/1.1 100 Continue\r\n\r\n" + OK, head=True) == [(200, 62)]

@@ -75,7 +75,7 @@ def test_packets_of_the_ports_pass_in_either_direction(ports: list[int], make: o
     assert not passes(program, make(40000, 14264 if len(ports) < 50 else 14266))
 
 
-def test_what_else_comes_does_not_pass() -> None:
+def test_the_port_filter_drops_all_other_packets() -> None:
     program = port_filter([14265])
     packet = four(40000, 14265)
     assert not passes(program, packet[:9] + b"\x11" + packet[10:])  # UDP
@@ -117,7 +117,7 @@ def stream(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     os.close(writing)
 
 
-def test_a_stream_that_was_stopped_gives_what_came_and_ends_though_nobody_closes_it(stream: int) -> None:
+def test_a_stopped_stream_yields_its_frames_and_ends_without_being_closed(stream: int) -> None:
     data = pcap(daily(3, hung=0).sorted())
     os.write(stream, data)
     source = FileSource("-")

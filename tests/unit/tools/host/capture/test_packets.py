@@ -89,7 +89,7 @@ def test_an_ip_fragment_raises_fragmented(frame: bytes) -> None:
         segment_of(1, frame)
 
 
-def test_what_is_not_tcp_is_nothing() -> None:
+def test_a_packet_that_is_not_tcp_has_no_segment() -> None:
     udp = FOUR[:9] + b"\x11" + FOUR[10:]
     assert segment_of(1, ethernet(udp)) is None
     assert segment_of(1, bytes(12) + b"\x08\x06" + bytes(46)) is None

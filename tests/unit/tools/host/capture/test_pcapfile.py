@@ -113,7 +113,7 @@ def test_a_damaged_block_is_reported(body: bytes, words: str) -> None:
         (b"\xd4\xc3", "neither pcap nor pcapng"),
     ],
 )
-def test_what_is_no_capture_is_refused_with_advice(data: bytes, words: str) -> None:
+def test_a_file_that_is_not_a_capture_is_refused_with_advice(data: bytes, words: str) -> None:
     reader = CaptureReader()
 
     def whole() -> None:

@@ -43,7 +43,7 @@ def test_the_notes_list_exactly_the_problems_of_a_capture(counts: dict[str, Any]
     assert all(words in note for words, note in zip(notes, found, strict=True))
 
 
-def test_a_request_that_waits_is_pending_until_it_counts_as_unanswered_and_may_still_get_its_answer() -> None:
+def test_a_waiting_request_is_pending_then_unanswered_and_may_still_get_its_response() -> None:
     analysis = Analysis([14265])
     conversation = Conversation(b"\xc0\x00\x02\x01", analysis.book)
     analysis.open[b"", 1, b"", 2] = conversation

@@ -78,14 +78,14 @@ def test_a_segment_that_was_cut_is_followed_by_what_is_missing() -> None:
     assert bytes(sink.data) == b"ab???fg"
 
 
-def test_what_is_held_is_bounded() -> None:
+def test_the_number_of_held_segments_is_bounded() -> None:
     stream = Stream(Sink(), 0)
     for number in range(10 * MAX_HELD):
         stream.segment(2 + number * 2, b"x", 1, 0, 1.0)
         assert len(stream.held) <= MAX_HELD + 1
 
 
-def test_the_end_of_the_stream_is_no_byte() -> None:
+def test_the_end_of_the_stream_does_not_count_as_a_byte() -> None:
     stream = Stream(Sink(), 0)
     stream.ended = 3
     stream.acknowledged(4, 1.0)

@@ -24,11 +24,11 @@ def test_a_percentile_is_right_within_a_step(seconds: list[float], share: float)
     assert latencies.largest == ordered[-1]
 
 
-def test_without_answers_there_is_no_percentile() -> None:
+def test_without_responses_there_is_no_percentile() -> None:
     assert Latencies().percentile(0.5) is None
 
 
-def test_the_slowest_are_kept_and_no_more() -> None:
+def test_only_the_slowest_requests_are_retained() -> None:
     book = CaptureStats(keep=3)
     for number in range(50):
         request = Request(

@@ -37,7 +37,7 @@ def test_commands_that_an_iri_takes_are_named(commands: set[str]) -> None:
     assert set(asked_iri(commands)) == commands
 
 
-def test_namespaces_that_an_evm_node_answers_are_named() -> None:
+def test_namespaces_that_an_evm_node_exposes_are_listed() -> None:
     closed = {"jsonrpc": "2.0", "id": 1, "error": {"code": -32601, "message": "the method does not exist"}}
     opened = {"jsonrpc": "2.0", "id": 1, "result": {}}
     wrong = {"jsonrpc": "2.0", "id": 1, "error": {"code": -32602, "message": "too many arguments"}}
@@ -56,7 +56,7 @@ def test_namespaces_that_an_evm_node_answers_are_named() -> None:
 
 
 @pytest.mark.parametrize("kind", ["iri", "evm"])
-def test_something_else_on_the_port_is_said_not_called_closed(kind: str) -> None:
+def test_another_service_on_the_port_is_an_error_and_does_not_count_as_closed(kind: str) -> None:
     page = Answer(status=200, body=b"<html>", duration=Seconds(0.01))
     with pytest.raises(Malformed):
         exposed(kind, (page,) * (1 if kind == "iri" else len(EVM_METHODS)))
@@ -68,7 +68,7 @@ def test_an_inconclusive_response_is_an_error_and_does_not_count_as_closed(statu
         exposed("iri", (answer(200, INFO), *[answer(status, {})] * 4))
 
 
-def test_a_hornet_is_asked_for_its_peers() -> None:
+def test_a_hornet_is_probed_for_its_peers_route() -> None:
     info = {
         "status": {"isHealthy": True, "latestMilestone": {"index": 5}, "confirmedMilestone": {"index": 5}},
         "protocol": {"networkName": "private"},

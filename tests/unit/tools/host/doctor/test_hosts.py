@@ -29,7 +29,7 @@ def test_the_script_runs_without_nodegate_and_returns_each_fact_or_why_it_is_unk
     assert facts["memory"]["value"]["total"] > 0
 
 
-def test_what_a_gatherer_raises_is_a_reason_and_leaves_the_others_whole() -> None:
+def test_a_gatherers_exception_becomes_a_reason_and_does_not_affect_the_others() -> None:
     def refuse(_ask: object) -> None:
         raise Unknown("no such tool")
 

@@ -148,7 +148,7 @@ GATE = unit("nodegate.service")
         (None, [GATE], False, (None, State.PASS)),  # a gateway whose nodes are elsewhere
     ],
 )  # fmt: skip
-def test_what_belongs_on_a_host_has_to_run_and_to_start_with_it(
+def test_expected_services_must_be_running_and_enabled(
     node: Any, gateway: Any, node_here: bool, states: tuple[State | None, State | None]
 ) -> None:
     values = recorded("bare", units={"node": node, "gateway": gateway}, expected={"node": node_here})
@@ -164,7 +164,7 @@ def test_what_belongs_on_a_host_has_to_run_and_to_start_with_it(
         ("no response within 2 s", None, State.FAIL), (200, "no response within 5 s", State.FAIL), ("open", None, State.PASS),
     ],
 )  # fmt: skip
-def test_a_gateway_answers_inside_and_outside(inside: Any, outside: Any, state: State) -> None:
+def test_a_gateway_must_respond_from_inside_and_outside(inside: Any, outside: Any, state: State) -> None:
     met = {"name": "other", "ports": {}, "answers": {} if outside is None else {"14267": outside}}
     values = recorded(
         "bare",
@@ -181,7 +181,9 @@ def test_a_gateway_answers_inside_and_outside(inside: Any, outside: Any, state: 
 @pytest.mark.parametrize(
     ("port", "state"), [(WANTED.client_port, State.UNKNOWN), (443, State.FAIL)], ids=["usual", "named"]
 )
-def test_a_port_that_only_unread_settings_know_is_no_fault(port: int, state: State) -> None:
+def test_a_port_that_only_unreadable_settings_define_is_unknown_and_not_a_failure(
+    port: int, state: State
+) -> None:
     expected = {"node": False, "unread": "needs root: nodegate.toml may not be read"}
     values = recorded(
         "bare",
@@ -248,7 +250,7 @@ def test_rules_that_do_not_concern_a_host_give_no_result() -> None:
     assert not {"vrrp-restart", "haproxy-version", "tls-certificate", "firewall-clients-open"} & set(found)
 
 
-def test_what_is_expected_can_be_changed() -> None:
+def test_expectations_can_be_overridden() -> None:
     values = recorded("bare", node_descriptors={"limit": 2000, "open": 10})
     expect = Expect(wanted=replace(WANTED, fd_limit=2000), ssh_port=22)
     found = audited(values, expect)

@@ -40,7 +40,7 @@ def test_a_port_on_loopback_is_not_exposed() -> None:
 @pytest.mark.parametrize(
     ("probe", "state"), [("filtered", State.PASS), ("refused", State.FAIL), ("open", State.FAIL)]
 )
-def test_the_gateways_port_and_filtered_ports_are_no_finding(probe: str, state: State) -> None:
+def test_the_gateways_port_and_filtered_ports_are_not_findings(probe: str, state: State) -> None:
     outside = {"name": "other", "ports": {"3000": probe}, "answers": {}}
     found = audit("-p tcp --dport 14267", "-p tcp --dport 3000", outside=outside)
     assert found["firewall-published"][0] is state

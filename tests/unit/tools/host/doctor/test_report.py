@@ -124,7 +124,7 @@ def test_a_silence_holds_until_its_day_for_its_hosts(tmp_path: Path) -> None:
     assert str(over).startswith(f"{file}:14: silence[1].until: the silence of memory ended on 2029-12-31")
 
 
-def test_what_passes_is_not_silenced() -> None:
+def test_a_passing_rule_is_not_silenced() -> None:
     silence = Silence(rule="memory", reason="because", until=TODAY)
     assert silenced(audit(result("memory", State.PASS)), (silence,), today=TODAY).results[0].silenced is None
 

@@ -72,9 +72,7 @@ def test_a_hosts_own_address_is_one_that_others_can_use() -> None:
 
 
 @pytest.mark.parametrize(("there", "ahead"), [(90.0, -10.0), (103.0, 0.0), (112.0, 7.0)])
-def test_a_clock_is_wrong_by_what_lies_outside_of_the_time_that_the_answer_took(
-    there: float, ahead: float
-) -> None:
+def test_clock_skew_excludes_the_round_trip_time(there: float, ahead: float) -> None:
     assert clock_ahead({"identity": {"value": {"now": there}}}, 100.0, 105.0) == {"value": ahead}
 
 

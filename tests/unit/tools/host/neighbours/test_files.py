@@ -63,7 +63,7 @@ def test_only_the_neighbours_change(before: str, edit: Edit, after: str) -> None
 
 
 @pytest.mark.parametrize("text", ['IRI_NEIGHBORS="{A}"  \n', "[IRI]\nNEIGHBORS={A}\n", "  NEIGHBORS = {A}"])
-def test_what_is_there_already_or_not_there_changes_nothing(text: str) -> None:
+def test_adding_a_present_neighbour_or_removing_an_absent_one_changes_nothing(text: str) -> None:
     text = text.replace("{A}", A)
     assert apply_edit("iri", text, Edit(add=(A,), remove=(B,))) == text
     assert apply_edit("iri", "X=1", Edit(remove=(B,))) == "X=1"
@@ -135,7 +135,7 @@ def test_only_the_list_of_peers_is_rewritten(name: str, before: str, after: str)
     assert json.loads(left)["peers"] == json.loads(filled(before) or "{}").get("peers", [])
 
 
-def test_the_form_of_hornet_0_is_kept() -> None:
+def test_the_format_of_hornet_0_is_preserved() -> None:
     before = '{\n  "peers": [\n    {\n      "identity": "a.example.net:15600",\n      "alias": "a"\n    }\n  ]\n}\n'
     after = apply_edit("peering.json", before, Edit(add=(B,), remove=(A,)))
     assert json.loads(after) == {"peers": [{"identity": "b.example.net:15600", "alias": ""}]}
@@ -183,7 +183,7 @@ def test_an_edit_does_what_it_says_and_nothing_else(
 
 @settings(max_examples=150)
 @given(st.text(alphabet="IRI_NEIGHBORS=\"' \n\\#;[]tcp://a:1,x"), st.sampled_from(["iri", "p.json"]))
-def test_any_file_is_edited_or_refused_in_words(text: str, name: str) -> None:
+def test_any_file_is_edited_or_refused_with_a_clear_error(text: str, name: str) -> None:
     try:
         after = apply_edit(name, text, Edit(add=(A,)))
     except BadDocument:

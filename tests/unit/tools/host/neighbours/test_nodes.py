@@ -74,7 +74,7 @@ async def test_iri_neighbours_are_read_added_and_removed() -> None:
     [("peer.example.net", "tcp://peer.example.net:15600"), ("2001:db8::1", "tcp://[2001:db8::1]:15600"),
      ("", "tcp://192.0.2.1:15600")],
 )  # fmt: skip
-def test_an_answer_of_hornet_0_has_its_own_counters(domain: str, uri: str) -> None:
+def test_the_counters_of_hornet_0_are_parsed(domain: str, uri: str) -> None:
     one = Iri("http://n")._neighbour(
         {
             "address": "192.0.2.1:15600",
@@ -134,7 +134,7 @@ async def test_querying_iri_as_hornet_raises_not_found() -> None:
         await there.close()
 
 
-async def test_nobody_there_and_nobody_answering_are_unavailable() -> None:
+async def test_an_unreachable_and_an_unresponsive_node_are_unavailable() -> None:
     there = Iri(f"http://127.0.0.1:{free_port()}")
     with pytest.raises(Unavailable, match=r"no node responds.*--node"):
         await there.neighbours()
@@ -163,7 +163,7 @@ async def test_nobody_there_and_nobody_answering_are_unavailable() -> None:
         ("hornet", http(200, b'{"data":[{"alias":"x"}]}'), Malformed, "without an identity"),
     ],
 )  # fmt: skip
-async def test_a_strange_answer_is_an_error_in_words_and_never_an_empty_list(
+async def test_an_unexpected_response_is_a_clear_error_and_never_an_empty_list(
     kind: str, response: bytes, error: type[NodegateError], words: str
 ) -> None:
     async with answering(lambda request: response) as url:

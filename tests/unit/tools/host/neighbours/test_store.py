@@ -49,7 +49,7 @@ def test_a_link_is_followed(file: Path) -> None:
     assert file.read_bytes().endswith(b"Y=1\n")
 
 
-def test_what_somebody_else_wrote_meanwhile_is_not_lost(file: Path) -> None:
+def test_a_concurrent_write_is_not_overwritten(file: Path) -> None:
     pending = store.prepare(file, lambda text: text + "Y=1\n")
     file.write_text("theirs\n")
     with pytest.raises(Conflict, match="somebody else"):

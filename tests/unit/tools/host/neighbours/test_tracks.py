@@ -52,7 +52,7 @@ def doomed(tracks: Tracks, keep: int = 0) -> list[str]:
     return [row.neighbour.name for row in found]
 
 
-def test_a_first_reading_has_no_rates_and_blames_nobody() -> None:
+def test_a_first_reading_has_no_rates_and_counts_as_live() -> None:
     (row,) = after((0, {"a": 5}))
     assert (row.state, row.quiet, dict(row.per_minute), row.news) == (State.LIVE, 0, {}, ())
 
@@ -74,7 +74,7 @@ def test_slow_looks_still_give_rates() -> None:
     assert tracks[0].per_minute == {"new": 10.0}
 
 
-def test_who_brings_nothing_new_for_the_grace_period_is_dead_and_removable() -> None:
+def test_a_neighbour_with_no_new_transactions_for_the_grace_period_is_dead_and_removable() -> None:
     readings = [(at, {"a": at, "b": 7}) for at in range(0, 60, 10)]
     tracks = after(*readings)
     assert states(tracks) == {"a": State.LIVE, "b": State.QUIET}
@@ -95,7 +95,7 @@ def test_one_new_transaction_brings_a_neighbour_back_to_life() -> None:
     assert [(row.neighbour.name, row.state) for row in returned] == [("b", State.LIVE)]
 
 
-def test_while_all_are_silent_nobody_is_to_blame() -> None:
+def test_while_all_neighbours_are_silent_none_is_removable() -> None:
     tracks = after(*[(at, {"a": 5, "b": 7}) for at in range(0, 200, 10)])
     assert set(states(tracks).values()) == {State.DEAD}
     assert cut_off(tracks)
@@ -106,7 +106,7 @@ def test_while_all_are_silent_nobody_is_to_blame() -> None:
     assert not cut_off(tracks)
 
 
-def test_a_gap_without_readings_is_held_against_nobody() -> None:
+def test_a_gap_between_readings_adds_only_bounded_quiet_time() -> None:
     tracks = after((0, {"a": 1, "b": 7}), (10, {"a": 2, "b": 7}), (100_000, {"a": 3, "b": 7}))
     assert states(tracks)["b"] is State.QUIET
     assert tracks[1].quiet == 10 + LONGEST
@@ -119,14 +119,14 @@ def test_a_node_restart_resets_every_neighbours_quiet_time() -> None:
     assert all(row.news == () for row in tracks)
 
 
-def test_connecting_again_is_no_news() -> None:
+def test_reconnecting_does_not_count_as_activity() -> None:
     tracks = after(*[(at, {"a": 100 + at, "b": 70, "c": at}) for at in range(0, 60, 10)])
     tracks = after((60, {"a": 160, "b": 0, "c": 60}), start=tracks)
     assert states(tracks)["b"] is State.DEAD
     assert doomed(tracks) == ["b"]
 
 
-def test_some_neighbours_are_always_kept_and_the_most_silent_goes_first() -> None:
+def test_a_minimum_of_neighbours_stays_and_the_longest_silent_goes_first() -> None:
     tracks = after((0, {"a": 0, "b": 0, "c": 0}), (10, {"a": 1, "b": 1, "c": 0}))
     tracks = after(*[(at, {"a": at, "b": 1, "c": 0}) for at in range(20, 100, 10)], start=tracks)
     assert doomed(tracks) == ["c", "b"]
@@ -134,7 +134,7 @@ def test_some_neighbours_are_always_kept_and_the_most_silent_goes_first() -> Non
     assert doomed(tracks, keep=3) == []
 
 
-def test_who_is_listed_no_more_is_forgotten() -> None:
+def test_a_neighbour_that_is_no_longer_listed_is_forgotten() -> None:
     tracks = after((0, {"a": 0, "b": 0}), (10, {"b": 1}))
     assert list(states(tracks)) == ["b"]
 
@@ -144,7 +144,7 @@ def test_a_clock_that_does_not_move_changes_nothing() -> None:
     assert after((10, {"a": 5}), start=tracks) == tracks
 
 
-def test_software_that_does_not_count_news_is_taken_by_all_it_brought() -> None:
+def test_without_a_counter_of_new_transactions_the_total_is_used() -> None:
     tracks: Tracks = ()
     for at, many in ((0.0, 1), (10.0, 9)):
         one = replace(neighbour("a", None), counters={"all": many})

@@ -23,7 +23,7 @@ def test_good_addresses_pass_each_once() -> None:
     ["", "node:15600", "tcp://node", "tcp://node:0", "tcp://node:99999", "http://node:1", "tcp://:15600",
      "tcp://n:1/path", "tcp://me@n:1", "tcp://n:1 tcp://m:1", 'tcp://n":1', "tcp://$(id):1", "tcp://[::1:15600"],
 )  # fmt: skip
-def test_what_is_no_neighbour_is_refused_with_an_example(uri: str) -> None:
+def test_an_invalid_neighbour_is_refused_with_an_example(uri: str) -> None:
     with pytest.raises(BadDocument, match=r"write tcp://HOST:PORT|characters"):
         validate_uris(NodeKind.IRI, [uri], to_add=True)
 
@@ -31,7 +31,7 @@ def test_what_is_no_neighbour_is_refused_with_an_example(uri: str) -> None:
 @pytest.mark.parametrize(
     "uri", [IDENTITY, "/dns/x/tcp/1/p2p/short", "/dns/x/udp/1/p2p/" + IDENTITY, "tcp://a:1"]
 )
-def test_what_is_no_peer_is_refused(uri: str) -> None:
+def test_an_invalid_peer_is_refused(uri: str) -> None:
     with pytest.raises(BadDocument, match="write /dns/HOST"):
         validate_uris(NodeKind.HORNET, [uri], to_add=True)
 
@@ -50,7 +50,7 @@ def test_two_spellings_of_one_neighbour_are_the_same() -> None:
 
 @settings(max_examples=150)
 @given(st.text(max_size=40), st.sampled_from(NodeKind), st.booleans())
-def test_any_text_is_taken_or_refused_in_words(text: str, kind: NodeKind, to_add: bool) -> None:
+def test_any_string_is_accepted_safely_or_refused(text: str, kind: NodeKind, to_add: bool) -> None:
     for candidate in (text, f"tcp://{text}:15600"):
         try:
             (good,) = validate_uris(kind, [candidate], to_add=to_add)

@@ -104,7 +104,7 @@ async def test_the_dead_are_removed_from_node_and_file(tmp_path: Path) -> None:
     assert not any_dead(scene.watch.rows)
 
 
-async def test_some_are_kept_even_when_they_are_dead() -> None:
+async def test_a_minimum_of_neighbours_stays_even_when_they_are_dead() -> None:
     scene = Scene(FakeNode(a=0, b=0), remove_dead=True, keep=2)
     await scene.looks(9, "a")
     assert set(scene.node.new) == {"a", "b"}
@@ -172,7 +172,7 @@ async def test_metrics_are_served_and_all_are_known_names() -> None:
     assert "nodegate_neighbour_dead" not in bad
 
 
-def test_an_address_that_is_taken_is_said() -> None:
+def test_a_metrics_address_in_use_is_an_error() -> None:
     collector = NeighbourCollector(Scene(FakeNode()).watch)
     address = f"127.0.0.1:{free_port()}"
     with (

@@ -39,7 +39,7 @@ def faults(folder: Path, text: str) -> list[tuple[int | None, str, str]]:
     return [(fault.line, fault.key, fault.message) for fault in caught.value.faults]
 
 
-def test_what_is_left_out_is_what_the_rule_table_wants(tmp_path: Path) -> None:
+def test_omitted_values_default_to_those_of_the_rule_table(tmp_path: Path) -> None:
     source = read(tmp_path, NODE)
     assert source.fleet.ssh.port == WANTED.ssh_port
     assert source.fleet.node is not None

@@ -48,7 +48,7 @@ def test_a_refusal_is_reported_verbatim() -> None:
     assert (report.outcome, report.message) == (HostOutcome.REFUSED, "no key")
 
 
-def test_what_was_put_back_is_no_change() -> None:
+def test_rolled_back_changes_are_not_reported_as_changes() -> None:
     report = after(
         line("ok", changed=True, task="Write SSH and firewall", item="/etc/nftables.conf"),
         line("ok", changed=True, task="Add users", item="iri"),

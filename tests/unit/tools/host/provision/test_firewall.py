@@ -53,7 +53,7 @@ def test_a_port_has_the_sources_of_all_its_openings() -> None:
     ]
 
 
-def test_gateways_hear_each_other_and_nobody_else_is_heard() -> None:
+def test_vrrp_is_accepted_only_from_the_other_gateways() -> None:
     some = fleet(gateway=GATEWAY, keepalived={"addresses": ["192.0.2.100/24"], "interface": "eth0"})
     rules = accept_rules(some, some.hosts[0], settings(listen=["127.0.0.1:14267"], health="127.0.0.1:9781"))
     assert rules == ["ip saddr { 192.0.2.2, 192.0.2.3 } meta l4proto 112 accept"]

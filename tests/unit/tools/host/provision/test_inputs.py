@@ -54,7 +54,7 @@ def test_every_missing_file_is_named_at_its_key(tmp_path: Path) -> None:
     }
 
 
-def test_lines_that_are_no_address_and_private_keys_are_refused(tmp_path: Path) -> None:
+def test_invalid_address_lines_and_private_keys_are_refused(tmp_path: Path) -> None:
     for command in (("-f", "id"), ("-f", "ops.pub")):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", *command], cwd=tmp_path, check=True)
     unfilled_jar(tmp_path / "iri.jar")
@@ -144,7 +144,7 @@ def test_a_ca_file_that_consul_could_not_fully_read_is_an_error(tmp_path: Path) 
     assert [fault.line for fault in caught.value.faults] == [9]
 
 
-def test_what_a_renderer_refuses_is_a_fault_of_the_documents_table(tmp_path: Path) -> None:
+def test_a_renderers_error_points_to_the_documents_table(tmp_path: Path) -> None:
     text = '[ssh]\nuser = "ops"\n[[hosts]]\nname = "a"\naddress = "192.0.2.1"\n[consul]\njoin = []\ngossip_key = "k"\n'
     (tmp_path / "k").write_text("short")
     source = write(tmp_path, text)

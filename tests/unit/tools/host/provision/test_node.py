@@ -23,7 +23,7 @@ LINE = st.text(
 )
 
 
-def test_iri_listens_on_the_loopback_until_somebody_else_may_ask() -> None:
+def test_iri_listens_on_the_loopback_unless_other_clients_are_allowed() -> None:
     node = Node(jar="iri.jar", port=14265, options=("--testnet", "true"))
     line = start_line(node)
     assert line.startswith("/usr/bin/java -Xmx2g -jar /opt/iri/iri.jar --port 14265 --api-host 127.0.0.1 ")

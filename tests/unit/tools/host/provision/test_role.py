@@ -120,7 +120,9 @@ def written(source: FleetFile, folder: Path) -> dict[str, Any]:
     return dict(json.loads((folder / "out").read_text()))
 
 
-def test_what_the_role_writes_is_taken_by_those_who_read_it(source: FleetFile, tmp_path: Path) -> None:
+def test_the_files_that_the_role_writes_are_accepted_by_their_programs(
+    source: FleetFile, tmp_path: Path
+) -> None:
     wanted = written(source, tmp_path)
     texts = {item["path"]: item["content"] for item in (*wanted["files"], *wanted["guarded"])}
 

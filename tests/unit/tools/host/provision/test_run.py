@@ -160,7 +160,7 @@ def test_an_ansible_run_that_aborts_is_reported_with_its_last_output(stage: Stag
         provision(stage.document(), Options())
 
 
-def test_what_looks_like_a_template_is_marked_and_nothing_else_is() -> None:
+def test_only_strings_that_look_like_templates_are_marked_unsafe() -> None:
     text = run._yaml({"a": "{{ x }}", "b": ["no", "{% raw", "{# x"], "c": ("50%", True, None, 7), "d": "{x}"})
     assert text.count("!unsafe") == 3
     assert yaml.safe_load(text.replace("!unsafe", "")) == {

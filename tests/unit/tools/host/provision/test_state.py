@@ -343,7 +343,7 @@ def test_the_look_is_one_program_that_says_what_differs(tmp_path: Path) -> None:
     assert any("locked out" in reason for reason in found["refusals"])
 
 
-def test_each_unit_gets_its_own_answer(state: SimpleNamespace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_unit_gets_its_own_facts(state: SimpleNamespace, monkeypatch: pytest.MonkeyPatch) -> None:
     answer = "ActiveState=active\nUnitFileState=enabled\n\nActiveState=inactive\nUnitFileState=disabled\n"
     monkeypatch.setitem(state.unit_facts.__globals__, "output", lambda *_: answer)
     facts = state.unit_facts(["a.service", "b.service"])
@@ -367,7 +367,7 @@ def test_a_crash_looping_unit_is_restarted_and_an_edited_list_restarts_nothing(
     assert state.unit_steps(unit, up, set(), "/etc/default/iri-neighbours") == (False, False)
 
 
-def test_what_the_document_no_longer_names_is_to_go(
+def test_items_that_the_document_no_longer_names_are_removed(
     state: SimpleNamespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a host that was set up before there was a record, and on one with it."""

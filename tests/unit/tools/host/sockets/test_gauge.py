@@ -79,7 +79,7 @@ def test_connections_are_counted_by_what_they_wait_for(server: Server, reading: 
     assert (found.sockets.unread, found.sockets.backlog, found.sockets.listening) == (2, 1, 1)
 
 
-def test_an_answer_pays_the_debt(server: Server, reading: object) -> None:
+def test_a_response_clears_the_owed_count(server: Server, reading: object) -> None:
     assert callable(reading)
     client, ours = server.connect()
     client.sendall(b"question")
@@ -173,7 +173,7 @@ def test_thresholds_are_those_of_the_audit(
     assert bool(reasons) is bool(words)
 
 
-def test_what_is_unknown_is_no_reason() -> None:
+def test_unknown_values_raise_no_alarm() -> None:
     process = Process(pid=None, name=None, files=None, files_limit=None, why="not ours")
     assert evaluate_sockets(counted(), process, Thresholds(), 10.0) == (Level.OK, ())
 

@@ -19,7 +19,7 @@ from support.daemon_double import T0, DaemonDouble, a_verdict, an_iri
         (Status.UP, Seconds(0.1), 600, "1,234"),
     ],
 )
-def test_the_last_height_of_a_node_that_does_not_answer_has_its_age(
+def test_the_last_height_of_an_unresponsive_node_is_shown_with_its_age(
     status: Status, latency: Seconds | None, age: int, height: str
 ) -> None:
     daemon = DaemonDouble()

@@ -8,11 +8,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import gateway
 from nodegate.tools.host.doctor.gather.base import Unknown
 from support.certificates import Authority
+from support.fakehost import FakeHost
 
 KEEPALIVED = """\
 vrrp_instance shared {
@@ -84,7 +84,7 @@ def test_a_socket_counts_once_and_is_shielded_by_a_closed_directory(
     ]
 
 
-def test_files_with_secrets_are_known_by_their_words_or_their_place(
+def test_files_with_secrets_are_detected_by_content_or_location(
     fake_host: FakeHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway, "_SECRETS", ())
@@ -111,7 +111,7 @@ def test_files_with_secrets_are_known_by_their_words_or_their_place(
     assert found["closed"] == []
 
 
-def test_certificates_are_those_of_the_usual_places_and_those_that_are_named(
+def test_certificates_come_from_the_default_paths_and_the_configured_ones(
     fake_host: FakeHost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(gateway, "_CERTIFICATES", (f"{tmp_path}/*.pem",))
