@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from nodegate.common.model.lanes import (
@@ -69,13 +69,14 @@ def compile_policy(
 def _style(policy: Policy) -> Style:
     if policy.kind == "beacon":
         return Style.BEACON
-    return Style.JSON_RPC if policy.form == "jsonrpc" else Style.PLAIN
+    if policy.form == "jsonrpc":
+        return Style.JSON_RPC
+    return Style.PLAIN
 
 
 def lanes(policy: Policy) -> dict[str, LaneConfig]:
     methods: dict[str, dict[str, Method]] = {}
-    unlisted = {UNLISTED: policy.unlisted} if policy.default == "allow" else {}
-    for name, method in (*policy.methods.items(), *unlisted.items()):
+    for name, method in _methods_with_unlisted(policy):
         if not method.deny and not method.subscription:
             methods.setdefault(policy.lane(name, method), {})[name] = method
     lane_configs = {name: _lane(policy, each) for name, each in sorted(methods.items())}
@@ -111,6 +112,12 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         # A WebSocket stays open for hours: it must not occupy a slot that reads need.
         lane_configs[UPGRADE_LANE] = LaneConfig(concurrency=None, queue_timeout=5.0)
     return lane_configs
+
+
+def _methods_with_unlisted(policy: Policy) -> Iterator[tuple[str, Method]]:
+    yield from policy.methods.items()
+    if policy.default == "allow":
+        yield UNLISTED, policy.unlisted
 
 
 def _lane(policy: Policy, methods: Mapping[str, Method]) -> LaneConfig:
@@ -164,10 +171,9 @@ def _maps(policy: Policy, name: str, program: Mapping[str, str]) -> dict[str, di
 def _networks(policy: Policy) -> dict[str, str]:
     """The status of each network. With an allowlist, all other networks are closed."""
     listed = {network: status for status, networks in policy.client.networks.items() for network in networks}
-    others = (
-        dict.fromkeys(("0.0.0.0/0", "::/0"), "closed") if policy.client.allowed else ipv4_lookalikes(listed)
-    )
-    return {**others, **listed}
+    if policy.client.allowed:
+        return {"0.0.0.0/0": "closed", "::/0": "closed", **listed}
+    return {**ipv4_lookalikes(listed), **listed}
 
 
 def _cors_headers(policy: Policy, name: str) -> dict[str, str]:

@@ -93,7 +93,9 @@ class DryRunResult:
         """A JSON document: the verdict, the client, and the reason for a refusal or the facts of an allowed request."""
         calls = [{"verdict": call._verdict, **call._details()} for call in self.calls]
         document = {"verdict": self._verdict, "client": asdict(self.client), **self._details()}
-        return {**document, "calls": calls} if calls else document
+        if calls:
+            document["calls"] = calls
+        return document
 
     @property
     def _verdict(self) -> str:
@@ -144,11 +146,9 @@ def validate_body(policy: Policy, body: bytes) -> tuple[str | None, str | None, 
     """Return (rule, None, 0) if all calls are refused, else (None, heaviest method, total cost) of the allowed ones."""
     native = _guard_of(policy)
     whole = native.validate_body(body)
-    calls = (
-        [whole]
-        if whole.allowed or whole.refusal
-        else [call.decision for call in native.validate_calls((), body)]
-    )
+    calls = [whole]
+    if not whole.allowed and not whole.refusal:  # a batch whose calls are decided one by one
+        calls = [call.decision for call in native.validate_calls((), body)]
     if not (accepted := [each.call for each in calls if each.allowed]):
         return next(each.refusal.rule for each in calls if each.refusal), None, 0
     lead = max(accepted, key=lambda call: (CLASS_ORDER.index(call.class_), call.cost))
@@ -179,19 +179,19 @@ def _result(policy: Policy, decision: Decision, names: tuple[str, ...] = ()) -> 
 
 
 def _client(decision: Decision) -> Client:
-    address = decision.client if decision.client not in {"", "-"} else None
-    return Client(
-        address=address,
-        counted_as=limit_key_of(address) if address is not None else None,
-        trusted=address is not None and not decision.account,
-        key=None if decision.key == "-" else decision.key,
-    )
+    key = None if decision.key == "-" else decision.key
+    address = decision.client
+    if address in {"", "-"}:
+        return Client(address=None, counted_as=None, trusted=False, key=key)
+    return Client(address=address, counted_as=limit_key_of(address), trusted=not decision.account, key=key)
 
 
 def _facts(policy: Policy, decision: Decision, allowed: AllowedCall, names: tuple[str, ...]) -> RequestFacts:
     call = decision.call
     method = policy.method(call.method)
-    is_cached = allowed.cached_for not in {CachedFor.NOTHING, CachedFor.SOME}
+    cache_seconds = 0
+    if allowed.cached_for not in {CachedFor.NOTHING, CachedFor.SOME}:
+        cache_seconds = min(policy.cached(name, policy.method(name)) for name in names)
     return RequestFacts(
         method=call.method,
         methods=names,
@@ -200,7 +200,7 @@ def _facts(policy: Policy, decision: Decision, allowed: AllowedCall, names: tupl
         cost=call.cost,
         idempotent=allowed.idempotent,
         timeout=allowed.timeout_ms / 1000,
-        cache=min(policy.cached(name, policy.method(name)) for name in names) if is_cached else 0,
+        cache=cache_seconds,
         rate=method.rate,
         rate_overall=method.rate_overall,
     )

@@ -51,7 +51,8 @@ class AuditedRegistry:
             old = self._known.get(node.id)
             if old is None:
                 self._alerting.claim(Kind.NODE_ADDED, f"node/{node.id}")
-            if node.intent is not (Intent.SERVE if old is None else old.intent):
+            old_intent = Intent.SERVE if old is None else old.intent
+            if node.intent is not old_intent:
                 self._alerting.claim(Kind.INTENT, f"node/{node.id}")
         with self._write([node.id for node in nodes]):
             stored = await self._inner.put_all(nodes)

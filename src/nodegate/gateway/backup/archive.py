@@ -82,7 +82,8 @@ def create(state: StateDir, file: Path, extra: Mapping[str, bytes], *, created: 
         if not state.path.is_dir() or not _state_files(state.path):
             raise NotFound(f"{state.path} has no state: {state.service_advice() or 'name it with --state'}")
         with tempfile.TemporaryDirectory(prefix=".nodegate-backup-", dir=file.parent) as folder:
-            root, draft = Path(folder, "members"), Path(folder, "draft")
+            root = Path(folder, "members")
+            draft = Path(folder, "draft")
             _snapshot(state.path, root / STATE)
             for name, content in extra.items():
                 _created(root / name).write_bytes(content)
@@ -177,9 +178,9 @@ def _unpack(source: IO[bytes], root: Path, label: str) -> Manifest:
         _check_version(document, label)
         manifest = Manifest.model_validate(document)
     except (tarfile.TarError, EOFError, zlib.error, BadGzipFile, FileNotFoundError, ValueError) as error:
-        reason = (
-            "it has no valid manifest" if isinstance(error, FileNotFoundError | ValidationError) else error
-        )
+        reason = str(error)
+        if isinstance(error, FileNotFoundError | ValidationError):
+            reason = "it has no valid manifest"
         raise BadDocument.at(label, f"is truncated, damaged or not a backup of nodegate: {reason}") from error
     found = {
         path.relative_to(root).as_posix(): _sha256(path)
@@ -217,7 +218,9 @@ def check_vacant(state: StateDir) -> None:
 def install(root: Path, state: StateDir, *, aside: Path) -> None:
     """Move an extracted backup into the locked state directory, and its previous state to `aside`. Raises OSError."""
     restored = state.path / RESTORED_CONFIG
-    previous = [*_state_files(state.path), *([RESTORED_CONFIG] if restored.exists() else [])]
+    previous = list(_state_files(state.path))
+    if restored.exists():
+        previous.append(RESTORED_CONFIG)
     for name in previous:
         (aside / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         (state.path / name).rename(aside / name)

@@ -153,7 +153,8 @@ class Confirmations:
                 await asyncio.sleep(RETRY_INTERVAL)
                 continue
             with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL if is_waiting else None):
+                timeout = CHECK_INTERVAL if is_waiting else None
+                async with asyncio.timeout(timeout):
                     await self._wake.wait()
 
     async def _check_requests(self) -> bool:

@@ -32,11 +32,19 @@ class FirstSync:
 
     def __init__(self, directory: Path, registry: RegistrySettings) -> None:
         self._file = directory / FILE
-        self._type = "gateways" if registry.gateways else "consul" if registry.consul_urls else "kubernetes"
+        if registry.gateways:
+            self._type = "gateways"
+        elif registry.consul_urls:
+            self._type = "consul"
+        else:
+            self._type = "kubernetes"
         self._error = "it has not been read yet"
         try:
             text = read_private(self._file)
-            self.done = _has_old_copy(directory, self._type) if text is None else self._is_done(text)
+            if text is None:
+                self.done = _has_old_copy(directory, self._type)
+            else:
+                self.done = self._is_done(text)
         except Unavailable:
             text = None
             self.done = False

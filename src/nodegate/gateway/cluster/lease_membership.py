@@ -52,7 +52,9 @@ def observe(lease: Any, before: Slot | None, now: float, wall: float) -> Slot:
         age = wall - datetime.fromisoformat(lease["spec"]["renewTime"]).timestamp()
     except (KeyError, TypeError, ValueError, AttributeError):
         return Slot(version, None, now)
-    return Slot(version, member, now if before is None and age > ABANDONED_AFTER else now + LEASE_DURATION)
+    if before is None and age > ABANDONED_AFTER:
+        return Slot(version, member, now)
+    return Slot(version, member, now + LEASE_DURATION)
 
 
 def choose_slot(names: Sequence[str], slots: Mapping[str, Slot], me: str, now: float) -> str | None:
@@ -81,8 +83,10 @@ class LeaseMembership:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        same = f"two gateways are named {self.describe().id}: give each its own cluster.name"
-        return tuple(filter(None, (self._error, same if self._same_name else None)))
+        faults = [self._error]
+        if self._same_name:
+            faults.append(f"two gateways are named {self.describe().id}: give each its own cluster.name")
+        return tuple(filter(None, faults))
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         return {"gateways": self.follow}

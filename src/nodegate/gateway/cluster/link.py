@@ -54,8 +54,9 @@ class Link:
         runner = web.AppRunner(app, access_log=None, handle_signals=False, shutdown_timeout=0.2)
         await runner.setup()
         host, port = split_host_port(self._address)
+        interface = None if host == "*" else host
         try:
-            site = web.TCPSite(runner, None if host == "*" else host, port, reuse_address=True)
+            site = web.TCPSite(runner, interface, port, reuse_address=True)
             try:
                 await site.start()
             except OSError as error:
@@ -83,7 +84,8 @@ class Link:
                     more := await response.content.read(MAX_RESPONSE_BYTES)
                 ):
                     raw += more
-                status, signature = response.status, response.headers.get(SIGNATURE_HEADER, "")
+                status = response.status
+                signature = response.headers.get(SIGNATURE_HEADER, "")
                 state = response.headers.get(STATE_HEADER, "")
         except aiohttp.ClientConnectorError as error:
             raise Unavailable(f"{address}: {error.os_error.strerror or 'cannot be reached'}") from error

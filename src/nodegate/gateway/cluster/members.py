@@ -73,7 +73,9 @@ def merge_members(
     after: dict[str, Member] = {}
     for member in listed:
         before = known.get(member.id)
-        since = before.since if before is not None and before.alive == member.alive else now
+        since = now
+        if before is not None and before.alive == member.alive:
+            since = before.since
         after[member.id] = replace(member, since=since)
     trusted = me in after
     for name, before in known.items():
@@ -82,7 +84,8 @@ def merge_members(
         if not trusted:
             after[name] = before
         elif before.why != GONE:
-            after[name] = replace(before, alive=False, why=GONE, since=now if before.alive else before.since)
+            since = now if before.alive else before.since
+            after[name] = replace(before, alive=False, why=GONE, since=since)
         elif now - before.since < forget_after:
             after[name] = before
     return dict(sorted(after.items()))
@@ -208,14 +211,16 @@ def service_definition(
     else:
         ttl = f"{3 * interval:g}s"
         checks = [{"CheckID": f"{key}:ready", "Name": "nodegate says so", "TTL": ttl, **after}]
-    return {
+    definition = {
         "ID": key,
         "Name": cluster.service,
         "Port": member.port,
         "Meta": meta_of(member),
         "Checks": checks,
-        **({} if cluster.address is None else {"Address": cluster.address}),
     }
+    if cluster.address is not None:
+        definition["Address"] = cluster.address
+    return definition
 
 
 MAX_DIFFERENCES = 100
@@ -276,11 +281,11 @@ def check_targets(agent: str, settings: Settings) -> CheckTargets | None:
     here = "127.0.0.1" if local else cluster.address or ""
     if not agent_checks or not (here or WILDCARDS.keys().isdisjoint({admin_host, listen_host})):
         return None
-    admin, serves = (
-        host_port(here if host in WILDCARDS else host, port)
-        for host, port in ((admin_host, admin_port), (listen_host, listen_port))
-    )
-    return f"http://{admin}/readyz", serves
+    if admin_host in WILDCARDS:
+        admin_host = here
+    if listen_host in WILDCARDS:
+        listen_host = here
+    return f"http://{host_port(admin_host, admin_port)}/readyz", host_port(listen_host, listen_port)
 
 
 def advertised(listen: str | None) -> str:
@@ -288,13 +293,17 @@ def advertised(listen: str | None) -> str:
     if listen is None:
         return ""
     host, port = split_host_port(listen)
-    return f":{port}" if host in WILDCARDS else listen
+    if host in WILDCARDS:
+        return f":{port}"
+    return listen
 
 
 def admin_url(admin: str, address: str | None) -> str:
     """The admin API's URL as others may use it."""
     host, port = split_host_port(admin)
-    return f"http://{host_port(address or '127.0.0.1' if host in WILDCARDS else host, port)}"
+    if host in WILDCARDS:
+        host = address or "127.0.0.1"
+    return f"http://{host_port(host, port)}"
 
 
 def is_ip_and_port(text: str) -> bool:

@@ -84,9 +84,10 @@ def _log_changes(before: Mapping[str, Member], after: Mapping[str, Member], me: 
             continue
         if name not in before:
             log.info("gateway %s at %s:%d has joined", name, known.address, known.port)
-        elif known.alive != before[name].alive:
-            text = "is alive again" if known.alive else f"is not alive: {known.why}"
-            log.log(logging.INFO if known.alive else logging.WARNING, "gateway %s %s", name, text)
+        elif known.alive and not before[name].alive:
+            log.info("gateway %s is alive again", name)
+        elif before[name].alive and not known.alive:
+            log.warning("gateway %s is not alive: %s", name, known.why)
     for name in before.keys() - after.keys():
         log.info("gateway %s is forgotten", name)
 
@@ -110,10 +111,12 @@ class Membership:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        same = f"{self._same_name} gateways are named {self.describe().id}: give each its own cluster.name"
-        return tuple(
-            filter(None, (self._watch_error, self._write_error, same if self._same_name > 1 else None))
-        )
+        faults = [self._watch_error, self._write_error]
+        if self._same_name > 1:
+            faults.append(
+                f"{self._same_name} gateways are named {self.describe().id}: give each its own cluster.name"
+            )
+        return tuple(filter(None, faults))
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         return {"gateways": self.watch, "registration": self.register}
@@ -140,11 +143,12 @@ class Membership:
             delay = MIN_RETRY_DELAY
             mine = [member for member in members if member.id == self.describe().id]
             self._same_name = len(mine)
-            self._listed = mine[0] if mine else None
+            self._listed = next(iter(mine), None)
             await self.gateways.update(members)
             # An index that goes backwards means that Consul's state was rebuilt.
             index = reply.index if reply.index >= index and reply.fresh else 0
-            await asyncio.sleep(COALESCE_INTERVAL if index else MIN_RETRY_DELAY)
+            pause = COALESCE_INTERVAL if index else MIN_RETRY_DELAY
+            await asyncio.sleep(pause)
 
     async def register(self) -> None:
         delay = CHECK_INTERVAL

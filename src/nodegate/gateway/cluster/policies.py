@@ -15,7 +15,7 @@ from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Conflict, Malformed, NodegateError, NotFound, Unavailable
 from nodegate.common.model import Seconds
 from nodegate.common.model.actor import peer
-from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.common.ports import Clock, Entry, KeyValues, version_of
 from nodegate.core.policy.active import ActivePolicy, Policies, PolicyApplied
 from nodegate.core.policy.document import kind_of
 from nodegate.gateway.cluster.records import POLICIES, PolicyRecord, read_record, record_json
@@ -61,8 +61,10 @@ class SharedPolicies(Policies):
     @property
     def faults(self) -> tuple[str, ...]:
         """Problems with local and shared documents."""
-        lost = () if self._read_error is None else (self._read_error,)
-        return (*self.local.faults, *self.shared_faults, *lost)
+        faults = [*self.local.faults, *self.shared_faults]
+        if self._read_error is not None:
+            faults.append(self._read_error)
+        return tuple(faults)
 
     @property
     def shared_faults(self) -> tuple[str, ...]:
@@ -89,9 +91,8 @@ class SharedPolicies(Policies):
         index = 0
         while True:
             try:
-                wait = (
-                    RETRY_INTERVAL if any(each.again for each in self._attempts.values()) else WATCH_TIMEOUT
-                )
+                needs_retry = any(each.again for each in self._attempts.values())
+                wait = RETRY_INTERVAL if needs_retry else WATCH_TIMEOUT
                 listing = await self.keys.below(POLICIES, index=index, wait=wait)
             except NodegateError as error:
                 self._read_error = f"policies of other gateways cannot be read: {error}"
@@ -121,17 +122,13 @@ class SharedPolicies(Policies):
                 )
             before = self.local.operator(kind)
             applied = await self.local.put(kind, document)
-            record = PolicyRecord(
-                toml=None if document is None else document.text,
-                file="document" if document is None else document.file,
-                by=self.me,
-                at=self.clock.now(),
-            )
+            if document is None:
+                record = PolicyRecord(toml=None, file="document", by=self.me, at=self.clock.now())
+            else:
+                record = PolicyRecord(toml=document.text, file=document.file, by=self.me, at=self.clock.now())
             try:
-                version = 0 if stored is None else stored.version
-                self._attempts[kind] = _Attempt(
-                    await self.keys.put(key, record_json(record), version=version)
-                )
+                version = await self.keys.put(key, record_json(record), version=version_of(stored))
+                self._attempts[kind] = _Attempt(version)
             except NodegateError:
                 await self.local.put(kind, before)
                 raise
@@ -166,14 +163,14 @@ class SharedPolicies(Policies):
         """False on failure, which is reported once a pool of the kind exists."""
         try:
             record = read_record(PolicyRecord, entry.key, entry.value)
-            await self.stage(kind, None if record.toml is None else parse(record.toml, file=record.file))
+            await self.stage(kind, _document_of(record))
         except NodegateError:
             return False
         return True
 
     async def _apply_entry(self, kind: str, key: str, entry: Entry) -> None:
         record = read_record(PolicyRecord, key, entry.value)
-        document = None if record.toml is None else parse(record.toml, file=record.file)
+        document = _document_of(record)
         if document is not None and kind_of(document) != kind:
             raise Malformed(f"shared key {key}: the document is for {kind_of(document)!r}")
         own = self.local.operator(kind)
@@ -185,3 +182,10 @@ class SharedPolicies(Policies):
             )
         self._attempts[kind] = _Attempt(entry.version)
         self.changed()
+
+
+def _document_of(record: PolicyRecord) -> Document | None:
+    """The operator's document in a record; None stands for the shipped policy. Raises BadDocument."""
+    if record.toml is None:
+        return None
+    return parse(record.toml, file=record.file)

@@ -67,10 +67,15 @@ def read_record(record_type: type[R], key: str, value: bytes) -> R:
     except ValidationError as error:
         first = error.errors(include_url=False)[0]
         name = next(iter(first["loc"]), "")
-        problem = "not a time in seconds" if name in {"at", "until", "replaced"} else "not a string or null"
-        if not name:
-            problem = "not JSON" if first["type"] == "json_invalid" else "not a JSON object"
-        raise Malformed(f"shared key {key}{f': {name}' if name else ''} is {problem}") from error
+        if name in {"at", "until", "replaced"}:
+            problem = f"{key}: {name} is not a time in seconds"
+        elif name:
+            problem = f"{key}: {name} is not a string or null"
+        elif first["type"] == "json_invalid":
+            problem = f"{key} is not JSON"
+        else:
+            problem = f"{key} is not a JSON object"
+        raise Malformed(f"shared key {problem}") from error
     return record
 
 

@@ -246,9 +246,9 @@ class Replication:
                 found.append(peer.member)
             elif now - peer.at < self.gateways.forget_after:
                 text = self._unreachable.get(peer.endpoint, (now, "no response"))[1]
-                found.append(
-                    replace(peer.member, alive=False, why=SCALED_AWAY if self._is_scaled_away(peer) else text)
-                )
+                if self._is_scaled_away(peer):
+                    text = SCALED_AWAY
+                found.append(replace(peer.member, alive=False, why=text))
             elif peer.listed.isdisjoint(self._seed_addresses()) and name not in self.gateways.members:
                 del self._peers[name]
         return found
@@ -259,9 +259,12 @@ class Replication:
         cursor = ""
         while True:
             response = await self._poll(session, endpoint, cursor)
-            cursor = cursor if response is None else response.cursor
-            if response is None or response.run == self._run:
-                await asyncio.sleep(RETRY_INTERVAL if response is None else LOOKUP_INTERVAL)
+            if response is None:
+                await asyncio.sleep(RETRY_INTERVAL)
+                continue
+            cursor = response.cursor
+            if response.run == self._run:  # this gateway itself
+                await asyncio.sleep(LOOKUP_INTERVAL)
 
     async def _poll(
         self, session: aiohttp.ClientSession, endpoint: str, cursor: str = ""
@@ -280,14 +283,19 @@ class Replication:
             self._own_host = split_host_port(endpoint)[0]
             self._empty.add(endpoint)
             return response
-        (self._empty.discard if response.has_state else self._empty.add)(endpoint)
+        if response.has_state:
+            self._empty.discard(endpoint)
+        else:
+            self._empty.add(endpoint)
         member = response.member
         if member.id == self.describe().id:
             self._same_name = f"two gateways are named {member.id}: give each its own cluster.name"
             return response
-        if member.id not in self._peers:
+        if member.id in self._peers:
+            before = self._peers[member.id].listed
+        else:
+            before = frozenset()
             self._wake.set()
-        before = self._peers[member.id].listed if member.id in self._peers else frozenset[str]()
         listed = (before | {endpoint}) & self._seed_addresses() or before
         self._peers[member.id] = _Peer(member=member, endpoint=endpoint, at=self.clock.now(), listed=listed)
         return response
@@ -340,7 +348,9 @@ class Replication:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LONG_POLL_TIMEOUT):
                     await self.keys.changed("", after)
-        has_state, outdated = self.has_state(), self._outdated  # before the changes to which they apply
+        # Both are read before the changes to which they apply.
+        has_state = self.has_state()
+        outdated = self._outdated
         changes, latest = await self.keys.changes(after, MAX_CHANGES)
         return response_json(
             _Response(

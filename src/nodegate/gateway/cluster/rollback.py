@@ -24,11 +24,14 @@ async def roll_back(keys: RecoveringKeys, clock: Clock) -> tuple[str, ...]:
         raise Refused(
             "the older state was too large to keep, or its record is damaged; `nodegate registry restore` ends the alert"
         )
-    values = {
-        key: _value_for_missing(key, keys.gateway, clock.now()) if older is None else older
-        for key, older in sorted(keys.report.older_values().items())
-        if key.startswith((NODES_PREFIX, POLICIES, BANS))
-    }
+    values: dict[str, bytes | None] = {}
+    for key, older in sorted(keys.report.older_values().items()):
+        if not key.startswith((NODES_PREFIX, POLICIES, BANS)):
+            continue
+        if older is None:
+            values[key] = _value_for_missing(key, keys.gateway, clock.now())
+        else:
+            values[key] = older
     await revert(keys, values)
     await keys.report.close()
     return tuple(subject_of(key) or key for key in values)

@@ -194,10 +194,12 @@ def read_report(raw: bytes) -> ProbeReport:
     try:
         document = json.loads(raw)
         not_up = document.get("others")
+        if not_up is not None:
+            not_up = {str(key): str(value) for key, value in not_up.items()}
         return ProbeReport(
             cursor=str(document["cursor"]),
             observations=tuple(_read_observation(entry) for entry in document["words"]),
-            not_up=None if not_up is None else {str(key): str(value) for key, value in not_up.items()},
+            not_up=not_up,
         )
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
         raise Malformed(f"another gateway's probe results are malformed: {error!r}") from error

@@ -34,7 +34,9 @@ class ChainRecord(BaseModel):
     @property
     def precedence(self) -> tuple[bool, float, str]:
         """Merge order, the same on all gateways. The greatest wins: the latest setting, else the earliest election."""
-        return self.configured, self.since if self.configured else -self.since, self.chain
+        if self.configured:
+            return True, self.since, self.chain
+        return False, -self.since, self.chain
 
 
 class _Document(BaseModel):
@@ -65,9 +67,9 @@ class ChainMemory:
                 self._saved = _Document.model_validate_json(text).pools
                 self._records = dict(self._saved)
         except (Unavailable, ValidationError) as error:
-            why = (
-                error if isinstance(error, Unavailable) else f"{self._file} is damaged, or of a later version"
-            )
+            why = f"{self._file} is damaged, or of a later version"
+            if isinstance(error, Unavailable):
+                why = str(error)
             log.error("%s; pools without the setting `chain` take the chain of most of their nodes", why)
             with suppress(OSError):
                 set_aside(self._file)

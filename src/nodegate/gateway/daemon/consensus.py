@@ -305,9 +305,8 @@ class ConsensusChecker:
         if (subject := self._subject(node_id)) is None:
             return None
         node = subject.with_learned_options(self._clock.now())
-        target = replace(
-            subject.target, pinned=node.address or self._addresses.get(node_id)
-        )  # the address that serves
+        serving_address = node.address or self._addresses.get(node_id)
+        target = replace(subject.target, pinned=serving_address)
         async with self._slots:
             try:
                 deadline = Deadline.within(self._settings.probe.timeout)

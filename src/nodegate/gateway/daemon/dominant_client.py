@@ -63,7 +63,9 @@ class DominantClient:
 
     async def lift_automatic_ban(self, bans: Iterable[Ban]) -> None:
         """Lift a ban that HAProxy imposed before the address was recognised. An operator's ban stays."""
-        key = None if self._address is None else client_network(self._address)
+        if self._address is None:
+            return
+        key = client_network(self._address)
         for ban in bans:
             if ban.automatic and ban.client == key:
                 with suppress(NodegateError):  # tried again with the next sample
@@ -94,8 +96,9 @@ class DominantClient:
         if self._address is not None:
             return {self._address: Mark.PROXY.value}
         # The very first requests may be a burst of bad ones, which HAProxy would ban before they are sampled.
-        undecided = dominance.PRIVATE_NETWORKS if len(self._clients) < dominance.MIN_REQUESTS else ()
-        return dict.fromkeys(undecided, Mark.UNDECIDED.value)
+        if len(self._clients) < dominance.MIN_REQUESTS:
+            return dict.fromkeys(dominance.PRIVATE_NETWORKS, Mark.UNDECIDED.value)
+        return {}
 
     def _set_entries(self, entries: Mapping[str, str]) -> None:
         if entries != self._entries:

@@ -110,8 +110,10 @@ class HangingNodes:
         for each in self._serving():
             if each.node.provider is not None:
                 metered[each.node.pool] = [each]
+            elif each.node.id in silent:
+                suspects.append(each)
             else:
-                (suspects if each.node.id in silent else others[each.node.pool]).append(each)
+                others[each.node.pool].append(each)
         witnesses = {
             pool: nlargest(
                 WITNESSES, others[pool], key=lambda each: responses_between(before, now, each.node.id)
@@ -146,7 +148,8 @@ class HangingNodes:
                 del self._known[node_id]  # probe it again for as long as it is silent and serving
                 if await self._hangs_alone(suspect, witnesses, timeout):
                     text = f"no response to client requests, or to a probe within {timeout:g} s"
-                    failure, now = Failure(kind=FailureKind.TIMEOUT, text=text), self.clock.now()
+                    failure = Failure(kind=FailureKind.TIMEOUT, text=text)
+                    now = self.clock.now()
                     self.observed(
                         Observation(node_id=node_id, at=now, duration=timeout, outcome=failure, hangs=True)
                     )
@@ -195,7 +198,9 @@ class QuickProbe:
         """Return True if anything comes back in time from the serving `address` (None: any of the node's). A node that
         cannot be probed is not blamed. Raises Unavailable on a local failure."""
         subject = subject_of(node, self._upstreams)
-        requests = () if subject.adapter is None or subject.fault else subject.adapter.ask(node, ())
+        if subject.adapter is None or subject.fault:
+            return True
+        requests = subject.adapter.ask(node, ())
         if not requests:
             return True
         target = replace(subject.target, pinned=node.address or address)

@@ -28,18 +28,21 @@ from nodegate.nodes.probe.target import subject_of, upstreams_of
 POLL_INTERVAL = 1.0
 """Seconds between two collections."""
 
-ATTEMPTS, MIN_FAILURES = 5, 2
+ATTEMPTS = 5
+MIN_FAILURES = 2
 """A node fails a test if a canary call fails this often, so that one that fails only half of its calls is caught too."""
 
 WITNESSES = 2
 """Other nodes to try until one succeeds with the call that the suspect has failed."""
 
-TEST_INTERVAL, PROVIDER_TEST_INTERVAL = Seconds(5.0), Seconds(60.0)
+TEST_INTERVAL = Seconds(5.0)
+PROVIDER_TEST_INTERVAL = Seconds(60.0)
 """The minimum time between two tests of a node, whatever clients provoke. Providers charge for the calls."""
 
 MAX_CONCURRENT_TESTS = 20
 
-EVENT_INTERVAL, MAX_EVENTS = Seconds(60.0), 20
+EVENT_INTERVAL = Seconds(60.0)
+MAX_EVENTS = 20
 """Equal disagreements make one event in this time, and all together this many."""
 
 MAX_MESSAGE_CHARS = 120
@@ -145,9 +148,12 @@ class Outliers:
     async def _failure(self, node: Node, methods: Collection[str]) -> str:
         """How the node fails a canary call with which another node succeeds; empty if it does not."""
         witnesses = self._witnesses(node)
-        for method, request in canaries(node.kind, methods, *self._heads(node)).items() if witnesses else ():
+        if not witnesses:
+            return ""
+        attempts = ATTEMPTS if node.provider is None else MIN_FAILURES
+        for method, request in canaries(node.kind, methods, *self._heads(node)).items():
             failures = 0
-            for _ in range(ATTEMPTS if node.provider is None else MIN_FAILURES):
+            for _ in range(attempts):
                 outcome, response = await self._call(node, method, request)
                 failures += outcome is not None and outcome.is_defect
                 if failures == MIN_FAILURES or response is None:
@@ -237,9 +243,15 @@ def describe(response: Answer, key: str | None) -> str:
     if match := _MESSAGE.search(text):
         with suppress(ValueError):
             message = json.loads(match[1] + '"')
-    message = without_secrets(message.replace(key, "{key}") if key else message)[:MAX_MESSAGE_CHARS]
-    status = "" if response.status == 200 else f"status {response.status}"
-    return " ".join(filter(None, (status, message and json.dumps(message)))) or "null"
+    if key:
+        message = message.replace(key, "{key}")
+    message = without_secrets(message)[:MAX_MESSAGE_CHARS]
+    parts = []
+    if response.status != 200:
+        parts.append(f"status {response.status}")
+    if message:
+        parts.append(json.dumps(message))
+    return " ".join(parts) or "null"
 
 
 def canary_sender(settings: Settings) -> Send:

@@ -72,7 +72,8 @@ class Policies(active.Policies):
     def guarded(self, pools: Mapping[str, str], crowded: Set[str] = frozenset()) -> GuardedPools:
         """The pools under a policy, out of all pools (name → kind); `crowded` ones get no lanes."""
         names = {pool: self._name(pool, kind) for pool, kind in pools.items() if self._has_policy(pool, kind)}
-        self._names, self._crowded = names, frozenset(crowded & names.keys())
+        self._names = names
+        self._crowded = frozenset(crowded & names.keys())
         for pool, name in sorted(names.items()):
             if name not in self._active:
                 self._active[name] = self._load_first(name, pools[pool], self._configured_path(pool))
@@ -177,7 +178,9 @@ class Policies(active.Policies):
 
     def _configured_path(self, pool: str) -> Path | None:
         choice = self._settings.pool(pool).policy
-        return choice if isinstance(choice, Path) else None
+        if isinstance(choice, Path):
+            return choice
+        return None
 
     def _name(self, pool: str, kind: str) -> str:
         """The name of a pool's policy. Pools with the same document share one, named after the first pool."""

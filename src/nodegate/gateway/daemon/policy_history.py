@@ -47,8 +47,9 @@ class VersionedPolicies(Policies):
             active = of_kind(self.in_use(), kind)
             stored, numbers = await self._read(kind)
         current = _revision(max(numbers, default=0) + 1, active)
-        is_stored = active.own or any(each.toml == current.toml for each in stored)
-        return stored if is_stored else [*stored, current]
+        if active.own or any(each.toml == current.toml for each in stored):
+            return stored
+        return [*stored, current]
 
     async def put(self, kind: str, document: Document | None) -> PolicyApplied:
         async with self._lock:
@@ -100,5 +101,6 @@ def _key(kind: str, revision: int) -> str:
 
 def _revision(number: int, policy: ActivePolicy) -> PolicyRevision:
     own = policy.operator
-    source, toml = ("shipped", None) if own is None else (own.file, own.text)
-    return PolicyRevision(revision=number, version=policy.version, source=source, toml=toml)
+    if own is None:
+        return PolicyRevision(revision=number, version=policy.version, source="shipped", toml=None)
+    return PolicyRevision(revision=number, version=policy.version, source=own.file, toml=own.text)

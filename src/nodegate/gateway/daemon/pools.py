@@ -45,8 +45,10 @@ def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:
     for name, kind in leaving.items():  # a node being removed may differ in kind from its pool
         pools[name] = pools.get(name) or kind
     expected = not pools or any(source.pool == "main" for source in settings.sources)
-    always = {"main": "http"} if expected and inventory.routes is None else {}
-    return always | {name: kind or "http" for name, kind in pools.items()}
+    kinds = {name: kind or "http" for name, kind in pools.items()}
+    if expected and inventory.routes is None:
+        return {"main": "http"} | kinds
+    return kinds
 
 
 def criteria_of_pools(settings: Settings, inventory: Inventory) -> dict[str, Criteria]:
@@ -94,7 +96,9 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
 
 def max_probe_interval(settings: Settings) -> Seconds:
     """The maximum probe interval for a very large fleet, so that no observation goes stale; 0 if an interval is set."""
-    return Seconds(0.0 if "interval" in settings.probe.model_fields_set else settings.health.max_age / 4)
+    if "interval" in settings.probe.model_fields_set:
+        return Seconds(0.0)
+    return Seconds(settings.health.max_age / 4)
 
 
 def observation_ages(
@@ -102,10 +106,10 @@ def observation_ages(
 ) -> dict[str, Seconds]:
     """Maximum ages in seconds for provider nodes (rarely probed) and cooldown nodes (not probed: never expire)."""
     interval = Seconds(settings.probe.interval)
-    return {
-        node.id: Seconds(inf)
-        if node.id in in_cooldown
-        else Seconds(max(settings.health.max_age, 3 * probe_interval(node.provider, interval)))
-        for node in inventory.nodes
-        if node.provider is not None or node.id in in_cooldown
-    }
+    ages = {}
+    for node in inventory.nodes:
+        if node.id in in_cooldown:
+            ages[node.id] = Seconds(inf)
+        elif node.provider is not None:
+            ages[node.id] = Seconds(max(settings.health.max_age, 3 * probe_interval(node.provider, interval)))
+    return ages

@@ -61,7 +61,9 @@ class Quotas:
     @property
     def own(self) -> Mapping[str, Usage]:
         """This gateway's usage, by node."""
-        return {} if self._ledger is None else self._ledger.usage
+        if self._ledger is None:
+            return {}
+        return self._ledger.usage
 
     def observed(self, observation: Observation) -> None:
         self.count_calls(observation.node_id, observation.calls)
@@ -100,7 +102,8 @@ class Quotas:
             for node in nodes
             if node.id in found.limits
         }
-        if any(_has_spent_much(node, self._stored[1] if self._stored else {}, unsent) for node in nodes):
+        stored_unsent = self._stored[1] if self._stored else {}
+        if any(_has_spent_much(node, stored_unsent, unsent) for node in nodes):
             self._stored_at = Instant(-inf)
         self._store(self._ledger, unsent, now)
         return replace(

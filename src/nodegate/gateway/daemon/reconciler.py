@@ -105,7 +105,8 @@ class Reconciler:
     awaits_cluster: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
-        self._settings, self._clock = self.context.settings, self.context.clock
+        self._settings = self.context.settings
+        self._clock = self.context.clock
         self._wake = asyncio.Event()
         self.wake = self._wake.set  # requests an immediate reconciliation
         self._outcomes: dict[str, bool] = {}

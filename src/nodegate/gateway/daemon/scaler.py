@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError
-from nodegate.common.model import Instant, Intent, Node, Snapshot, Source, Status
+from nodegate.common.model import Instant, Intent, Node, NodeHealth, Snapshot, Source, Status
 from nodegate.common.redaction import subprocess_environ
 from nodegate.common.settings import ScalingSettings
 from nodegate.common.systemfile.private import read_private, write_private
@@ -83,22 +83,23 @@ class LedgerFile:
 
 
 def members_of(snapshot: Snapshot, pool: str) -> tuple[Member, ...]:
-    servers = {} if snapshot.running is None else snapshot.running.routing.servers
     sessions: Counter[str] = Counter()
-    for (_, name), server in servers.items():
-        sessions[name] += server.sessions
+    if snapshot.running is not None:
+        for (_, name), server in snapshot.running.routing.servers.items():
+            sessions[name] += server.sessions
     nodes = nodes_of(snapshot, pool)
     best = min((node.tier for node in nodes if node.intent is Intent.SERVE and node.weight), default=1)
     found = []
     for node in nodes:
-        health = snapshot.health.nodes.get(node.id)
+        unknown = NodeHealth(node_id=node.id, status=Status.UNKNOWN, since=snapshot.at)
+        health = snapshot.health.nodes.get(node.id, unknown)
         member = Member(
             id=node.id,
             url=node.url,
             kind=node.kind,
             intent=node.intent,
-            status=Status.UNKNOWN if health is None else health.status,
-            since=snapshot.at if health is None else health.since,
+            status=health.status,
+            since=health.since,
             sessions=sessions[node.id],
             routed=node.id in sessions,
             reserve=node.tier > best and not is_own(node.pool, node.id),
@@ -191,8 +192,12 @@ class Scaler:
                 broken=decision.broken,
                 own=len(self._ledgers.ledger(pool).own),
             )
-            if decision.action is not Action.NOTHING:
-                await (self._log_dry_run if rules.dry_run else self._act)(facts, decision)
+            if decision.action is Action.NOTHING:
+                continue
+            if rules.dry_run:
+                await self._log_dry_run(facts, decision)
+            else:
+                await self._act(facts, decision)
 
     def document(self) -> ScalingDocument:
         return ScalingDocument(pools=tuple(self._row(pool, rules) for pool, rules in self.pools.items()))
@@ -201,14 +206,16 @@ class Scaler:
 
     def _facts(self, pool: str, rules: ScalingSettings) -> ScalingFacts:
         snapshot = self.context.snapshot()
-        known = "" if self._kind(pool) else f"the pool has no node yet and no kind: set pools.{pool}.kind"
+        blind = blocked_reason(snapshot) or self.isolation()
+        if not blind and not self._kind(pool):
+            blind = f"the pool has no node yet and no kind: set pools.{pool}.kind"
         return ScalingFacts(
             pool=pool,
             rules=rules,
             now=self.context.clock.now(),
             members=members_of(snapshot, pool),
             rate=None if rules.load_per_node is None else self._meters[pool].rate(),
-            blind=blocked_reason(snapshot) or self.isolation() or known,
+            blind=blind,
             in_charge=self.in_charge(pool),
         )
 
@@ -253,12 +260,19 @@ class Scaler:
             changes |= {"acted_at": now, "acted": text}
         await self._ledgers.save(pool, replace(ledger, **changes))
         self.context.telemetry.count_scaling(pool, action.value, ok=not failure)
-        _log(logging.ERROR if failure else logging.INFO, f"pool {pool}: {text}", pool, decision)
+        message = f"pool {pool}: {text}"
+        if failure:
+            _log(logging.ERROR, message, pool, decision)
+            event_kind = Kind.SCALING_FAILED
+        else:
+            _log(logging.INFO, message, pool, decision)
+            event_kind = Kind.SCALED
+            message += f": {decision.why}"
         happened = event(
             now,
-            Kind.SCALING_FAILED if failure else Kind.SCALED,
+            event_kind,
             f"pool/{pool}",
-            f"pool {pool}: {text}" if failure else f"pool {pool}: {text}: {decision.why}",
+            message,
             pool=pool,
             node=name,
             action=action.value,
@@ -380,12 +394,14 @@ class Scaler:
         if decision.action is Action.NOTHING:
             return None
         name = decision.node or scaling.own_id(facts.pool, "xxxxxx")
-        own = ledger.own.get(name)
         action = Action.START if decision.action is Action.START else Action.STOP
-        kind = own.kind if own else self._kind(facts.pool)
-        document = request_document(
-            facts, decision, action=action, node=name, kind=kind, url=own.url if own else ""
-        )
+        if own := ledger.own.get(name):
+            kind = own.kind
+            url = own.url
+        else:
+            kind = self._kind(facts.pool)
+            url = ""
+        document = request_document(facts, decision, action=action, node=name, kind=kind, url=url)
         return NextRequest(
             after="its drain" if decision.action is Action.DRAIN else None,
             command=rules.start if action is Action.START else rules.stop,

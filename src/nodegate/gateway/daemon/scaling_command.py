@@ -68,8 +68,10 @@ def parse_started(output: bytes) -> Started:
         started = Started.model_validate_json(output)
     except ValidationError as error:
         first = error.errors(include_url=False)[0]
-        path = ".".join(str(part) for part in first["loc"])
-        raise Malformed(f"the start command's output: {path + ': ' if path else ''}{first['msg']}") from error
+        problem = first["msg"]
+        if path := ".".join(str(part) for part in first["loc"]):
+            problem = f"{path}: {problem}"
+        raise Malformed(f"the start command's output: {problem}") from error
     if started.url is None and not started.registers_itself:
         raise Malformed("the start command's output: url is missing, and registers_itself is not true")
     return started
@@ -99,7 +101,11 @@ async def call(
         return ended.output
     if ended.code is None:
         how = f"took longer than {timeout:g} s"
+    elif ended.code > 0:
+        how = f"ended with exit code {ended.code}"
     else:
-        how = f"ended with exit code {ended.code}" if ended.code > 0 else f"was ended by signal {-ended.code}"
+        how = f"was ended by signal {-ended.code}"
     lines = [line for line in ended.errors.decode(errors="replace").splitlines() if line.strip()]
-    raise Unavailable(f"{command[0]} {how}{f': {lines[-1].strip()[:500]}' if lines else ''}")
+    if lines:
+        how += f": {lines[-1].strip()[:500]}"
+    raise Unavailable(f"{command[0]} {how}")

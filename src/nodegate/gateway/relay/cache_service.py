@@ -107,7 +107,9 @@ class CacheService:
         self._now = facts.now
         self._track_nodes([node for nodes in members.values() for node in nodes], facts)
         await asyncio.to_thread(self._publish, self._state())
-        finalized = {} if self.fault else self._finalized()
+        finalized: dict[str, int | None] = {}
+        if not self.fault:
+            finalized = self._finalized()
         return {pool: replace(each, cacheable=finalized.get(pool)) for pool, each in heights.items()}
 
     async def run(self) -> None:
@@ -159,7 +161,8 @@ class CacheService:
         """See `nodegate.context.PersistentCache`."""
         if not self._pools:
             return 0
-        selection = Selection(method=method, text=text, nodes=None if node is None else frozenset({node}))
+        nodes = None if node is None else frozenset({node})
+        selection = Selection(method=method, text=text, nodes=nodes)
         return await asyncio.to_thread(self._delete_now, selection)
 
     def _finalized(self) -> dict[str, int | None]:

@@ -131,7 +131,9 @@ def _source(node: Node, policy: Policy, consensus: Consensus, facts: ReconcileFa
         return None
     health = facts.health.nodes[node.id]
     observation = facts.observations.get(node.id)
-    reading = observation.outcome if observation else None
+    if observation is None:
+        return None
+    reading = observation.outcome
     if consensus.finalized is None or health.height is None or not isinstance(reading, Reading):
         return None
     if not health.status.is_healthy or has_wrong_data(node, facts):

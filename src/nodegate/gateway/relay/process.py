@@ -68,9 +68,11 @@ class RelayProcess:
         """Replace a dead or hung relay, calling `restarted` with the reason. Raises Unavailable if it cannot start."""
         async with self._session(None) as session:
             hang = await self._kill_if_hung(session)
-            state = None if hang else await self.state()
             if hang:
+                state = None
                 restarted(hang)
+            else:
+                state = await self.state()
             if state is None or _is_outdated(state):
                 await self._start(lazily=not hang)
             while True:

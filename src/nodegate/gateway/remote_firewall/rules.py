@@ -116,6 +116,7 @@ def _same_client(address: str, client: str) -> bool:
 
 def _overlaps(client: str, networks: Iterable[str]) -> bool:
     """Return True if the client (for IPv6 its whole /64) overlaps one of the networks."""
-    whole = ip_network(f"{client}/{64 if ':' in client else 32}", strict=False)
+    prefix_length = 64 if ":" in client else 32
+    whole = ip_network(f"{client}/{prefix_length}", strict=False)
     found = (ip_network(network) for network in networks)
     return any(network.version == whole.version and network.overlaps(whole) for network in found)

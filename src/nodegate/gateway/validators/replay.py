@@ -103,7 +103,9 @@ class Replay:
         snapshot = self._snapshot()
         beacon_nodes = [node for node in snapshot.nodes if node.kind == "beacon"]
         try:
-            revisions = await self._store.revisions() if beacon_nodes else {}
+            revisions: Mapping[tuple[str, str], int] = {}
+            if beacon_nodes:
+                revisions = await self._store.revisions()
         except Unavailable as error:
             self.faults = (str(error),)
             unknown = NodeRegistrations(state=RegistrationState.FAILED, detail=str(error))
@@ -172,8 +174,9 @@ class Replay:
         # A lower revision belongs to a new file.
         is_full = revision < progress.revision or _is_repeat_due(scope.topic, progress, scope.now)
         async with self._slots:
+            after = 0 if is_full else progress.revision
             try:
-                error = await self._send_all(node, address, scope, after=0 if is_full else progress.revision)
+                error = await self._send_all(node, address, scope, after=after)
             except Unavailable as cause:
                 error = str(cause)
         if error and error != progress.error:

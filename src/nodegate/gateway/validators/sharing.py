@@ -18,7 +18,7 @@ import msgspec
 
 from nodegate.common.errors import Conflict, NodegateError, NotFound
 from nodegate.common.model import Snapshot
-from nodegate.common.ports import Clock, Entry, KeyValues, Listing
+from nodegate.common.ports import Clock, Entry, KeyValues, Listing, version_of
 from nodegate.relay.validators.formats import FEE_RECIPIENTS, TOPICS, Registration, Topic
 from nodegate.relay.validators.store import RegistrationStore, Scope
 
@@ -140,7 +140,7 @@ class SharedRegistrations:
         limit = self._max_bytes if scope.topic is FEE_RECIPIENTS else self._max_bytes // 2
         fits = True
         for key, value in values.items():
-            version = entries[key].version if key in entries else 0
+            version = version_of(entries.get(key))
             growth = len(value) - sizes.get(key, 0)
             if len(value) > MAX_VALUE_BYTES or (growth > 0 and sum(sizes.values()) + growth > limit):
                 fits = False
@@ -171,11 +171,13 @@ def changed_values(
     shards: dict[str, list[Registration]] = {key: [] for key in theirs}
     for each in own:
         shards.setdefault(f"{prefix}{zlib.crc32(each.key.encode()) % SHARDS}", []).append(each)
-    return {
-        key: encode(items) if items else b""
-        for key, items in shards.items()
-        if not items or _is_outdated(theirs.get(key, ()), items)
-    }
+    values = {}
+    for key, items in shards.items():
+        if not items:
+            values[key] = b""
+        elif _is_outdated(theirs.get(key, ()), items):
+            values[key] = encode(items)
+    return values
 
 
 def _is_outdated(theirs: Iterable[Registration], own: Iterable[Registration]) -> bool:

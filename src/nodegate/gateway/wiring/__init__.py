@@ -38,8 +38,9 @@ def run(settings: Settings, state: Path, *, announce: Announce, source: ConfigSo
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
     with directory.locked(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        config_path = "" if source is None else f"{source.path.absolute()}\n"
         with suppress(Unavailable):  # a full disk must not prevent a start
-            write_private(directory.config, "" if source is None else f"{source.path.absolute()}\n")
+            write_private(directory.config, config_path)
         runner.run(_serve(settings, directory, announce, source))
 
 

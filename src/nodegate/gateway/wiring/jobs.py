@@ -104,14 +104,14 @@ def banner(settings: Settings, directory: StateDir, url: str, haproxy_state: str
     https = settings.gateway.https_addresses
     portal = settings.portal
     firewall = settings.remote_firewall.listen
-    return [
-        f"nodegate {__version__}: {haproxy_state}",
-        *(
-            f"  clients  http{'s' * (address in https)}://{address}"
-            for address in settings.gateway.client_addresses
-        ),
-        f"  admin    {url}  (token in {directory.token})",
-        *([f"  portal   http://{portal.listen} as {portal.public_url}"] if portal.listen else []),
-        *([f"  nodes    http://{firewall}  (their remote-fw-url)"] if firewall else []),
-        f"  state    {directory.path}",
-    ]
+    lines = [f"nodegate {__version__}: {haproxy_state}"]
+    for address in settings.gateway.client_addresses:
+        scheme = "https" if address in https else "http"
+        lines.append(f"  clients  {scheme}://{address}")
+    lines.append(f"  admin    {url}  (token in {directory.token})")
+    if portal.listen:
+        lines.append(f"  portal   http://{portal.listen} as {portal.public_url}")
+    if firewall:
+        lines.append(f"  nodes    http://{firewall}  (their remote-fw-url)")
+    lines.append(f"  state    {directory.path}")
+    return lines

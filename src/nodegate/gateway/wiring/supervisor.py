@@ -84,15 +84,18 @@ class Supervisor(Reloader):
                 bind_listener(address, key="gateway.admin", advice="choose another address with --admin")
             )
             await self._start(self._daemon)
-            dashboard = Dashboard(self._context) if settings.dashboard.enabled else None
-            if dashboard is not None:
+            dashboard = None
+            if settings.dashboard.enabled:
+                dashboard = Dashboard(self._context)
                 stack.push_async_callback(dashboard.close)
             try:
                 announce(self._publish_address())
                 await self._daemon.report_start()
+                mounts = None
                 if dashboard is not None:
                     await dashboard.load_early(len(self._context.snapshot().nodes))
-                app = self._gated(create_app(self._context, mounts=dashboard.mounts if dashboard else None))
+                    mounts = dashboard.mounts
+                app = self._gated(create_app(self._context, mounts=mounts))
                 api: Run = lambda: serve(app, listener, ws_max_size=MAX_MESSAGE_BYTES)  # noqa: E731
                 await self._run({"admin API": api, "reload": self._reload_on_hangup})
             except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
@@ -144,9 +147,9 @@ class Supervisor(Reloader):
         """Where the running configuration differs from the files."""
         notes = []
         if self._source is not None and (changed := self._source.changed(self._loaded)):
-            advice = (
-                f"the last reload failed: {self._last_error}" if self._last_error else "run `nodegate reload`"
-            )
+            advice = "run `nodegate reload`"
+            if self._last_error:
+                advice = f"the last reload failed: {self._last_error}"
             notes.append(f"changed on disk, and not applied: {', '.join(map(str, changed))}; {advice}")
         if keys := self._waiting_for_restart():
             notes.append(f"not applied until nodegate is restarted: {', '.join(keys)}")
@@ -308,14 +311,17 @@ class Supervisor(Reloader):
     def _report_reload(self, document: ReloadDocument) -> None:
         listed = document.changes[:MAX_LISTED_CHANGES]
         more = len(document.changes) - MAX_LISTED_CHANGES
-        parts = [*(listed or ["no changes"]), *([f"and {more} more"] if more > 0 else [])]
+        parts = list(listed) or ["no changes"]
+        if more > 0:
+            parts.append(f"and {more} more")
         if document.needs_restart:
             parts.append(f"not applied until a restart: {', '.join(document.needs_restart)}")
         text = f"{document.file} was reloaded: {'; '.join(parts)}"
         self._report(Kind.RELOADED, text, changes=list(listed), needs_restart=list(document.needs_restart))
 
     def _report(self, kind: Kind, text: str, **data: list[str]) -> None:
-        log.log(logging.INFO if kind is Kind.RELOADED else logging.ERROR, "%s", text)
+        level = logging.INFO if kind is Kind.RELOADED else logging.ERROR
+        log.log(level, "%s", text)
         with acting(self._reloaded_by):
             self._context.audit(kind, "gateway", text, **data)
 
@@ -323,10 +329,11 @@ class Supervisor(Reloader):
 def _added_and_removed_kind_files(old: LoadedConfig, new: LoadedConfig) -> list[str]:
     before = old.kind_files.documents.keys()
     after = new.kind_files.documents.keys()
-    return [
-        f"{new.kind_files.folder}/{kind}.toml: {'added' if kind in after else 'removed'}"
-        for kind in sorted(before ^ after)
-    ]
+    changes = []
+    for kind in sorted(before ^ after):
+        change = "added" if kind in after else "removed"
+        changes.append(f"{new.kind_files.folder}/{kind}.toml: {change}")
+    return changes
 
 
 @contextmanager
