@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import date
 from pathlib import Path
@@ -15,12 +15,13 @@ from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
-from nodegate.core.api_keys import KeySettings
+from nodegate.core.api_keys import KeySettings, PlanSettings
 from nodegate.core.policy.active import Policies
 from nodegate.core.policy.key_requirement import key_notes
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
+from nodegate.core.views.key_plans import KeyPlanRow
 from nodegate.core.views.key_usage import Dimension, UsageDocument
 from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
 from nodegate.core.views.registrations import (
@@ -63,9 +64,32 @@ class Firewall(Protocol):
         """Lift a ban; False when there was none."""
 
 
+class KeyPlans(Protocol):
+    """The plans of API keys (`nodegate.gateway.api_keys.plans`). They raise as `ApiKeys` does."""
+
+    async def rows(self) -> Sequence[KeyPlanRow]:
+        """All plans, by name."""
+
+    async def row(self, name: str) -> KeyPlanRow:
+        """One of them."""
+
+    async def add(self, name: str, settings: PlanSettings) -> KeyPlanRow:
+        """Create a plan. Raises Conflict if the name is taken."""
+
+    async def update(self, name: str, changes: Mapping[str, Any]) -> KeyPlanRow:
+        """Replace these fields of `PlanSettings`, which must be valid."""
+
+    async def delete(self, name: str) -> KeyPlanRow:
+        """Raises Conflict while a key that is not revoked has the plan."""
+
+
 class ApiKeys(Protocol):
     """Clients' API keys (`nodegate.gateway.api_keys`). All raise Unavailable, and NotFound for an unknown name. Changes
-    raise Refused for a policy's key, Conflict after a concurrent change, and BadDocument for an unknown pool."""
+    raise Refused for a policy's key, Conflict after a concurrent change, and BadDocument for an unknown pool or plan."""
+
+    @property
+    def plans(self) -> KeyPlans:
+        """The plans that keys can have."""
 
     async def rows(self) -> Sequence[KeyRow]:
         """The stored keys and those of policies, by name."""
@@ -74,10 +98,10 @@ class ApiKeys(Protocol):
         """One of them."""
 
     async def add(self, name: str, settings: KeySettings) -> IssuedKey:
-        """Create a key. Raises Conflict if the name is taken."""
+        """Create a key. The limits that are set in `settings` override its plan. Raises Conflict if the name is taken."""
 
-    async def update(self, name: str, changes: Mapping[str, Any]) -> KeyRow:
-        """Replace these fields of `KeySettings`, which must be valid."""
+    async def update(self, name: str, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRow:
+        """As `KeyRecord.updated`. The changes must be valid."""
 
     async def rotate(self, name: str, grace: float) -> IssuedKey:
         """Replace the secret. The old one works for `grace` more seconds."""
@@ -87,6 +111,9 @@ class ApiKeys(Protocol):
 
     def enforced_version(self, name: str) -> str:
         """Identifies the version of a stored key that HAProxy has been given; empty if it has none. Never raises."""
+
+    def enforced_plan_version(self, name: str) -> str:
+        """The same for a plan."""
 
     async def usage(
         self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]

@@ -73,6 +73,7 @@ COMMAND_GROUPS = {
     "Firewall and access": {
         "policy": "Show, test and apply the firewall policy.",
         "keys": "Manage API keys, and show their usage.",
+        "plans": "Manage the sets of limits that API keys share.",
         "clients": "Show the busiest clients; ban and unban them.",
         "certificate": "Get or install a TLS certificate.",
         "password": "Set the dashboard's passwords.",

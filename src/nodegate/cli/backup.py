@@ -25,7 +25,7 @@ from nodegate.common.settings.load import relative_files
 from nodegate.common.systemfile.private import read_private
 from nodegate.core.health.formats import listed
 from nodegate.core.views.formats import plural
-from nodegate.gateway.api_keys import store as api_keys
+from nodegate.gateway.api_keys import formats as api_keys
 from nodegate.gateway.backup import archive
 from nodegate.gateway.backup.restrictions import MAX_LISTED, LaterRestrictions
 from nodegate.gateway.cluster import confirmations
@@ -185,7 +185,8 @@ def _carry_over(later: LaterRestrictions, keys_file: Path, config: Path | None) 
     current: dict[str, bytes] = {}
     try:
         if _store_name(registry := _registry_of(config)):
-            current = asyncio.run(_read_keys(registry, api_keys.PREFIX))
+            for prefix in (api_keys.PREFIX, api_keys.PLANS_PREFIX):
+                current |= asyncio.run(_read_keys(registry, prefix))
     except NodegateError as error:
         later.warnings.append(
             f"the registry cannot be read, so its revocations apply only once the gateway reaches it: {error}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Annotated, Any
 
@@ -10,9 +10,18 @@ import typer
 from typer import Argument, Option
 
 from nodegate.cli.common import output
+from nodegate.cli.common.key_limits import (
+    NONE,
+    LimitOptions,
+    comma_separated,
+    limit_facts,
+    option_name,
+    restriction,
+)
 from nodegate.cli.common.options import JsonOptions, parse_span, span_seconds
 from nodegate.cli.key_usage import key_name, usage
 from nodegate.common.errors import BadDocument
+from nodegate.core.api_keys import LIMITS
 from nodegate.core.views import api_keys as views
 
 keys = typer.Typer(
@@ -20,98 +29,50 @@ keys = typer.Typer(
     help="Manage your clients' API keys, with their rate limits and quotas, and show their usage.",
 )
 
-NONE = "none"
-"""The value that lifts a restriction."""
 
 Name = Annotated[str, Argument(metavar="NAME", help="The key's name, as `nodegate keys list` shows it.")]
 
 
-def _option(name: str, metavar: str, text: str) -> Any:
-    return Option(
-        name, metavar=metavar, help=text, rich_help_panel=f"Restrictions (the value `{NONE}` removes one)"
-    )
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SettingOptions:
+class SettingOptions(LimitOptions):
     """The options for the fields of `KeySettings`."""
 
-    note: Annotated[
-        str | None, Option("--note", metavar="TEXT", help="Free text, such as the customer's name.")
-    ] = None
-    per_10s: Annotated[
+    plan: Annotated[
         str | None,
-        _option("--per-10s", "UNITS", "Rate limit in compute units per 10 seconds (default: the policy's)."),
-    ] = None
-    per_1m: Annotated[
-        str | None,
-        _option("--per-1m", "UNITS", "Rate limit in compute units per minute (default: the policy's)."),
-    ] = None
-    address_per_10s: Annotated[
-        str | None,
-        _option("--address-per-10s", "UNITS", "Rate limit per 10 seconds for each address that uses a key."),
-    ] = None
-    address_per_1m: Annotated[
-        str | None,
-        _option("--address-per-1m", "UNITS", "Rate limit per minute for each address that uses a key."),
-    ] = None
-    calls_per_day: Annotated[str | None, _option("--per-day", "CALLS", "Quota per day (UTC).")] = None
-    calls_per_month: Annotated[str | None, _option("--per-month", "CALLS", "Quota per calendar month.")] = (
-        None
-    )
-    units_per_day: Annotated[
-        str | None, _option("--units-per-day", "UNITS", "Quota in compute units per day (UTC).")
-    ] = None
-    units_per_month: Annotated[
-        str | None, _option("--units-per-month", "UNITS", "Quota in compute units per calendar month.")
-    ] = None
-    pools: Annotated[list[str] | None, _option("--pool", "POOL", "Allow only this pool. Repeatable.")] = None
-    methods: Annotated[
-        list[str] | None,
-        _option("--method", "METHOD", "Allow only this method, or a pattern such as 'eth_*'. Repeatable."),
-    ] = None
-    origins: Annotated[
-        list[str] | None,
-        _option(
-            "--origin",
-            "ORIGIN",
-            "Allow only this browser origin, such as https://app.example.com. Repeatable.",
+        Option(
+            "--plan",
+            metavar="PLAN",
+            help=f"Take the limits from this plan, except those that are given. With `{NONE}`, the key leaves its plan and keeps its limits.",
         ),
     ] = None
     expires_at: Annotated[
         str | None,
-        _option(
+        restriction(
             "--expires",
             "WHEN",
             "Expiry: a duration such as 30d, or a time such as 2030-01-31 or 2030-01-31T12:00.",
         ),
     ] = None
-    quorum: Annotated[
-        int | None,
-        Option("--quorum", help="Number of nodes that must agree on a read; 1 disables quorum reads."),
-    ] = None
 
     def document(self) -> dict[str, Any]:
         """The given settings, as the admin API takes them. Raises BadDocument."""
-        given = {each.name: getattr(self, each.name) for each in fields(self)}
-        return {
-            name: _setting(name, value) for name, value in given.items() if value is not None and value != []
-        }
+        document = LimitOptions.document(self)
+        if self.plan is not None:
+            document["plan"] = None if self.plan == NONE else self.plan
+        if self.expires_at is not None:
+            document["expires_at"] = None if self.expires_at == NONE else _expiry(self.expires_at).isoformat()
+        return document
 
 
-def _setting(name: str, value: Any) -> Any:
-    if name in {"note", "quorum"}:
-        return value
-    if isinstance(value, list):
-        return [] if value == [NONE] else [part.strip() for each in value for part in each.split(",")]
-    if value == NONE:
-        return None
-    if name == "expires_at":
-        return _expiry(value).isoformat()
-    if not value.isdecimal() or len(value) > 18:
-        option = "--" + name.removeprefix("calls_").replace("_", "-")
-        raise BadDocument.at(option, f"{value!r} is not a whole number or `{NONE}`")
-    return int(value)
+def _inherited(names: list[str]) -> list[str]:
+    """The fields of `Limits` for the values of --inherit. Raises BadDocument."""
+    if names == ["all"]:
+        return list(LIMITS)
+    limits = {option_name(limit): limit for limit in LIMITS}
+    for name in names:
+        if name not in limits:
+            raise BadDocument.at("--inherit", f"{name!r} is not `all` or one of {', '.join(limits)}")
+    return [limits[name] for name in names]
 
 
 def _expiry(text: str) -> datetime:
@@ -170,6 +131,7 @@ def list_keys(*, options: JsonOptions) -> None:
         (
             row.name,
             row.status,
+            row.plan,
             _secret(row),
             views.of_quota(row.calls_today, row.calls_per_day),
             views.of_quota(row.calls_this_month, row.calls_per_month),
@@ -178,14 +140,20 @@ def list_keys(*, options: JsonOptions) -> None:
         )
         for row in document.keys
     )
-    names = ("NAME", "STATE", "SECRET", "TODAY", "THIS MONTH", "EXPIRES", "NOTE")
-    output.show(output.Listing(names, rows, right=names[3:5], below=("NOTE",), spare=("EXPIRES", "SECRET")))
+    names = ("NAME", "STATE", "PLAN", "SECRET", "TODAY", "THIS MONTH", "EXPIRES", "NOTE")
+    output.show(
+        output.Listing(names, rows, right=names[4:6], below=("NOTE",), spare=("EXPIRES", "SECRET", "PLAN"))
+    )
 
 
 def _secret(row: views.KeyRow) -> str:
     if row.source == "policy":
         return "in a policy"
     return f"…{row.ends_with}"
+
+
+def _overrides(row: views.KeyRow) -> str:
+    return ", ".join(map(option_name, row.overrides))
 
 
 def _expires(row: views.KeyRow) -> str | None:
@@ -204,6 +172,8 @@ def show(*, name: Name, options: JsonOptions) -> None:
         "name": row.name,
         "state": row.status,
         "note": row.note,
+        "plan": row.plan,
+        "overrides": _overrides(row),
         "secret": _secret(row),
         "old secret works until": row.previous_expires_at,
         "created": row.created_at,
@@ -213,21 +183,36 @@ def show(*, name: Name, options: JsonOptions) -> None:
         "calls this month": views.of_quota(row.calls_this_month, row.calls_per_month),
         "units today": views.of_quota(row.units_today, row.units_per_day),
         "units this month": views.of_quota(row.units_this_month, row.units_per_month),
-        "rate limit": ", ".join(row.rate_limits) or "the policy's budget",
-        "pools": ", ".join(row.pools) or "all",
-        "methods": ", ".join(row.methods) or "all",
-        "origins": ", ".join(row.origins) or "all",
-        "quorum": row.quorum if row.quorum > 1 else None,
+        **limit_facts(row),
     }
     output.console().print(output.facts_table({label: value for label, value in facts.items() if value}))
 
 
 @keys.command("set")
-def change(*, name: Name, settings: SettingOptions, options: JsonOptions) -> None:
+def change(
+    *,
+    name: Name,
+    settings: SettingOptions,
+    inherit: Annotated[
+        list[str] | None,
+        Option(
+            metavar="LIMIT",
+            help="Take this limit from the plan again: an option's name such as per-month, or `all`. Repeatable.",
+        ),
+    ] = None,
+    options: JsonOptions,
+) -> None:
     """Change a key's settings; its secret stays the same."""
-    if not (changes := settings.document()):
+    changes = settings.document()
+    if inherit:
+        changes["inherit"] = _inherited(comma_separated(inherit))
+    if not changes:
         raise BadDocument.at("nodegate keys set", "name a setting to change, such as --per-day 100000")
-    options.report(options.call(views.KeyRow, "PATCH", *_path(name), document=changes), f"{name} is changed")
+    row = options.call(views.KeyRow, "PATCH", *_path(name), document=changes)
+    text = f"{name} is changed"
+    if row.overrides:
+        text += f"; it overrides {_overrides(row)} of the plan {row.plan} (see --inherit)"
+    options.report(row, text)
 
 
 @keys.command("rotate")

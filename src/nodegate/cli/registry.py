@@ -70,7 +70,8 @@ def move(
         ),
     ],
     replace: Annotated[
-        bool, Option("--replace", help="Overwrite and delete nodes, policies and API keys in the target.")
+        bool,
+        Option("--replace", help="Overwrite and delete nodes, policies, API keys and plans in the target."),
     ] = False,
     dry_run: Annotated[
         bool, Option("--dry-run", help="Show what would be copied, without writing anything.")
@@ -79,7 +80,7 @@ def move(
     state: State = None,
     as_json: AsJson = False,
 ) -> None:
-    """Copy nodes, policies, bans and API keys to another registry.
+    """Copy nodes, policies, bans, API keys and plans to another registry.
 
     The current registry is not changed.
     """

@@ -1,4 +1,4 @@
-"""Stored API keys: their settings, their record, and how a record changes. Pure.
+"""Stored API keys: their settings and plans, their records, and how a record changes. Pure.
 
 Only a hash of the secret is stored. A revoked key keeps its record for as long as its usage is kept.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Collection, Mapping
 from datetime import UTC, date, datetime
 from functools import cached_property
 from typing import Annotated, Any, Literal
@@ -16,6 +17,7 @@ from pydantic import AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field
 from nodegate.common.model.api_keys import KEY_PREFIX, EnforcedKey
 
 MAX_KEYS = 50_000
+MAX_PLANS = 200
 RETENTION_MONTHS = 13
 """Complete months of usage that are kept, besides the current one."""
 MAX_GRACE_SECONDS = 90 * 86_400
@@ -95,9 +97,23 @@ class Limits(BaseModel):
     quorum: int = Field(1, ge=1, le=5, strict=True, description="nodes that must agree on a read")
 
 
+LIMITS = tuple(Limits.model_fields)
+LimitName = Annotated[str, _matching("|".join(LIMITS), f"one of {', '.join(LIMITS)}")]
+_NO_LIMITS = Limits()
+
+
+class PlanSettings(Limits):
+    """The limits of each key that has the plan."""
+
+    note: Note = ""
+
+
 class KeySettings(Limits):
     """A key's limits, and what only a key has."""
 
+    plan: KeyName | None = Field(
+        None, description="the plan that supplies the limits that the key does not override"
+    )
     note: Note = ""
     expires_at: Annotated[AwareDatetime, AfterValidator(_in_range)] | None = None
 
@@ -105,9 +121,37 @@ class KeySettings(Limits):
 _Hash = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
 
+class PlanRecord(BaseModel):
+    """A plan as it is stored. Times are seconds since the epoch, and `revision` counts its changes."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    format: Literal[1] = 1
+    name: KeyName
+    settings: PlanSettings
+    created_at: float
+    deleted_at: float | None = None
+    revision: int = 1
+
+    def changed(self, **fields: Any) -> PlanRecord:
+        return PlanRecord(**dict(self) | fields | {"revision": self.revision + 1})
+
+    def supersedes(self, other: PlanRecord) -> bool:
+        """True if this is a later version of the same plan."""
+        return self.created_at == other.created_at and self.revision > other.revision
+
+    def restricts(self, older: PlanRecord) -> bool:
+        """As `KeyRecord.restricts`."""
+        return self.supersedes(older) and _is_narrower(self.settings, older.settings)
+
+    def is_obsolete(self, today: date) -> bool:
+        return self.deleted_at is not None and day_of(self.deleted_at) < first_retained_day(today)
+
+
 class KeyRecord(BaseModel):
     """A key as it is stored. Times are seconds since the epoch. `generation` counts its secrets, `revision` all changes.
-    `previous_hash` is that of the secret before the last rotation."""
+    `previous_hash` is that of the secret before the last rotation. With a plan, the limits in `settings` are a copy of the
+    plan's, except those that `overrides` names."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -122,10 +166,39 @@ class KeyRecord(BaseModel):
     previous_expires_at: float = 0
     generation: int = 1
     revision: int = 1
+    overrides: tuple[str, ...] = ()
 
     def changed(self, **fields: Any) -> KeyRecord:
+        return self._replaced(**fields, revision=self.revision + 1)
+
+    def with_settings(self, settings: Mapping[str, Any]) -> KeyRecord:
+        """The same version with other settings, which must be valid; the record itself if they do not differ."""
+        if all(getattr(self.settings, name) == value for name, value in settings.items()):
+            return self
+        return self._replaced(settings=self.settings.model_copy(update=settings))
+
+    def _replaced(self, **fields: Any) -> KeyRecord:
+        """`model_copy` would also copy the cached `enforced`."""
         known = {name: getattr(self, name) for name in KeyRecord.model_fields}
-        return KeyRecord(**known | fields | {"revision": self.revision + 1})
+        return KeyRecord(**known | fields)
+
+    def on_plan(self, plan: PlanRecord) -> KeyRecord:
+        """The same version with the plan's limits, where the key does not override them."""
+        inherited = (name for name in LIMITS if name not in self.overrides)
+        return self.with_settings({name: getattr(plan.settings, name) for name in inherited})
+
+    def updated(self, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRecord:
+        """With changed settings; the record itself if nothing differs. A changed limit overrides the plan, and those in
+        `inherit` no longer do. A key keeps its limits when it gets its first plan or leaves one, so neither lifts a
+        restriction unnoticed. `on_plan` must follow."""
+        settings = KeySettings(**{**dict(self.settings), **changes})
+        own = {*self.overrides, *changes}
+        if self.settings.plan is None:
+            own |= {name for name in LIMITS if getattr(self.settings, name) != getattr(_NO_LIMITS, name)}
+        overrides = tuple(name for name in LIMITS if settings.plan and name in own and name not in inherit)
+        if settings == self.settings and overrides == self.overrides:
+            return self
+        return self.changed(settings=settings, overrides=overrides)
 
     def rotated(self, *, hash: str, ends_with: str, now: float, grace: float) -> KeyRecord:
         """With a new secret, which also ends a revocation. The old one works for `grace` more seconds, unless it was revoked."""
@@ -208,7 +281,7 @@ def has_lost_access(old: EnforcedKey, then: float, new: EnforcedKey | None, now:
     return _is_narrower(new, old)
 
 
-def _is_narrower(new: EnforcedKey, old: EnforcedKey) -> bool:
+def _is_narrower(new: EnforcedKey | Limits, old: EnforcedKey | Limits) -> bool:
     lists = zip((old.pools, old.methods, old.origins), (new.pools, new.methods, new.origins), strict=True)
     return any(after and not (before and set(before) <= set(after)) for before, after in lists)
 

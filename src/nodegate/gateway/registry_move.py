@@ -1,4 +1,4 @@
-"""Copies nodes, policies, bans and API keys from one registry to another, of any type. The source is not changed."""
+"""Copies nodes, policies, bans, API keys and their plans from one registry to another, of any type. The source is not changed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nodegate.common.model import Instant, Node, Source
 from nodegate.common.ports import Clock, KeyValues, Registry
 from nodegate.common.settings import Settings
 from nodegate.common.systemfile.private import read_private, write_private
-from nodegate.gateway.api_keys import shared_usage, store
+from nodegate.gateway.api_keys import formats, notices, shared_usage
 from nodegate.gateway.cluster.bans import ROUNDING, ban_key
 from nodegate.gateway.cluster.first_sync import FirstSync
 from nodegate.gateway.cluster.lost_changes import subject_of
@@ -44,12 +44,17 @@ from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
 from nodegate.nodes.registry.make import REPLICATED_FILE, make_registry
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRegistry
 
-_COMPARED = (POLICIES, store.PREFIX)
+_COMPARED = (POLICIES, formats.PREFIX, formats.PLANS_PREFIX)
 """Prefixes below which the target must end up with exactly the source's values."""
-_ADDED = (SECRET, policy_history.PREFIX, shared_usage.PREFIX, USAGE, CHAINS, ALERTS)
+_ADDED = (SECRET, policy_history.PREFIX, shared_usage.PREFIX, notices.PREFIX, USAGE, CHAINS, ALERTS)
 """Prefixes of the gateways' own records, which are copied where the target has none."""
 _PREFIXES = (*_COMPARED, BANS, *_ADDED)
-_DATABASES = {store.PREFIX: "api-keys.db", policy_history.PREFIX: "policy-history.db"}
+_DATABASES = {
+    formats.PREFIX: "api-keys.db",
+    formats.PLANS_PREFIX: "api-keys.db",
+    notices.PREFIX: "api-keys.db",
+    policy_history.PREFIX: "policy-history.db",
+}
 """A single gateway's files for these prefixes."""
 MAX_LISTED = 10
 
@@ -71,7 +76,7 @@ class Contents:
             "nodes": len(self.nodes),
             "policies": sum(text is not None for text in policies),
             "bans": sum(ban.until > now for ban in bans),
-            "api_keys": sum(key.startswith(store.PREFIX) for key in self.values),
+            "api_keys": sum(key.startswith(formats.PREFIX) for key in self.values),
         }
 
 
@@ -116,16 +121,14 @@ def _is_later_restriction(key: str, target: bytes | None, source: bytes | None) 
         with suppress(Malformed):
             known = read_record(BanRecord, key, source)
             return read_record(BanRecord, key, target).until > max(known.until, known.replaced) + ROUNDING
-    later = store.parse_record(key, target)
-    earlier = store.parse_record(key, source)
-    return later is not None and earlier is not None and later.restricts(earlier)
+    return formats.restricts(formats.parse_record(key, target), formats.parse_record(key, source))
 
 
 def _meaning(key: str, value: bytes | None) -> object:
     """The value without its author and time; None for the shipped policy, as for no value."""
     if value and key.startswith(POLICIES):
         return read_record(PolicyRecord, key, value).toml
-    return value
+    return formats.parse_record(key, value) or value
 
 
 async def move(

@@ -149,7 +149,16 @@ $ nodegate policy rollback
 # Create a key with a monthly quota
 $ nodegate keys add acme --per-month 1000000 --note "Acme Ltd"
 
-# Replace its secret, and accept the old one for another day
+# Create a plan with a monthly quota in compute units
+$ nodegate plans add starter --per-10s 2000 --units-per-month 50000000
+
+# Create a key with a plan
+$ nodegate keys add globex --plan starter
+
+# Raise the quota of all keys with that plan
+$ nodegate plans set starter --units-per-month 80000000
+
+# Replace a key's secret, and accept the old one for another day
 $ nodegate keys rotate acme --grace 24h
 
 # Export this month's usage for billing

@@ -51,6 +51,7 @@ ALERT_EVENTS = (
     "scaling-failed", "registered", "registration", "neighbour-dead", "neighbour-back",
     "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",
     "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted", "cache-mismatch",
+    "plan-changed", "key-quota-warning", "key-quota-exhausted", "key-expiring",
 )  # fmt: skip
 """One-off events: a rule on one of them fires at once and resolves after `clear` seconds."""
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from datetime import date, timedelta
+from typing import Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -18,13 +19,18 @@ class _View(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
 
-class Quota(_View):
+class Quota(NamedTuple):
     """One quota of a key, and how much of it the whole cluster has served."""
 
     measure: Literal["calls", "units"]
     period: Literal["day", "month"]
     used: int
     limit: int
+
+    def renews_on(self, today: date) -> date:
+        if self.period == "day":
+            return today + timedelta(1)
+        return (today.replace(day=28) + timedelta(4)).replace(day=1)
 
     @property
     def share(self) -> float:
@@ -44,6 +50,7 @@ class KeyRow(KeySettings):
         "store", description="a policy's key is changed in that policy"
     )
     state: State
+    overrides: tuple[str, ...] = Field((), description="the limits that the key does not take from its plan")
     ends_with: str | None = Field(None, description="the last four characters of the secret")
     created_at: str | None = None
     revoked_at: str | None = None
@@ -56,17 +63,8 @@ class KeyRow(KeySettings):
     @property
     def quotas(self) -> tuple[Quota, ...]:
         """The quotas that the key has."""
-        possible = (
-            ("calls", "day", self.calls_today, self.calls_per_day),
-            ("calls", "month", self.calls_this_month, self.calls_per_month),
-            ("units", "day", self.units_today, self.units_per_day),
-            ("units", "month", self.units_this_month, self.units_per_month),
-        )
-        return tuple(
-            Quota(measure=measure, period=period, used=used, limit=limit)
-            for measure, period, used, limit in possible
-            if limit
-        )
+        totals = CallTotals(self.calls_today, self.calls_this_month, self.units_today, self.units_this_month)
+        return quotas_of(self, totals)
 
     @property
     def rate_limits(self) -> tuple[str, ...]:
@@ -104,6 +102,7 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
         **dict(record.settings),
         name=record.name,
         state=record.state(now),
+        overrides=record.overrides,
         ends_with=record.ends_with,
         created_at=iso(Instant(record.created_at)),
         revoked_at=None if record.revoked_at is None else iso(Instant(record.revoked_at)),
@@ -112,6 +111,22 @@ def key_row(record: KeyRecord, totals: CallTotals, now: float) -> KeyRow:
         calls_this_month=totals.month,
         units_today=totals.day_units,
         units_this_month=totals.month_units,
+    )
+
+
+def quotas_of(limits: Limits, totals: CallTotals) -> tuple[Quota, ...]:
+    possible = (
+        Quota("calls", "day", totals.day, limits.calls_per_day or 0),
+        Quota("calls", "month", totals.month, limits.calls_per_month or 0),
+        Quota("units", "day", totals.day_units, limits.units_per_day or 0),
+        Quota("units", "month", totals.month_units, limits.units_per_month or 0),
+    )
+    return tuple(quota for quota in possible if quota.limit)
+
+
+def describe_quotas(limits: Limits) -> tuple[str, ...]:
+    return tuple(
+        f"{each.limit:,} {each.measure} per {each.period}" for each in quotas_of(limits, CallTotals())
     )
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import secrets
 import string
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import date
+from functools import partial
 from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
@@ -16,17 +17,24 @@ from nodegate.common.ports import KeyValues, system_clock
 from nodegate.common.suggestions import did_you_mean
 from nodegate.context import GatewayContext
 from nodegate.core.api_keys import (
+    LIMITS,
     MAX_KEYS,
     KeyRecord,
     KeySettings,
+    PlanRecord,
     day_of,
     has_lost_access,
 )
 from nodegate.core.policy.values import ApiKey, key_hash
 from nodegate.core.views.api_keys import IssuedKey, KeyRow, key_row
 from nodegate.core.views.key_usage import Dimension, UsageDocument
+from nodegate.core.views.own_usage import OwnUsage, own_usage
 from nodegate.gateway.api_keys.meter import UsageMeter
+from nodegate.gateway.api_keys.notices import KeyNotices
+from nodegate.gateway.api_keys.own_usage import OwnUsageServer
+from nodegate.gateway.api_keys.plans import PlanService
 from nodegate.gateway.api_keys.store import KeyStore
+from nodegate.gateway.api_keys.turns import Peers
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
@@ -62,6 +70,15 @@ class ApiKeyService:
             shared_days=USAGE_DAYS if context.settings.registry.kubernetes else None,
             changed=self._wake.set,
         )
+        self.plans = PlanService(
+            self._store, self._clock, publish=self._publish, check_pools=self._check_pools
+        )
+        self._notices = KeyNotices(
+            self._store, lambda: self._recent_totals, self._clock, context.alerting.emit
+        )
+        self._own_usage = OwnUsageServer(paths.usage_socket, self.own_usage)
+        self._recent_totals: tuple[date, Mapping[str, CallTotals]] | None = None  # and their day
+        self._published_plans: Mapping[str, PlanRecord] = {}
         self._publishing = asyncio.Lock()
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
         self._published: Mapping[str, KeyRecord] = {}
@@ -70,26 +87,39 @@ class ApiKeyService:
 
     @property
     def faults(self) -> tuple[str, ...]:
-        shared = self._meter.shared and self._meter.shared.fault
-        return (*self._faults.values(), *self._store.faults.values(), *([shared] if shared else []))
+        shared = self._meter.shared.fault if self._meter.shared else None
+        stores = (*self._store.faults.values(), *self._store.plans.faults.values())
+        return (
+            *self._faults.values(),
+            *stores,
+            *filter(None, (shared, self._notices.fault, self._own_usage.fault)),
+        )
 
-    def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
-        jobs = {"API keys": self._enforce_forever, "API key usage": self._collect_forever}
+    def jobs(self, peers: Peers | None = None) -> Mapping[str, Callable[[], Awaitable[None]]]:
+        jobs: dict[str, Callable[[], Awaitable[None]]] = {
+            "API keys": self._enforce_forever,
+            "API key usage": self._collect_forever,
+            "plans": partial(self.plans.keep_up, peers),
+            "API key events": partial(self._notices.run, peers),
+            "clients' own usage": self._own_usage.run,
+        }
         if self._meter.shared is None:
             return jobs
         return {
             **jobs,
             "shared API keys": self._store.follow,
+            "shared plans": self._store.plans.follow,
             "shared API key usage": self._meter.shared.follow,
         }
 
     async def start(self) -> None:
         """Give the guard the keys and their usage so far. Errors become `faults`."""
-        await self._attempt("the usage of API keys cannot be stored", self._meter.collect)
+        await self._attempt("the usage of API keys cannot be stored", self._collect)
         await self._attempt("API keys cannot be updated", self._publish)
 
     async def sync(self) -> None:
         """Read the cluster's keys and give them to the guard. Raises NodegateError."""
+        await self._store.plans.sync()
         await self._store.sync()
         await self._publish()
 
@@ -107,7 +137,7 @@ class ApiKeyService:
             name: _policy_row(name, key, totals.get(name, _NO_CALLS))
             for name, key in self._policy_keys().items()
         }
-        records = list(self._store.records.values())
+        records = self._store.effective_records().values()
         stored = await asyncio.to_thread(
             lambda: {each.name: key_row(each, totals.get(each.name, _NO_CALLS), now) for each in records}
         )
@@ -115,16 +145,32 @@ class ApiKeyService:
 
     async def row(self, name: str) -> KeyRow:
         await self._store.load()
-        totals = (await self._totals()).get(name, _NO_CALLS)
+        return self._row(name, (await self._totals()).get(name, _NO_CALLS))
+
+    async def own_usage(self, name: str) -> OwnUsage:
+        """What the key's holder may read. It comes from memory, because any customer can ask."""
+        if self._recent_totals is None:
+            raise Unavailable("the usage of API keys has not been read yet")
+        day, totals = self._recent_totals
+        return own_usage(self._row(name, totals.get(name, _NO_CALLS)), day)
+
+    def _row(self, name: str, totals: CallTotals) -> KeyRow:
         if name not in self._store.records and (key := self._policy_keys().get(name)) is not None:
             return _policy_row(name, key, totals)
-        return key_row(self._require(name, self._store.records.get(name)), totals, self._clock.now())
+        record = self._require(name, self._store.records.get(name))
+        return key_row(self._store.effective(record), totals, self._clock.now())
 
     def enforced_version(self, name: str) -> str:
         record = self._published.get(name)
         if record is None:
             return ""
         return f"{record.revision}/{record.hash[:8]}/{record.revoked_at}"
+
+    def enforced_plan_version(self, name: str) -> str:
+        plan = self._published_plans.get(name)
+        if plan is None:
+            return ""
+        return f"{plan.revision}/{plan.created_at}"
 
     async def usage(
         self, since: date | None, until: date | None, key: str | None, by: Sequence[Dimension]
@@ -152,30 +198,40 @@ class ApiKeyService:
                 raise Conflict(f"a policy already has a key {name}; choose another name")
             if len(self._store.records) >= MAX_KEYS:
                 raise Refused(f"there are already {MAX_KEYS:,} API keys, which is the limit")
-            return KeyRecord(name=name, settings=settings, created_at=self._clock.now(), **stored)
+            given = (limit for limit in LIMITS if settings.plan and limit in settings.model_fields_set)
+            now = self._clock.now()
+            return KeyRecord(name=name, settings=settings, overrides=tuple(given), created_at=now, **stored)
 
         self._check_pools(settings.pools)
-        return IssuedKey(secret=secret, key=await self._change(name, "added", create))
+        return IssuedKey(secret=secret, key=await self._change(name, "added", create, plan=settings.plan))
 
-    async def update(self, name: str, changes: Mapping[str, Any]) -> KeyRow:
+    async def update(self, name: str, changes: Mapping[str, Any], inherit: Collection[str] = ()) -> KeyRow:
         def apply(old: KeyRecord | None) -> KeyRecord:
             record = self._require(name, old)
-            settings = KeySettings(**{**dict(record.settings), **changes})
-            self._check_pools([pool for pool in settings.pools if pool not in record.settings.pools])
-            if settings == record.settings:
-                return record
-            return record.changed(settings=settings)
+            current = self._store.effective(record)
+            new = current.updated(changes, inherit)
+            if inherit and new.settings.plan is None:
+                raise BadDocument.at("request", f"the key {name} has no plan", key="inherit")
+            self._check_pools([pool for pool in new.settings.pools if pool not in current.settings.pools])
+            return record if new is current else new
 
-        return await self._change(name, "changed", apply)
+        if both := [limit for limit in inherit if limit in changes]:
+            raise BadDocument.at("request", f"{both[0]} cannot be both set and inherited", key="inherit")
+        return await self._change(name, "changed", apply, plan=changes.get("plan"))
 
     async def rotate(self, name: str, grace: float) -> IssuedKey:
         secret, stored = _new_secret()
-        row = await self._change(
-            name,
-            "rotated",
-            lambda old: self._require(name, old).rotated(now=self._clock.now(), grace=grace, **stored),
-        )
-        return IssuedKey(secret=secret, key=row)
+
+        def apply(old: KeyRecord | None) -> KeyRecord:
+            record = self._require(name, old)
+            plan = self._store.plans.records.get(record.settings.plan or "")
+            if record.revoked_at is not None and plan is not None and plan.deleted_at is not None:
+                raise Conflict(
+                    f"its plan {plan.name} was deleted; first run `nodegate keys set {name} --plan OTHER`"
+                )
+            return record.rotated(now=self._clock.now(), grace=grace, **stored)
+
+        return IssuedKey(secret=secret, key=await self._change(name, "rotated", apply))
 
     async def revoke(self, name: str) -> KeyRow:
         def apply(old: KeyRecord | None) -> KeyRecord:
@@ -187,9 +243,18 @@ class ApiKeyService:
         return await self._change(name, "revoked", apply)
 
     async def _change(
-        self, name: str, action: str, update: Callable[[KeyRecord | None], KeyRecord]
+        self,
+        name: str,
+        action: str,
+        update: Callable[[KeyRecord | None], KeyRecord],
+        *,
+        plan: str | None = None,
     ) -> KeyRow:
-        record = await self._store.change(name, action, update)
+        """`plan` is the one that the change assigns."""
+        async with self.plans.assigning:
+            if plan is not None:
+                await self.plans.require_assignable(plan)
+            record = await self._store.change(name, action, update)
         try:
             await self._publish()
         except Unavailable as error:
@@ -197,7 +262,7 @@ class ApiKeyService:
                 f"the key {name} was {action}, but this gateway does not enforce it yet: {error}"
             ) from error
         totals = {} if action == "added" else await self._totals(or_none=True)
-        return key_row(record, totals.get(name, _NO_CALLS), self._clock.now())
+        return key_row(self._store.effective(record), totals.get(name, _NO_CALLS), self._clock.now())
 
     def _require(self, name: str, record: KeyRecord | None) -> KeyRecord:
         if record is not None:
@@ -242,18 +307,26 @@ class ApiKeyService:
         except NodegateError as error:
             self._faults[what] = f"{what}: {error}"
 
+    async def _collect(self) -> None:
+        day = self._today
+        totals = await self._meter.totals()
+        if day == self._today:
+            self._recent_totals = day, totals
+
     async def _collect_forever(self) -> None:
         while True:
             await asyncio.sleep(UPDATE_INTERVAL)
-            await self._attempt("the usage of API keys cannot be stored", self._meter.collect)
+            await self._attempt("the usage of API keys cannot be stored", self._collect)
             await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
             with suppress(NodegateError):  # it is reported above, or by the reconciler
                 await self._close_exhausted_tunnels()
 
     async def _close_exhausted_tunnels(self) -> None:
         """What passes through them is not counted, so they must end with the quota."""
-        totals = await self._meter.collected_totals()
-        records = self._store.records
+        if self._recent_totals is None:
+            return
+        _, totals = self._recent_totals
+        records = self._store.effective_records()
         exhausted = {
             name for name, used in totals.items() if name in records and used.exhausts(records[name].enforced)
         }
@@ -264,6 +337,7 @@ class ApiKeyService:
         if (today := self._today) != self._cleaned_on:
             await self._meter.forget_expired()
             await self._store.forget_obsolete()
+            await self._store.plans.forget_obsolete()
             self._cleaned_on = today
 
     async def _enforce_forever(self) -> None:
@@ -277,7 +351,7 @@ class ApiKeyService:
                 await self._close_tunnels(now)
             except NodegateError:  # the reconciler reports that HAProxy does not respond
                 is_done = False
-            keys = (record.enforced for record in self._store.records.values())
+            keys = (record.enforced for record in self._store.effective_records().values())
             waits = (end - now for key in keys for end in (key.expires, key.previous_expires) if end > now)
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(waits, default=None) if is_done else UPDATE_INTERVAL):
@@ -287,12 +361,14 @@ class ApiKeyService:
         async with self._publishing:
             await self._store.load()
             day, others = self._meter.others
-            records = dict(self._store.records)
+            records = self._store.effective_records()
+            plans = dict(self._store.plans.records)
             await self._files.publish([each.enforced for each in records.values()], others, day)
             self._published = records
+            self._published_plans = plans
 
     async def _close_tunnels(self, now: float) -> None:
-        keys = {name: record.enforced for name, record in self._store.records.items()}
+        keys = {name: record.enforced for name, record in self._store.effective_records().items()}
         if (
             self._enforced is None
         ):  # keys may have expired or been revoked elsewhere while the daemon was down

@@ -6,17 +6,18 @@ the cluster's registry. What neither of them can vouch for becomes a warning."""
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypeVar
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
-from nodegate.core.api_keys import KeyRecord
+from nodegate.core.api_keys import KeyRecord, PlanRecord
 from nodegate.core.health.formats import listed
-from nodegate.gateway.api_keys.store import PREFIX, parse_record
+from nodegate.gateway.api_keys.formats import PLANS_PREFIX, PREFIX, encode, parse_record
 from nodegate.gateway.audit import spool
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.contract.paths import Paths
@@ -25,6 +26,8 @@ from nodegate.monitoring.alerting.store import MAX_ROWS, EventStore, Query
 from nodegate.monitoring.telemetry.events import Event, Kind
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.web.dashboard import passwords
+
+R = TypeVar("R", KeyRecord, PlanRecord)
 
 KEYS_FILE = "api-keys.db"
 EVENTS_FILE = "events.db"
@@ -73,19 +76,28 @@ class LaterRestrictions:
             local = await self._read_keys(self.scratch)
         except (Unavailable, OSError) as error:
             self.warnings.append(f"the API keys of the previous state cannot be read: {error}")
-        old_records = _newest(_records(await self._read_keys(self.backup.path), saved))
-        known = _newest(_records(local, registry))
+        restored = (await self._read_keys(self.backup.path), saved)
+        known = _effective_keys(local, registry)
         newer = {}
+        needed_plans = set()
         unverified = []
-        for identity, old in sorted(old_records.items()):
+        for identity, old in sorted(_effective_keys(*restored).items()):
             new = known.get(identity)
             if new is not None and new.restricts(old):
-                newer[PREFIX + new.name] = new.model_dump_json().encode()
+                newer[PREFIX + new.name] = encode(new)
+                needed_plans.add(new.settings.plan)
                 self.kept.append(
                     f"the {'revocation' if new.revoked_at else 'later version'} of the API key {new.name}"
                 )
             elif (new is None or old.supersedes(new)) and old.state(self.clock.now()) == "active":
                 unverified.append(old.name)
+        old_plans = _newest(PlanRecord, *restored)
+        for identity, plan in sorted(_newest(PlanRecord, local, registry).items()):
+            older = old_plans.get(identity)
+            is_missing = older is None and plan.name in needed_plans
+            if is_missing or (older is not None and plan.restricts(older)):
+                newer[PLANS_PREFIX + plan.name] = encode(plan)
+                self.kept.append(f"the later version of the plan {plan.name}")
         if newer:
             keys = ReplicatedKeys(self.backup.path / KEYS_FILE, self.clock)
             try:
@@ -170,25 +182,31 @@ class LaterRestrictions:
             return {}
         keys = ReplicatedKeys(file, self.clock)
         try:
-            return {key: entry.value for key, entry in (await keys.below(PREFIX)).entries.items()}
+            listings = [await keys.below(prefix) for prefix in (PREFIX, PLANS_PREFIX)]
+            return {key: entry.value for listing in listings for key, entry in listing.entries.items()}
         finally:
             await keys.close()
 
 
-def _records(*stores: Mapping[str, bytes]) -> Iterable[KeyRecord]:
-    """The valid API keys among the values."""
-    found = (parse_record(key, value) for store in stores for key, value in store.items())
-    return filter(None, found)
-
-
-def _newest(records: Iterable[KeyRecord]) -> dict[tuple[str, float], KeyRecord]:
-    """The latest version of each key, by its name and creation time."""
-    newest: dict[tuple[str, float], KeyRecord] = {}
-    for record in records:
-        identity = record.name, record.created_at
-        if identity not in newest or record.supersedes(newest[identity]):
-            newest[identity] = record
+def _newest(kind: type[R], *stores: Mapping[str, bytes]) -> dict[tuple[str, float], R]:
+    """The latest version of each valid key or plan among the values, by its name and creation time."""
+    newest: dict[tuple[str, float], R] = {}
+    for record in (parse_record(key, value) for store in stores for key, value in store.items()):
+        if isinstance(record, kind):
+            identity = record.name, record.created_at
+            if identity not in newest or record.supersedes(newest[identity]):
+                newest[identity] = record
     return newest
+
+
+def _effective_keys(*stores: Mapping[str, bytes]) -> dict[tuple[str, float], KeyRecord]:
+    """The latest version of each key, with its plan's limits."""
+    plans = {plan.name: plan for plan in _newest(PlanRecord, *stores).values()}
+    keys = _newest(KeyRecord, *stores)
+    for identity, key in keys.items():
+        if (plan := plans.get(key.settings.plan or "")) is not None:
+            keys[identity] = key.on_plan(plan)
+    return keys
 
 
 def _ban_file(directory: Path) -> Path:

@@ -246,6 +246,11 @@ class Cluster:
         """The names of the live gateways, always including this one."""
         return frozenset({name for name, known in self._gateways.members.items() if known.alive} | {self.me})
 
+    def has_gateway_without_plans(self) -> bool:
+        """True if another live gateway runs 0.4.0, the only release that has stored API keys but no plans."""
+        others = (known for name, known in self._gateways.members.items() if name != self.me)
+        return any(known.alive and known.version == "0.4.0" for known in others)
+
     def shared_usage(self) -> SharedUsage:
         return shared_usage(self._usage, len(self.live_gateways()))
 
@@ -339,6 +344,8 @@ class Cluster:
         match subject.split("/", 1):
             case ["key", name] if context.api_keys is not None:
                 return Rule(version=context.api_keys.enforced_version(name))
+            case ["plan", name] if context.api_keys is not None:
+                return Rule(version=context.api_keys.enforced_plan_version(name))
             case ["client", client]:
                 bans = (await self.firewall.refusals()).bans
                 return Rule(

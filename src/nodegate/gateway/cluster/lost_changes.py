@@ -19,7 +19,13 @@ log = logging.getLogger("nodegate.cluster")
 FAULT_SECONDS = 86_400.0
 MAX_FAULTS = 20
 
-_NOUNS = {"nodes": "node", "policies": "the policy of", "bans": "the ban of", "api-keys": "the API key"}
+_NOUNS = {
+    "nodes": "node",
+    "policies": "the policy of",
+    "bans": "the ban of",
+    "api-keys": "the API key",
+    "key-plans": "the plan",
+}
 _SHOWN_FIELDS = ("intent", "weight", "tier", "pool")
 """Fields of a node whose values a report shows; others may contain secrets."""
 

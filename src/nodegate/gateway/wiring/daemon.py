@@ -435,7 +435,7 @@ class Daemon:
             "persistent cache": self.cache.run,
             "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
-            **self.api_keys.jobs(),
+            **self.api_keys.jobs(self.cluster),
         }
         if self.settings.sources:
             jobs["sources"] = self.sourced.run

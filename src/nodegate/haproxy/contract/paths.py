@@ -93,6 +93,8 @@ class Paths:
     """HTTP on a UNIX socket: requests that are rewritten for their node."""
     providers_by_header_socket = _File("providers-by-header.sock")
     """The same for pools that identify the selected node by an internal header instead of Host."""
+    usage_socket = _File("usage.sock")
+    """HTTP on a UNIX socket: the daemon's listener for clients that read their key's usage."""
     peers_socket = _File("peers.sock")
     """Where a replaced process hands its counters to its successor."""
     api_keys = _File("api-keys")

@@ -14,6 +14,7 @@ from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.config.firewall import cache
+from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.frontend import acme, health, registration
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
@@ -34,6 +35,7 @@ _NON_NODE_BACKENDS = (
     grpc.BACKEND,
     rewriting.BACKEND,
     cache.FILL_BACKEND,
+    refusals_name(""),
 )
 """Name prefixes of the backends whose servers are not nodes."""
 _STOPPED = 0

@@ -71,6 +71,9 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     # `nodegate neighbours watch` at a node reports each dead neighbour; hours of silence are one alert.
     Rule(name="neighbour-dead", on=("neighbour-dead",), clear=Seconds(600.0)),
     Rule(name="channel-failed", on=("channel-failed",), hold=Seconds(300.0)),
+    Rule(name="key-quota-warning", on=("key-quota-warning",), clear=Seconds(600.0)),
+    Rule(name="key-quota-exhausted", on=("key-quota-exhausted",), clear=Seconds(600.0)),
+    Rule(name="key-expiring", on=("key-expiring",), clear=Seconds(600.0)),
     Rule(name="ban", on=("banned",), severity=Severity.INFO, clear=Seconds(600.0)),
     Rule(name="registered", on=("registered",), severity=Severity.INFO, clear=Seconds(600.0)),
 )  # fmt: skip

@@ -18,6 +18,7 @@ class Remedy(NamedTuple):
 
 _NODE = "nodegate nodes show {name}"
 _POOL = "nodegate nodes list --pool {name}"
+_KEY = "nodegate keys show {name}"
 _EVENTS = "nodegate events --since 1h"
 
 REMEDIES: Mapping[str, Remedy] = {
@@ -53,6 +54,9 @@ REMEDIES: Mapping[str, Remedy] = {
     "channel-failed": Remedy("Fix its settings or its receiver; its alerts stay queued.", "nodegate alerts list"),
     "scaling-failed": Remedy("Check the provider's error.", "nodegate scale status"),
     "neighbour-dead": Remedy("Replace that neighbour.", _NODE),
+    "key-quota-warning": Remedy("Tell the customer, or raise the quota.", _KEY),
+    "key-quota-exhausted": Remedy("Its requests get 429: raise the quota, or give the key another plan.", _KEY),
+    "key-expiring": Remedy("Extend it with `nodegate keys set --expires`, or tell the customer.", _KEY),
     "banned": Remedy("Lift the ban if the client is yours.", "nodegate clients"),
     "registered": Remedy("Approve or reject the node.", "nodegate registrations list"),
 }  # fmt: skip

@@ -26,8 +26,10 @@ REPEAT_INTERVAL = Seconds(86_400.0)
 RESOLVING_EVENTS: Mapping[str, str] = {"unbanned": "banned"}
 """Events that resolve another event's alerts immediately, without waiting for `clear`."""
 
-FAULT_EVENTS = frozenset({"storage-fault", "policy-fault", "registry-fault"})
-"""Events that report different faults under one subject: only their messages distinguish them."""
+FAULT_EVENTS = frozenset(
+    {"storage-fault", "policy-fault", "registry-fault", "key-quota-warning", "key-quota-exhausted"}
+)
+"""Events that report different faults or quotas under one subject: only their messages distinguish them."""
 MAX_FAULT_TEXT_CHARS = 2000
 """Length of an alert that lists faults; the oldest ones are cut off."""
 

@@ -129,6 +129,14 @@ class Kind(StrEnum):
     """A policy document could not be applied."""
     KEY_CHANGED = "key-changed"
     """An [API key](guides/api-keys.md) was added, changed, rotated or revoked."""
+    PLAN_CHANGED = "plan-changed"
+    """A [plan](guides/api-keys.md#plans) of API keys was added, changed, deleted or restored."""
+    KEY_QUOTA_WARNING = "key-quota-warning", _W
+    """An API key has used 80% of [a quota](guides/api-keys.md#quota-and-expiry-alerts)."""
+    KEY_QUOTA_EXHAUSTED = "key-quota-exhausted", _W
+    """An API key has used all of a quota, and is refused until it renews."""
+    KEY_EXPIRING = "key-expiring", _W
+    """An API key expires within a week, or within a day."""
     TOKEN_CHANGED = "token-changed"  # noqa: S105
     """The admin token or the metrics token was rotated."""
     PASSWORD_CHANGED = "password-changed"  # noqa: S105
@@ -190,8 +198,8 @@ class Kind(StrEnum):
 class Event:
     """One thing that happened.
 
-    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `key/NAME`, `channel/NAME`, `registration/ID`,
-    `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds JSON-serialisable values. `id` is the
+    `subject` is `node/ID`, `pool/NAME`, `client/ADDRESS`, `peer/ID`, `policy/KIND`, `key/NAME`, `plan/NAME`, `channel/NAME`,
+    `registration/ID`, `gateway`, `registry` or `haproxy`. `text` is one sentence, and `data` holds JSON-serialisable values. `id` is the
     sequence number in the log, 0 until it is stored. An event with an `actor` is an audit entry."""
 
     at: Instant

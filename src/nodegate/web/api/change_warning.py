@@ -11,7 +11,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from nodegate.context import GatewayContext
 from nodegate.core.views.cluster import WARNING_HEADER
 
-SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans", "keys"))
+SHARED_PATHS = tuple(f"/api/v1/{name}" for name in ("nodes", "policies", "bans", "keys", "plans"))
 
 
 async def warn_of_unconfirmed(response: Response, context: GatewayContext, subject: str) -> None:

@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from nodegate.common.errors import Unavailable
 from nodegate.context import ApiKeys
-from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings
+from nodegate.core.api_keys import MAX_GRACE_SECONDS, KeyName, KeySettings, LimitName
 from nodegate.core.views.api_keys import (
     IssuedKey,
     KeyRow,
@@ -33,18 +33,25 @@ _responses = documented(
 
 
 class KeyChanges(KeySettings):
-    """The settings to change; those that are left out stay as they are. Null or an empty list lifts a restriction."""
+    """The settings to change; those that are left out stay as they are. Null or an empty list lifts a restriction. A limit
+    that is given overrides the key's plan."""
 
     model_config = ConfigDict(extra="forbid")
 
 
+class KeyUpdate(KeyChanges):
+    """The settings to change, and the overrides to end."""
+
+    inherit: tuple[LimitName, ...] = Field((), description="the limits to take from the plan again")
+
+
 class NewKey(KeyChanges):
-    """A key's name and settings."""
+    """A key's name and settings. A limit that is given overrides the key's plan."""
 
     name: KeyName
 
     def settings(self) -> KeySettings:
-        return KeySettings(**dict(self))
+        return KeySettings(**self.model_dump(exclude_unset=True))
 
 
 class Rotation(Body):
@@ -87,10 +94,12 @@ async def show_key(keys: Keys, name: str) -> KeyRow:
 
 @router.patch("/keys/{name}", summary="Change an API key", responses=_responses(403, 404, 409, 422, 503))
 async def change_key(
-    context: Context, response: Response, keys: Keys, name: str, changes: KeyChanges
+    context: Context, response: Response, keys: Keys, name: str, changes: KeyUpdate
 ) -> KeyRow:
     """Changes the given settings; `null` or `[]` lifts a restriction. The secret stays the same."""
-    row = await keys.update(name, changes.model_dump(exclude_unset=True))
+    row = await keys.update(
+        name, changes.model_dump(exclude_unset=True, exclude={"inherit"}), changes.inherit
+    )
     await warn_of_unconfirmed(response, context, f"key/{name}")
     return row
 

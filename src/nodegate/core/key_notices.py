@@ -1,0 +1,71 @@
+"""What the operator must know about an API key: that a quota is nearly or fully used, or that it expires soon. Pure."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Iterator, Mapping
+from datetime import date, timedelta
+from hashlib import blake2b
+from typing import Literal, NamedTuple
+
+from nodegate.common.model import Instant
+from nodegate.common.model.api_keys import CallTotals
+from nodegate.core.api_keys import QUOTA_WARNING, KeyRecord, day_of
+from nodegate.core.views.api_keys import Quota, quotas_of
+from nodegate.core.views.formats import iso, span
+
+EXPIRY_WARNINGS = (86_400, 7 * 86_400)
+"""Seconds before a key's expiry, in ascending order."""
+
+NoticeKind = Literal["key-quota-warning", "key-quota-exhausted", "key-expiring"]
+
+
+class KeyNotice(NamedTuple):
+    """`mark` identifies the notice, which is sent only once. From the day `obsolete_on`, it cannot be due any more."""
+
+    kind: NoticeKind
+    key: str
+    mark: str
+    obsolete_on: date
+    text: str
+    data: Mapping[str, object]
+
+
+def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyNotice]:
+    """The notices whose condition holds. A quota or expiry that an operator has changed gets new ones."""
+    if key.state(now) != "active":
+        return
+    for quota in quotas_of(key.settings, totals):
+        if quota.share >= QUOTA_WARNING:
+            yield _quota_notice("key-quota-warning", key, quota, now)
+        if quota.share >= 1:
+            yield _quota_notice("key-quota-exhausted", key, quota, now)
+    if expires := key.enforced.expires:
+        lead = next((seconds for seconds in EXPIRY_WARNINGS if expires - now <= seconds), None)
+        if lead is not None:
+            yield _expiry_notice(key, lead, now)
+
+
+def _quota_notice(kind: NoticeKind, key: KeyRecord, quota: Quota, now: float) -> KeyNotice:
+    renews_on = quota.renews_on(day_of(now))
+    share = QUOTA_WARNING if kind == "key-quota-warning" else 1
+    text = (
+        f"the API key {key.name} has reached {share:.0%} of its quota: "
+        f"{quota.used:,} of {quota.limit:,} {quota.label}; it renews on {renews_on}"
+    )
+    mark = _mark(kind, key.name, quota.measure, quota.period, quota.limit, renews_on)
+    data = {**quota._asdict(), "renews_on": renews_on.isoformat(), "plan": key.settings.plan}
+    return KeyNotice(kind, key.name, mark, renews_on, text, data)
+
+
+def _expiry_notice(key: KeyRecord, lead: int, now: float) -> KeyNotice:
+    expires = Instant(key.enforced.expires)
+    text = f"the API key {key.name} expires in {span(expires - now)}, at {iso(expires)}"
+    mark = _mark("key-expiring", key.name, expires, lead)
+    obsolete_on = day_of(expires) + timedelta(1)
+    return KeyNotice("key-expiring", key.name, mark, obsolete_on, text, {"expires_at": iso(expires)})
+
+
+def _mark(*parts: object) -> str:
+    """Eight characters, because the marks of all keys are stored in one value."""
+    return b64encode(blake2b(" ".join(map(str, parts)).encode(), digest_size=6).digest()).decode()

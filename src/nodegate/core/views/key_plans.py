@@ -1,0 +1,26 @@
+"""Documents about the plans of API keys."""
+
+from __future__ import annotations
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from nodegate.core.api_keys import PlanRecord, PlanSettings
+
+
+class KeyPlanRow(PlanSettings):
+    """A plan: limits that API keys share."""
+
+    name: str
+    keys: int = Field(description="keys that have this plan and are not revoked")
+
+
+class KeyPlansDocument(BaseModel):
+    """All plans, by name."""
+
+    model_config = ConfigDict(frozen=True, extra="ignore")
+
+    plans: tuple[KeyPlanRow, ...]
+
+
+def plan_row(plan: PlanRecord, keys: int) -> KeyPlanRow:
+    return KeyPlanRow(**dict(plan.settings), name=plan.name, keys=keys)

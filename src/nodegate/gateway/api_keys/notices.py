@@ -1,0 +1,121 @@
+"""Events about quotas and expiry, each emitted once in a cluster.
+
+One value in the store has the marks of the emitted notices. A gateway adds its marks by compare-and-set before it emits
+anything, so neither another gateway nor a restart repeats an event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import date
+from typing import Literal
+
+from pydantic import BaseModel, ValidationError
+
+from nodegate.common.errors import NodegateError
+from nodegate.common.model.api_keys import CallTotals
+from nodegate.common.ports import Clock
+from nodegate.core.api_keys import day_of
+from nodegate.core.key_notices import KeyNotice, due_notices
+from nodegate.gateway.api_keys.store import KeyStore
+from nodegate.gateway.api_keys.turns import Peers, wait_for_turn
+from nodegate.monitoring.telemetry.events import Event, Kind, event
+
+PREFIX = "nodegate/key-notices/"
+KEY = f"{PREFIX}sent"
+
+CHECK_INTERVAL = 2.0
+IDLE_FACTOR = 50
+"""After a check, wait at least this many times its CPU time, which grows with the number of keys."""
+MAX_MARKS = 30_000
+"""They take 330 kB, and a value in Consul may have 512."""
+
+_NO_CALLS = CallTotals()
+
+
+class _Sent(BaseModel):
+    """The marks, by the day on which they become obsolete."""
+
+    format: Literal[1] = 1
+    marks: dict[date, set[str]] = {}
+
+
+class KeyNotices:
+    """`totals` returns a recent day, and all keys' usage on it and in its month; None until that is known."""
+
+    def __init__(
+        self,
+        keys: KeyStore,
+        totals: Callable[[], tuple[date, Mapping[str, CallTotals]] | None],
+        clock: Clock,
+        emit: Callable[[Event], None],
+    ) -> None:
+        self._keys = keys
+        self._totals = totals
+        self._clock = clock
+        self._emit = emit
+        self._sent: set[str] = set()
+        self._check_seconds = 0.0
+        self.fault: str | None = None
+
+    async def run(self, peers: Peers | None) -> None:
+        """Runs until cancelled."""
+        while True:
+            await asyncio.sleep(max(CHECK_INTERVAL, IDLE_FACTOR * self._check_seconds))
+            with suppress(NodegateError):  # the stores report their faults, and the next round tries again
+                if self._due():
+                    await wait_for_turn(peers, "key notices")
+                    await self.send_due()
+
+    async def send_due(self) -> None:
+        """Raises Conflict if another gateway does the same, and Unavailable."""
+        store = self._keys.backing
+        entry = await store.get(KEY)
+        sent = _Sent()
+        if entry is not None:
+            with suppress(ValidationError):  # a damaged value is replaced
+                sent = _Sent.model_validate_json(entry.value)
+        today = day_of(self._clock.now())
+        marks = {day: each for day, each in sent.marks.items() if day > today}
+        self._sent = set().union(*marks.values())
+        notices = self._within_limit(self._due())
+        if not notices:
+            return
+        for notice in notices:
+            marks.setdefault(notice.obsolete_on, set()).add(notice.mark)
+        value = _Sent(marks=marks).model_dump_json().encode()
+        await store.put(KEY, value, version=entry.version if entry else 0)
+        for notice in notices:
+            self._sent.add(notice.mark)
+            subject = f"key/{notice.key}"
+            self._emit(
+                event(
+                    self._clock.now(), Kind(notice.kind), subject, notice.text, severity=None, **notice.data
+                )
+            )
+
+    def _due(self) -> list[KeyNotice]:
+        now = self._clock.now()
+        day, totals = self._totals() or (None, {})
+        if day != day_of(now):  # yesterday's usage does not count against today's quota
+            return []
+        began = time.thread_time()
+        due = [
+            notice
+            for name, key in self._keys.effective_records().items()
+            if name in totals or key.settings.expires_at
+            for notice in due_notices(key, totals.get(name, _NO_CALLS), now)
+            if notice.mark not in self._sent
+        ]
+        self._check_seconds = time.thread_time() - began
+        return due
+
+    def _within_limit(self, notices: Sequence[KeyNotice]) -> Sequence[KeyNotice]:
+        room = max(0, MAX_MARKS - len(self._sent))
+        self.fault = None
+        if len(notices) > room:
+            self.fault = f"events about API keys are delayed: {MAX_MARKS:,} about current quotas and expiries are the limit"
+        return notices[:room]

@@ -1,0 +1,170 @@
+"""Operators' changes of plans, and the upkeep of the links between keys and plans."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.common.ports import Clock
+from nodegate.common.suggestions import did_you_mean
+from nodegate.core.api_keys import MAX_PLANS, PlanRecord, PlanSettings
+from nodegate.core.health.formats import listed
+from nodegate.core.views.key_plans import KeyPlanRow, plan_row
+from nodegate.gateway.api_keys.store import KeyStore
+from nodegate.gateway.api_keys.turns import Peers, wait_for_turn
+
+UPKEEP_INTERVAL = 2.0
+
+
+class PlanService:
+    """`context.KeyPlans`. `publish` gives the keys to the guard, and `check_pools` raises BadDocument for an unknown pool."""
+
+    def __init__(
+        self,
+        keys: KeyStore,
+        clock: Clock,
+        *,
+        publish: Callable[[], Awaitable[None]],
+        check_pools: Callable[[Sequence[str]], None],
+    ) -> None:
+        self._keys = keys
+        self._store = keys.plans
+        self._clock = clock
+        self._publish = publish
+        self._check_pools = check_pools
+        self.assigning = asyncio.Lock()
+        """Held while a key may get a plan, so that this gateway does not delete it meanwhile."""
+
+    async def rows(self) -> Sequence[KeyPlanRow]:
+        await self._keys.load()
+        counts = self._key_counts()
+        return [plan_row(plan, counts[name]) for name, plan in sorted(self._existing().items())]
+
+    async def row(self, name: str) -> KeyPlanRow:
+        await self._keys.load()
+        return self._row(self._require(name, self._store.records.get(name)))
+
+    async def add(self, name: str, settings: PlanSettings) -> KeyPlanRow:
+        def create(old: PlanRecord | None) -> PlanRecord:
+            if old is not None and old.deleted_at is None:
+                raise Conflict(f"there is already a plan {name}; `nodegate plans set {name}` changes it")
+            if len(self._existing()) >= MAX_PLANS:
+                raise Refused(f"there are already {MAX_PLANS} plans, which is the limit")
+            if old is not None:
+                return old.changed(settings=settings, deleted_at=None)
+            return PlanRecord(name=name, settings=settings, created_at=self._clock.now())
+
+        if name == "none":
+            raise BadDocument.at("request", "is reserved: `--plan none` means no plan", key="name")
+        self._check_pools(settings.pools)
+        return await self._change(name, "added", create)
+
+    async def update(self, name: str, changes: Mapping[str, Any]) -> KeyPlanRow:
+        def apply(old: PlanRecord | None) -> PlanRecord:
+            plan = self._require(name, old)
+            settings = PlanSettings(**{**dict(plan.settings), **changes})
+            self._check_pools([pool for pool in settings.pools if pool not in plan.settings.pools])
+            if settings == plan.settings:
+                return plan
+            return plan.changed(settings=settings)
+
+        return await self._change(name, "changed", apply)
+
+    async def delete(self, name: str) -> KeyPlanRow:
+        """The store cannot check the keys and delete the plan in one step, so they are checked before and after."""
+
+        def apply(old: PlanRecord | None) -> PlanRecord:
+            plan = self._require(name, old)
+            self._refuse_if_used(name)
+            return plan.changed(deleted_at=self._clock.now())
+
+        async with self.assigning:
+            await self._keys.sync()
+            row = await self._change(name, "deleted", apply)
+            await self._restore_used()
+            self._refuse_if_used(name)
+        return row
+
+    async def require_assignable(self, name: str) -> None:
+        """Read the cluster's plans. Raises BadDocument if this is not among them, and NodegateError."""
+        await self._store.sync()
+        try:
+            self._require(name, self._store.records.get(name))
+        except NotFound as error:
+            raise BadDocument.at("request", str(error), key="plan") from error
+
+    async def keep_up(self, peers: Peers | None) -> None:
+        """Restore deleted plans that a key got at the same time, and refresh the keys' copies of their plans. In a cluster
+        that is one write for each key, so it is done only for a gateway that needs it. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(UPKEEP_INTERVAL)
+            with suppress(NodegateError):  # the stores report their faults, and the next round tries again
+                if self._deleted_in_use():
+                    await wait_for_turn(peers, "plans")
+                    await self._restore_used()
+                if (peers is None or peers.has_gateway_without_plans()) and self._keys.outdated():
+                    await wait_for_turn(peers, "plans")
+                    await self._keys.refresh_copies()
+
+    async def _restore_used(self) -> None:
+        def restore(old: PlanRecord | None) -> PlanRecord:
+            assert old is not None
+            if old.deleted_at is None:
+                return old
+            return old.changed(deleted_at=None)
+
+        await self._keys.sync()
+        for name in self._deleted_in_use():
+            with suppress(Conflict):  # another gateway was faster
+                await self._store.change(name, "restored", restore)
+
+    async def _change(
+        self, name: str, action: str, update: Callable[[PlanRecord | None], PlanRecord]
+    ) -> KeyPlanRow:
+        plan = await self._store.change(name, action, update)
+        try:
+            await self._publish()
+        except Unavailable as error:
+            raise Unavailable(
+                f"the plan {name} was {action}, but this gateway does not enforce that yet: {error}"
+            ) from error
+        return self._row(plan)
+
+    def _row(self, plan: PlanRecord) -> KeyPlanRow:
+        return plan_row(plan, len(self._keys_of(plan.name)))
+
+    def _existing(self) -> dict[str, PlanRecord]:
+        return {name: plan for name, plan in self._store.records.items() if plan.deleted_at is None}
+
+    def _deleted_in_use(self) -> list[str]:
+        deleted = [name for name, plan in self._store.records.items() if plan.deleted_at is not None]
+        if not deleted:
+            return []
+        counts = self._key_counts()
+        return [name for name in deleted if counts[name]]
+
+    def _key_counts(self) -> Counter[str | None]:
+        return Counter(key.settings.plan for key in self._keys.records.values() if key.revoked_at is None)
+
+    def _keys_of(self, name: str) -> list[str]:
+        keys = self._keys.records.values()
+        return sorted(key.name for key in keys if key.settings.plan == name and key.revoked_at is None)
+
+    def _refuse_if_used(self, name: str) -> None:
+        if keys := self._keys_of(name):
+            raise Conflict(
+                f"the plan {name} is in use by {listed(keys)}; "
+                "first run `nodegate keys set KEY --plan OTHER`, or revoke the keys"
+            )
+
+    def _require(self, name: str, plan: PlanRecord | None) -> PlanRecord:
+        if plan is not None and plan.deleted_at is None:
+            return plan
+        if KEY_PREFIX in name:
+            raise NotFound("that is a key's secret, not a plan's name")
+        raise NotFound(f"there is no plan {name!r}{did_you_mean(name, self._existing())}")

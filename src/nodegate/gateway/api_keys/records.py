@@ -1,0 +1,236 @@
+"""Named records in a key-value store: one value for each, so that concurrent changes of different records all count.
+
+In a cluster that store is the shared one, and each gateway keeps a copy. It starts from the copy, and shares records that
+the cluster has never had: those of a single gateway that joins it, and revocations that a restored backup lacks. What the store
+itself loses, `nodes.registry.recovery` writes back before this module reads it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Generic, TypeVar
+
+from pydantic import ValidationError
+
+from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound
+from nodegate.common.model import Seconds
+from nodegate.common.model.actor import peer
+from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.core.api_keys import KeyRecord, PlanRecord, day_of
+from nodegate.monitoring.telemetry.audit import acting
+from nodegate.monitoring.telemetry.events import Event
+from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
+
+R = TypeVar("R", KeyRecord, PlanRecord)
+
+WATCH_TIMEOUT = Seconds(30.0)
+RETRY_INTERVAL = 2.0
+BATCH_INTERVAL = 0.1
+"""Seconds between two listings, so that many changes in a row are read together."""
+
+
+class RecordStore(ABC, Generic[R]):
+    """`local`, in `file`, has this gateway's records, and `shared` the cluster's, if any. `changed` is called when `records`
+    has changed."""
+
+    prefix: str
+    noun: str
+
+    def __init__(
+        self,
+        file: Path,
+        local: ReplicatedKeys,
+        shared: KeyValues | None,
+        *,
+        clock: Clock,
+        emit: Callable[[Event], None],
+        changed: Callable[[], None],
+    ) -> None:
+        self._file = file
+        self._local = local
+        self._shared = shared
+        self._clock = clock
+        self._emit = emit
+        self._changed = changed
+        self._parsed: dict[str, tuple[bytes, R]] = {}
+        self._copied: dict[str, R] = {}
+        self._lock = asyncio.Lock()
+        self._started_at = clock.now()
+        self.records: dict[str, R] = {}
+        self.loaded = False
+        """False while the records are unknown, which is not the same as having none."""
+        self.faults: dict[str, str] = {}
+
+    @abstractmethod
+    def _decode(self, value: bytes) -> R:
+        """Raises ValidationError."""
+
+    @abstractmethod
+    def _encode(self, record: R) -> bytes: ...
+
+    @abstractmethod
+    def _audit(self, action: str, old: R | None, new: R) -> None:
+        """Emit an event with the old and the new value."""
+
+    @abstractmethod
+    def _peer_action(self, old: R | None, new: R) -> str | None:
+        """What another gateway has done; None if that needs no event."""
+
+    def _newest(self, own: R | None, stored: R) -> R:
+        if own is not None and own.supersedes(stored):
+            return own
+        return stored
+
+    @property
+    def backing(self) -> KeyValues:
+        """Where changes are written: the cluster's store, or else this gateway's file."""
+        return self._shared or self._local
+
+    async def load(self) -> None:
+        """Read this gateway's records, unless that is done. Raises Unavailable."""
+        if not self.loaded and self._file.exists():
+            self._copied = self._read((await self._local.below(self.prefix)).entries)
+            self.records = self._copied | self.records
+        self.loaded = True
+
+    async def change(self, name: str, action: str, update: Callable[[R | None], R]) -> R:
+        """Replace a record with `update(record)`, and emit an event. Every operator's change is made here. Raises what
+        `update` raises, Conflict after a concurrent change, and Unavailable."""
+        async with self._lock:
+            await self.load()
+            entry = await self.backing.get(self.prefix + name)
+            old = self.records.get(name)
+            try:
+                if entry is not None:
+                    old = self._newest(old, self._parse(entry))
+            except Malformed:
+                if old is None:  # otherwise the change repairs the value
+                    raise
+            new = update(old)
+            if new == old:
+                return new
+            await self.backing.put(self.prefix + name, self._encode(new), version=_version(entry))
+            self.records[name] = new
+            if self._shared is not None:
+                await self._copy({name: new})
+        self._audit(action, old, new)
+        self._changed()
+        return new
+
+    async def sync(self) -> None:
+        """Make `records` current. Raises NodegateError."""
+        if self._shared is None:
+            await self.load()
+        else:
+            await self._merge(self._shared, (await self._shared.below(self.prefix)).entries)
+
+    async def follow(self) -> None:
+        """Apply the changes of other gateways. Runs until cancelled."""
+        assert self._shared is not None
+        index = 0
+        while True:
+            try:
+                listing = await self._shared.below(self.prefix, index=index, wait=WATCH_TIMEOUT)
+                await self._merge(self._shared, listing.entries)
+            except NodegateError as error:
+                self.faults["shared"] = f"the cluster's {self.noun}s cannot be read: {error}"
+                index = 0
+                await asyncio.sleep(RETRY_INTERVAL)
+                continue
+            self.faults.pop("shared", None)
+            index = listing.index if listing.index >= index else 0
+            await asyncio.sleep(BATCH_INTERVAL)
+
+    async def forget_obsolete(self) -> None:
+        """Delete the records that ended before the oldest usage that is kept. Raises Unavailable."""
+        today = day_of(self._clock.now())
+        for name in [name for name, record in self.records.items() if record.is_obsolete(today)]:
+            async with self._lock:
+                for store in filter(None, (self._shared, self._local)):
+                    entry = await store.get(self.prefix + name)
+                    if entry is not None and self._parse(entry).is_obsolete(today):
+                        with suppress(NotFound, Conflict):
+                            await store.delete(entry.key, version=entry.version)
+                if self.records[name].is_obsolete(today):
+                    del self.records[name]
+
+    async def _merge(self, shared: KeyValues, entries: Mapping[str, Entry]) -> None:
+        theirs = self._read(entries)
+        today = day_of(self._clock.now())
+        async with self._lock:
+            with suppress(NodegateError):  # `_copy` reports it, and the cluster has the records
+                await self.load()
+            newest = {name: self._newest(self.records.get(name), record) for name, record in theirs.items()}
+            with acting(peer()):
+                for name, new in newest.items():
+                    self._audit_peer(self.records.get(name), new)
+            self.records = self.records | newest
+            self.loaded = True
+            self._changed()
+            await self._copy(self.records)
+        for name, record in list(self.records.items()):
+            entry = entries.get(self.prefix + name)
+            is_lost = entry is None or (name in theirs and record.supersedes(theirs[name]))
+            if is_lost and not record.is_obsolete(today):
+                with suppress(Conflict):  # the listing is already outdated
+                    await shared.put(self.prefix + name, self._encode(record), version=_version(entry))
+
+    def _audit_peer(self, old: R | None, new: R) -> None:
+        if old is new or old == new:
+            return
+        if old is None and new.created_at < self._started_at:  # found on joining, which is no change
+            return
+        if action := self._peer_action(old, new):
+            self._audit(action, old, new)
+
+    async def _copy(self, records: Mapping[str, R]) -> None:
+        new = {name: record for name, record in records.items() if self._copied.get(name) is not record}
+        try:
+            if new:
+                await self._put_local(new)
+        except NodegateError as error:
+            self.faults["copy"] = f"the cluster's {self.noun}s cannot be copied to this gateway: {error}"
+        else:
+            self._copied |= new
+            self.faults.pop("copy", None)
+
+    async def _put_local(self, records: Mapping[str, R]) -> None:
+        await self._local.put_all(
+            [(self.prefix + name, self._encode(record), None) for name, record in records.items()]
+        )
+
+    def _read(self, entries: Mapping[str, Entry]) -> dict[str, R]:
+        """The valid records, by name. The first invalid one is reported."""
+        records = {}
+        self.faults.pop("record", None)
+        for entry in entries.values():
+            try:
+                record = self._parse(entry)
+                records[record.name] = record
+            except Malformed as error:
+                self.faults.setdefault("record", str(error))
+        return records
+
+    def _parse(self, entry: Entry) -> R:
+        """Raises Malformed."""
+        known = self._parsed.get(entry.key)
+        if known is not None and known[0] == entry.value:
+            return known[1]
+        try:
+            record = self._decode(entry.value)
+        except ValidationError as error:
+            first = error.errors()[0]
+            where = ".".join(map(str, first["loc"])) or "the value"
+            raise Malformed(f"{entry.key} is not a valid {self.noun}: {where}: {first['msg']}") from error
+        if entry.key != self.prefix + record.name:
+            raise Malformed(f"{entry.key} is not a valid {self.noun}: it is named {record.name}")
+        self._parsed[entry.key] = entry.value, record
+        return record
+
+
+def _version(entry: Entry | None) -> int:
+    return 0 if entry is None else entry.version

@@ -1,0 +1,46 @@
+"""`GET …/nodegate/usage` with an API key, which the daemon serves (`gateway.api_keys.own_usage`).
+
+The guard checks the key, and then refuses the request for its method or path. So these rules are in the refusals' backend,
+where they cost admitted requests nothing, and they are reached whatever the key's quota.
+"""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, unless_found
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.decision import Outcome, RefusalField
+from nodegate.haproxy.contract.variables import Var
+
+PATH = "/nodegate/usage"
+KEY_NAME_HEADER = "x-nodegate-key-name"
+MAX_CONNECTIONS = 8
+
+_AFTER_KEY_CHECK = ("http-method", "path-unknown", "header-required")
+"""The rules that refuse this request if nothing is wrong with its client and key."""
+
+
+def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
+    """Lines for the refusals' backend, after the check for bans. The request counts against the key's rate limit, which protects the daemon."""
+    here = (
+        *cond("method", "GET"),
+        *cond("path_end", PATH),
+        *unless_found(Var.RULE),  # no ban and no rate limit
+        *if_outcome(Outcome.REFUSED),
+        *cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", *_AFTER_KEY_CHECK),
+        "!",
+        *cond(from_guard("api_key"), "-m", "str", "--", "-"),
+    )
+    socket = f"unix@{gateway.paths.usage_socket}"
+    return (
+        words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", policy.refused_units, "if", *here),
+        words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", policy.refused_units, "if", *here),
+        words("http-request", "set-header", KEY_NAME_HEADER, f"%[{from_guard('api_key')}]", "if", *here),
+        words("http-request", "allow", "if", *here),
+        words("timeout", "server", "15s"),
+        words("retries", 0),
+        # `server-template`, because `server` lines are reserved for nodes.
+        words("server-template", "usage", 1, socket, "maxconn", MAX_CONNECTIONS),
+    )
