@@ -1,18 +1,22 @@
-"""Fuzzes the guard's validator and cache with libFuzzer: `make fuzz`, for ARGS seconds (default: one hour).
+"""Fuzzes the guard's validator, head cache and error classification: `make fuzz`, for ARGS seconds (default: one hour).
 
-The seeds come from the tests' corpus and policies. libFuzzer prints the file name of any crashing input, and the corpus
-persists in .cache/fuzz.
+The seeds come from the tests' corpus and policies, and from the error tables' samples. libFuzzer prints the file name of
+any crashing input, and the corpus persists in .cache/fuzz.
 """
 
 from __future__ import annotations
 
+import gzip
+import itertools
 import json
 import os
 import platform
 import re
 import subprocess
 import sys
+import zlib
 from collections.abc import Iterator
+from enum import IntEnum
 from pathlib import Path
 
 CHECKOUT = Path(__file__).parent.parent
@@ -20,6 +24,7 @@ sys.path.insert(0, str(CHECKOUT / "tests"))
 
 from guard.cases import cases  # noqa: E402
 from guard.policies import varied  # noqa: E402
+from nodegate.core.policy.values import Policy  # noqa: E402
 from nodegate.enforcement.program import program_parts  # noqa: E402
 
 WORK_DIRECTORY = CHECKOUT / ".cache" / "fuzz"
@@ -31,6 +36,19 @@ HEADS = (
     b"GET /\nupgrade: websocket\r\nx-api-key: secret\r\nuser-agent: x\r\n\r\n",
 )
 RESPONSE_HEADERS = b"content-type: application/json\r\nvary: origin\r\n\r\n"
+BATCH_RESPONSE = (
+    b'[{"id":1,"result":{"number":"0x10"}},{"id":2,"error":{"code":-1,"message":"\\u00e9 at 0x1f"}}]'
+)
+MAX_INPUT_BYTES = 4096
+
+Target = IntEnum("Target", "BODY CALLS REQUEST CACHE ERRORS GZIP", start=0)
+"""As in fuzz.zig."""
+Operation = IntEnum(
+    "Operation",
+    "REQUEST RESPOND POLL ABANDON WAIT UPDATE_POOL PROBE PROBE_HEAD ANNOUNCE DISTRUST PURGE SPLIT WRITE",
+    start=0,
+)
+"""As in fuzz/cache.zig."""
 
 
 def driver() -> Path | None:
@@ -60,19 +78,66 @@ def build(directory: Path, fuzzer: Path) -> Path:
     return program
 
 
+def step(
+    operation: Operation,
+    *,
+    client: int = 0,
+    node: int = 0,
+    offset: int = 2,
+    variant: int = 0,
+    options: int = 0,
+) -> bytes:
+    """A `Step` of fuzz/cache.zig. The default `offset` is the chain's head; `options` has one bit for each."""
+    return bytes([operation | client << 4 | node << 6, offset | variant << 3 | options << 5])
+
+
+def step_sequences() -> list[bytes]:
+    """A hit after a coalesced miss, and a reorg in a sticky pool."""
+    first_option = 1
+    second_option = 2
+    hit = [
+        step(Operation.UPDATE_POOL),
+        step(Operation.REQUEST),
+        step(Operation.REQUEST, client=1),
+        step(Operation.RESPOND),
+        step(Operation.POLL, client=1),
+        step(Operation.REQUEST, options=first_option),
+        step(Operation.SPLIT),
+        step(Operation.WAIT, offset=5),
+        step(Operation.REQUEST),
+        step(Operation.PURGE),
+        step(Operation.REQUEST),
+    ]
+    reorg = [
+        step(Operation.UPDATE_POOL, options=second_option),
+        step(Operation.PROBE, node=3),
+        step(Operation.PROBE_HEAD),
+        step(Operation.REQUEST),
+        step(Operation.RESPOND, options=first_option),
+        step(Operation.WAIT),
+        step(Operation.ANNOUNCE, node=1, variant=1, options=first_option),
+        step(Operation.PROBE_HEAD, offset=1),
+        step(Operation.REQUEST),
+        step(Operation.RESPOND, node=1, variant=1),
+        step(Operation.DISTRUST, node=1),
+        step(Operation.REQUEST, client=1),
+    ]
+    return [b"".join(hit), b"".join(reorg)]
+
+
 def result_with_height(fields: str) -> object:
-    """A result with a height at the first of a method's `height` paths."""
-    result: object = 5000
+    """A large result with a height at the first of a method's `height` paths."""
     first_path = re.split("[,;]", fields)[0]
-    for name in reversed(first_path.split(".")):
+    *parents, last = first_path.split(".")
+    result: object = {last: "$N", "hash": "$H", "data": "$P"}
+    for name in reversed(parents):
         result = {name: result}
     return result
 
 
-def cache_seeds(lines: list[str]) -> Iterator[bytes]:
-    """Exchanges for `fuzzCache` in fuzz.zig, for each cacheable method of a compiled policy."""
-    parts = [json.loads(line) for line in lines]
-    form = next(part["form"] for part in parts if part["t"] == "base")
+def cache_seeds(policy: Policy) -> Iterator[bytes]:
+    """Inputs for fuzz/cache.zig, for each cacheable method."""
+    parts = [json.loads(line) for line in program_parts(policy)]
     for method in (part for part in parts if part["t"] == "method" and part["cache"]):
         name = method["name"]
         result = result_with_height(method["height"] or "value")
@@ -83,10 +148,32 @@ def cache_seeds(lines: list[str]) -> Iterator[bytes]:
             "command": [(json.dumps({"command": name}), result)],
             "jsonrpc": [(json.dumps(calls[0]), items[0]), (json.dumps(calls), items)],
         }
-        for request, response in exchanges[form]:
-            yield b"\0".join(
-                (b"host: a\r\n\r\n", request.encode(), RESPONSE_HEADERS, json.dumps(response).encode())
-            )
+        for (request, response), steps in itertools.product(exchanges[policy.form], step_sequences()):
+            body = json.dumps(response).encode()
+            yield b"\0".join((b"host: a\r\n\r\n", request.encode(), RESPONSE_HEADERS, body, steps))
+
+
+def error_seeds(policy: Policy) -> Iterator[bytes]:
+    """Inputs for fuzz/errors.zig: the samples of the error table, and a batch in each encoding."""
+    for entry in policy.errors:
+        if entry.sample:
+            yield entry.sample.status.to_bytes(2) + entry.sample.response
+    for body in (BATCH_RESPONSE, gzip.compress(BATCH_RESPONSE, mtime=0), zlib.compress(BATCH_RESPONSE)):
+        yield (200).to_bytes(2) + body
+
+
+def seeds(policies: list[Policy]) -> Iterator[bytes]:
+    """The initial corpus. Each input starts with the index of its policy and its `Target`."""
+    kinds = [policy.kind for policy in policies]
+    for number, case in enumerate(case for case in cases() if len(case.body) < MAX_INPUT_BYTES):
+        target = Target.CALLS if number % 2 else Target.BODY
+        yield bytes([kinds.index(case.kind), target]) + case.body
+    for index, policy in enumerate(policies):
+        yield from (bytes([index, Target.REQUEST]) + head + b"{}" for head in HEADS)
+        yield from (bytes([index, Target.CACHE]) + seed for seed in cache_seeds(policy))
+        yield from (bytes([index, Target.ERRORS]) + seed for seed in error_seeds(policy))
+    for text in (BATCH_RESPONSE * 8, gzip.compress(BATCH_RESPONSE, mtime=0), b"accept-encoding: *, gzip;q=0"):
+        yield bytes([0, Target.GZIP, 100]) + text
 
 
 def fuzz(directory: Path, fuzzer: Path, *options: str) -> subprocess.CompletedProcess[str]:
@@ -95,23 +182,16 @@ def fuzz(directory: Path, fuzzer: Path, *options: str) -> subprocess.CompletedPr
     policies = list(varied().values())
     sources = ("\n".join(program_parts(policy)) for policy in policies)
     (directory / "policies").write_text("\n\n".join(sources) + "\n")
-    seeds = directory / "corpus"
-    seeds.mkdir(exist_ok=True)
-    kinds = [policy.kind for policy in policies]
-    for number, case in enumerate(case for case in cases() if len(case.body) < 4096):
-        (seeds / f"case-{number}").write_bytes(bytes([kinds.index(case.kind), number % 2]) + case.body)
-    for number, head in enumerate(HEADS):
-        for policy in range(len(policies)):
-            (seeds / f"head-{number}-{policy}").write_bytes(bytes([policy, 2]) + head + b"{}")
-    for index, each in enumerate(policies):
-        for number, seed in enumerate(cache_seeds(program_parts(each))):
-            (seeds / f"cache-{index}-{number}").write_bytes(bytes([index, 3]) + seed)
+    corpus = directory / "corpus"
+    corpus.mkdir(exist_ok=True)
+    for number, seed in enumerate(seeds(policies)):
+        (corpus / f"seed-{number}").write_bytes(seed)
     command = [
         str(build(directory, fuzzer)),
-        "-max_len=4096",
+        f"-max_len={MAX_INPUT_BYTES}",
         f"-artifact_prefix={directory}/",
         *options,
-        str(seeds),
+        str(corpus),
     ]
     environment = {**os.environ, "POLICIES": str(directory / "policies")}
     return subprocess.run(command, env=environment, check=False, text=True, stderr=subprocess.PIPE)

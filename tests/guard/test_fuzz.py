@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from pathlib import Path
 
@@ -12,11 +13,20 @@ sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
 import fuzz_guard
 
 
-def test_no_request_makes_the_guard_fail(tmp_path: Path, seed: int) -> None:
+def test_no_request_or_response_makes_the_guard_panic(tmp_path: Path, seed: int) -> None:
     if (driver := fuzz_guard.driver()) is None:
         pytest.skip("needs libFuzzer: apt install libclang-rt-dev")
     done = fuzz_guard.fuzz(tmp_path, driver, "-runs=50000", f"-seed={seed}")
     assert done.returncode == 0, done.stderr[-3000:]
     assert "Done 50000 runs" in done.stderr
-    for form in ("jsonrpc", "command", "rest"):
-        assert f"cache hit: {form}" in done.stderr
+    assert set(re.findall("^reached: (.+)$", done.stderr, re.MULTILINE)) == {
+        "cache hit: command",
+        "cache hit: jsonrpc",
+        "cache hit: rest",
+        "coalesced request",
+        "compressed delivery",
+        "inflated body",
+        "node fault",
+        "suggested range",
+        "unmatched error",
+    }
