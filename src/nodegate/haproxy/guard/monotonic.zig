@@ -1,5 +1,6 @@
-//! Monotonic reads in the lanes: routes a request by its client's floor (`floors.zig`), checks the response, and records
-//! what it shows. The HAProxy rules are in config/backend/monotonic.py; whatever must wait is in `monotonic.lua`.
+//! Monotonic reads in the lanes: routes a request by its client's floor (`floors.zig`), checks the response, and
+//! records what it shows. The HAProxy rules are in config/backend/monotonic.py; whatever must wait is in
+//! `monotonic.lua`.
 
 const std = @import("std");
 const api = @import("lua.zig");
@@ -18,16 +19,19 @@ const node_heights = @import("node_heights.zig");
 const policies = @import("policy.zig");
 const pools = @import("pools.zig");
 const shown_block = @import("shown_block.zig");
+const storage = @import("cache/store.zig");
 const writes = @import("writes.zig");
 const Lua = api.Lua;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
+const assert = @import("assertions.zig").assert;
 
 /// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
 const hold_ms = 5000;
 /// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
 const ask_interval_ms = 100;
-/// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by then.
+/// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by
+/// then.
 const write_hold_ms = 10_000;
 const reorg_blocks = node_heights.reorg_blocks;
 /// A longer response is not searched for a null result, which shows nothing.
@@ -35,10 +39,23 @@ const max_null_bytes = 256;
 /// A number in a batch's response that leads its node's known height by more is not taken for a height.
 const max_batch_lead = 16;
 
+/// Who chooses a request's node.
+const Route = enum {
+    /// Normal load balancing.
+    any,
+    /// The ticket, with its `server`.
+    use,
+    /// `monotonic.lua`.
+    ask,
+
+    pub fn text(self: Route) []const u8 {
+        return @tagName(self);
+    }
+};
+
 /// What HAProxy keeps in txn.floor from a request to its response. The rules read the first two fields.
 const Ticket = struct {
-    /// `any`: normal load balancing; `use`: `server`; `ask`: `monotonic.lua` chooses.
-    route: []const u8 = "any",
+    route: Route = .any,
     server: []const u8 = "",
     flags: u64 = 0,
     client: u64,
@@ -83,11 +100,26 @@ const Ticket = struct {
         return count;
     }
 
-    /// True if `read` satisfies the floor. A call for an older block needs the floor too: a node that lacks it may be on a
-    /// branch that no response has shown to be orphaned yet.
-    fn allows(self: *const Ticket, floor_now: floors.Floor, pool: *node_heights.Pool, read: floors.Read, head: ?history.Block, now: i64) bool {
-        if (self.options().requires_named and (pool.byId(read.node) orelse return false).height(now) < self.named) return false;
+    /// True if `read` satisfies the floor. A call for an older block needs the floor too: a node that lacks it may be
+    /// on a branch that no response has shown to be orphaned yet.
+    fn allows(
+        self: *const Ticket,
+        floor_now: floors.Floor,
+        pool: *node_heights.Pool,
+        read: floors.Read,
+        head: ?history.Block,
+        now: i64,
+    ) bool {
+        if (self.options().requires_named) {
+            const node = pool.byId(read.node) orelse return false;
+            if (node.height(now) < self.named) return false;
+        }
         return floor_now.allows(pool, read, head, now);
+    }
+
+    /// True if the client has one of its `open_reads` at another node than this one.
+    fn isOpenElsewhere(self: *const Ticket, open_reads: usize, node: u64) bool {
+        return open_reads > 1 or (open_reads == 1 and self.open_node != node);
     }
 };
 
@@ -121,18 +153,28 @@ const Options = packed struct(OptionBits) {
     follows_open_reads: bool = false,
 };
 
-threadlocal var output: [node_heights.max_nodes * 280]u8 = undefined;
+/// The most that `writeState` writes for one node.
+const max_line_bytes = 280;
+threadlocal var output: [node_heights.max_nodes * max_line_bytes]u8 = undefined;
 threadlocal var input_copy: [2048]u8 = undefined;
 
 // ---- The request
 
 /// How to treat a request; null if it does not depend on the chain, or is the gateway's own.
-fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, is_pinned: bool, now: i64) ?Options {
+fn optionsOf(
+    policy: *const policies.Policy,
+    method: *const policies.Method,
+    pool: []const u8,
+    decision: []const u8,
+    is_pinned: bool,
+    now: i64,
+) ?Options {
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
     const is_volatile = !is_single or (method.idem and !method.final);
     if (!is_volatile and method.height == null) return null;
     const newest = decisions.newestOf(decision);
-    const is_old_range = newest >= blocks.required and @as(i64, @intCast(newest % blocks.required)) < pools.headOf(pool) - reorg_blocks;
+    const is_old_range = newest >= blocks.required and
+        @as(i64, @intCast(newest % blocks.required)) < pools.headOf(pool) - reorg_blocks;
     var options: Options = .{
         .is_pinned = is_pinned,
         .names_head = is_single and shown_block.evidenceOf(method, decisions.isCacheable(decision)) == .head,
@@ -146,7 +188,8 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     const is_old = newest == 0 and method.range == null and isHistoryLane(policy, lane);
     if (is_old and is_single) return null;
     options.in_partial_lane = isHistoryLane(policy, lane) or std.mem.findScalar(u8, lane, '.') != null;
-    const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0; // a quorum's calls are never retried
+    // A quorum's calls are pinned, and do not count as idempotent because they are never retried.
+    const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0;
     if (is_old or !is_read) return options;
     if (!is_volatile) {
         options.checks_null_only = options.is_lookup and method.idem and !is_pinned;
@@ -166,9 +209,16 @@ fn optionsOf(policy: *const policies.Policy, method: *const policies.Method, poo
     return options;
 }
 
-/// Like `optionsOf`, for a policy with the table `monotonic`. Unless it `describes_blocks`, its calls name no recent blocks
-/// and are never batched.
-fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method, pool: []const u8, decision: []const u8, target: []const u8, now: i64) ?Options {
+/// Like `optionsOf`, for a policy with the table `monotonic`. Unless it `describes_blocks`, its calls name no recent
+/// blocks and are never batched.
+fn optionsByTable(
+    policy: *const policies.Policy,
+    method: *const policies.Method,
+    pool: []const u8,
+    decision: []const u8,
+    target: []const u8,
+    now: i64,
+) ?Options {
     const is_rest = policy.form == .rest;
     if (is_rest and method.height == null and method.block == null and !method.lookup) return null;
     if (eql(u8, method.class, "write")) return .{ .is_routed = true, .is_write = true };
@@ -176,10 +226,12 @@ fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method
     if (!method.idem or method.final or isHistoryLane(policy, decisions.extract(decision, .lane))) return null;
     const block = if (is_rest) shown_block.blockOfTarget(method, target) else "head";
     const at_latest = eql(u8, block, "head");
-    const is_recent = if (std.fmt.parseUnsigned(u63, block, 10)) |number| number > pools.headOf(pool) - reorg_blocks else |_| false;
+    const number: ?u63 = std.fmt.parseUnsigned(u63, block, 10) catch null;
+    const is_recent = number != null and number.? > pools.headOf(pool) - reorg_blocks;
     return .{
         .is_routed = true,
-        // After a 404 for a recent slot, a node that is behind may return an orphan. Other blocks are the same everywhere.
+        // After a 404 for a recent slot, a node that is behind may return an orphan. Other blocks are the same
+        // everywhere.
         .is_checked = at_latest or is_recent,
         .names_head = shown_block.evidenceOf(method, at_latest) == .head,
         .is_lookup = method.lookup and method.block == null,
@@ -189,13 +241,22 @@ fn optionsByTable(policy: *const policies.Policy, method: *const policies.Method
 /// Also true for the old data of a method with a feature, such as `heavy.debug.archive`.
 fn isHistoryLane(policy: *const policies.Policy, name: []const u8) bool {
     const lane = if (std.mem.findScalarLast(u8, name, '.')) |dot| name[dot + 1 ..] else name;
-    return eql(u8, lane, policy.archive_lane) or eql(u8, lane, policy.blocks_lane) or eql(u8, lane, policy.receipts_lane);
+    return eql(u8, lane, policy.archive_lane) or
+        eql(u8, lane, policy.blocks_lane) or
+        eql(u8, lane, policy.receipts_lane);
 }
 
-/// Write a request's ticket, if it needs one. `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION, where STARTED is from the
-/// cache's miss line, if there is one.
+/// Write a request's ticket, if it needs one. `input` is POOL|STARTED|PINNED|AFFINITY|TARGET|DECISION, where STARTED is
+/// from the cache's miss line, if there is one.
 fn route(input: []const u8, now: i64, out: *Writer) !void {
-    const Input = struct { pool: []const u8, started: []const u8, pinned: []const u8, affinity: []const u8, target: []const u8, decision: []const u8 };
+    const Input = struct {
+        pool: []const u8,
+        started: []const u8,
+        pinned: []const u8,
+        affinity: []const u8,
+        target: []const u8,
+        decision: []const u8,
+    };
     const request = lines.parseFields(Input, input) orelse return;
     const decision = request.decision;
     const address = decisions.extract(decision, .client);
@@ -205,15 +266,17 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const is_pinned = request.pinned.len > 0;
     if (is_pinned and policy.monotonic != null) return;
     if (policy.monotonic == null and policy.block_call == null) return; // its nodes cannot be asked for their heads
-    var options = (if (policy.monotonic != null)
+    const found = if (policy.monotonic != null)
         optionsByTable(policy, method, request.pool, decision, request.target, now)
     else
-        optionsOf(policy, method, request.pool, decision, is_pinned, now)) orelse return;
+        optionsOf(policy, method, request.pool, decision, is_pinned, now);
+    var options = found orelse return;
     const is_spread = std.mem.findNone(u8, request.affinity, "0123456789") == null; // then it is a random number
     options.is_sticky = !is_spread and !is_pinned;
     // In a batch, every call has a result.
     const fields = method.height orelse "";
-    const has_fields = decisions.numberPart(decision, .batch_size) == 1 or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
+    const is_single = decisions.numberPart(decision, .batch_size) == 1;
+    const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
     const newest = decisions.newestOf(decision);
 
     defer node_heights.unlock();
@@ -245,19 +308,20 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const open_reads = ticket.copyFrom(client);
     const at = ticket.routed;
     if (ticket.options().is_pinned) {
-        // The relay has required the floor's height as far as the call needs it, but knows neither its branch nor open reads.
+        // The relay has required the floor's height as far as the call needs it, but knows neither its branch nor open
+        // reads.
         const node = pool.find(pinned) orelse return;
-        const is_open_elsewhere = open_reads > 1 or (open_reads == 1 and ticket.open_node != node.id);
+        const is_open_elsewhere = ticket.isOpenElsewhere(open_reads, node.id);
         const may_differ = pool.isForked(now) or node.history.highest(at).height == ticket.height;
         const has_floor = ticket.floor().allows(pool, .{ .node = node.id, .started = at }, null, now);
-        if (is_open_elsewhere or (may_differ and !has_floor)) ticket.route = "ask";
+        if (is_open_elsewhere or (may_differ and !has_floor)) ticket.route = .ask;
         return;
     }
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
     if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = home_id, .started = at }, null, now)) {
-        if (open_reads > 1 or (open_reads == 1 and ticket.open_node != home_id)) ticket.route = "ask";
+        if (ticket.isOpenElsewhere(open_reads, home_id)) ticket.route = .ask;
         return;
     }
     // `block_routing.zig` finds a node for a newer block than the floor.
@@ -269,30 +333,43 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         if (!node.listed) continue;
         if (!ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = at }, null, now)) {
             if (node.preferred) all_have_it = false;
-        } else if (node.isReachable(now) and (if (open_reads == 0) node.preferred else node.id == ticket.open_node)) {
-            found[count] = node;
-            count += 1;
+            continue;
         }
+        const is_candidate = if (open_reads == 0) node.preferred else node.id == ticket.open_node;
+        if (!is_candidate or !node.isReachable(now)) continue;
+        found[count] = node;
+        count += 1;
     }
     if (all_have_it and open_reads == 0) return;
-    if (all_have_it or count == 0 or now < client.writing_until or open_reads > 1 or now -| pool.asked_at >= ask_interval_ms) {
+    const must_ask = all_have_it or count == 0 or now < client.writing_until or open_reads > 1;
+    if (must_ask or now -| pool.asked_at >= ask_interval_ms) {
         pool.asked_at = now;
-        ticket.route = "ask";
+        ticket.route = .ask;
         return;
     }
-    ticket.route = "use";
-    ticket.server = found[(if (ticket.options().is_sticky) ticket.client else at) % count].name();
+    assert(count > 0);
+    const choice = if (ticket.options().is_sticky) ticket.client else at;
+    ticket.route = .use;
+    ticket.server = found[choice % count].name();
 }
 
 // ---- The response
 
-/// `is_home`: load balancing has chosen the node. `is_retried_lookup`: another node has not found what this one has. `body` may be truncated or compressed.
-const Response = struct { node: []const u8, server: []const u8, is_home: bool, is_retried_lookup: bool, body: []const u8 };
+/// `is_home`: load balancing has chosen the node. `is_retried_lookup`: another node has not found what this one has.
+/// `body` may be truncated or compressed.
+const Response = struct {
+    node: []const u8,
+    server: []const u8,
+    is_home: bool,
+    is_retried_lookup: bool,
+    body: []const u8,
+};
 
 /// True if the client may get the response, which is then recorded as seen.
 fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const options = ticket.options();
-    const is_null = response.body.len <= max_null_bytes and std.mem.startsWith(u8, response.body, "{") and classify.readSingle(response.body).is_null;
+    const may_be_null = response.body.len <= max_null_bytes and std.mem.startsWith(u8, response.body, "{");
+    const is_null = may_be_null and classify.readSingle(response.body).is_null;
     var shown: ?floors.Shown = null;
     if (ticket.fields.len > 0) {
         const text = classify.decompressed(response.body, .start);
@@ -304,8 +381,10 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     } else if (shown) |named| {
         const store = cache.lock();
         defer cache.unlock();
-        const is_trusted = store.learn(ticket.pool, .{ .id = response.node, .server = response.server }, named, ticket.started, now);
-        if (is_trusted and named.evidence == .head and named.block.hash != 0) markAsNew(ticket.pool, response.body, now);
+        const source: storage.Node = .{ .id = response.node, .server = response.server };
+        const is_trusted = store.learn(ticket.pool, source, named, ticket.started, now);
+        const names_head_hash = named.evidence == .head and named.block.hash != 0;
+        if (is_trusted and names_head_hash) markAsNew(ticket.pool, response.body, now);
     }
     const batch_height = if (options.is_batch) highestInBatch(ticket.pool, id, response, now) else 0;
     defer node_heights.unlock();
@@ -313,7 +392,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    if (options.is_batch) pool.learn(node, .{ .block = .{ .height = batch_height }, .evidence = .claim }, ticket.started, now);
+    if (options.is_batch) {
+        pool.learn(node, .{ .block = .{ .height = batch_height }, .evidence = .claim }, ticket.started, now);
+    }
     const client = node_heights.client(pool, ticket.client, now);
     // Load balancing follows a write, too (config/backend/writers.py).
     if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
@@ -327,7 +408,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan) {
         var floor = ticket.floor();
         const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
-        if (is_open_elsewhere and !floor.close(pool, .{ .node = ticket.open_node, .ended = ticket.open_ended }, now)) return false;
+        const open_read: floors.Read = .{ .node = ticket.open_node, .ended = ticket.open_ended };
+        if (is_open_elsewhere and !floor.close(pool, open_read, now)) return false;
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
         // Only a lookup has a reason to leave the client's branch before its own node does.
@@ -345,14 +427,18 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
 /// Shared: lookups of a head block and its transactions must not go to a lane that lacks the node which has shown it.
 fn markAsNew(pool: []const u8, body: []const u8, now: i64) void {
     const block_hash = shown_block.valueAt(classify.decompressed(body, .start), "hash") orelse return;
-    if (!std.mem.startsWith(u8, block_hash, "\"0x") or new_hashes.contains(pool, block_hash[1..])) return;
-    new_hashes.add(pool, block_hash[3..][0..history.hash_digits], now);
+    const prefix = hashPrefix(block_hash) orelse return;
+    if (new_hashes.contains(pool, block_hash["\"".len..])) return;
+    new_hashes.add(pool, prefix, now);
     const list = shown_block.valueAt(classify.decompressed(body, .all), "transactions") orelse return;
     var items = std.mem.tokenizeAny(u8, std.mem.sliceTo(list, ']'), "[, \t\r\n");
-    while (items.next()) |item| {
-        if (!std.mem.startsWith(u8, item, "\"0x") or item.len < 3 + history.hash_digits) return;
-        new_hashes.add(pool, item[3..][0..history.hash_digits], now);
-    }
+    while (items.next()) |item| new_hashes.add(pool, hashPrefix(item) orelse return, now);
+}
+
+/// The first digits of the JSON string with which `value` starts, if that is a hash.
+fn hashPrefix(value: []const u8) ?[]const u8 {
+    const digits = std.mem.cutPrefix(u8, value, "\"0x") orelse return null;
+    return if (digits.len < history.hash_digits) null else digits[0..history.hash_digits];
 }
 
 /// Shared: any call of a batch may have shown a new block, although the ticket has only one method's fields.
@@ -367,7 +453,8 @@ fn highestInBatch(pool_name: []const u8, id: u64, response: Response, now: i64) 
     return shown_block.highestInBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
 }
 
-/// True for a block far below the head, as in an indexer's receipts. It cannot outdate the head cache, so it needs no lock on it.
+/// True for a block far below the head, as in an indexer's receipts. It cannot outdate the head cache, so it needs no
+/// lock on it.
 fn isOldClaim(pool: []const u8, shown: floors.Shown) bool {
     return shown.evidence == .claim and shown.block.height < pools.headOf(pool) - reorg_blocks;
 }
@@ -395,8 +482,14 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
     const Input = struct { node: []const u8, detour: []const u8, ticket: []const u8 };
     const fields = lines.parseFields(Input, input) orelse return;
     const ticket = lines.parseFields(Ticket, fields.ticket) orelse return;
-    const is_retried_lookup = std.mem.endsWith(u8, fields.detour, "=behind");
-    if (!check(&ticket, .{ .node = fields.node, .server = server, .is_home = fields.detour.len == 0, .is_retried_lookup = is_retried_lookup, .body = body }, now)) try out.writeAll("older");
+    const response: Response = .{
+        .node = fields.node,
+        .server = server,
+        .is_home = fields.detour.len == 0,
+        .is_retried_lookup = std.mem.endsWith(u8, fields.detour, "=behind"),
+        .body = body,
+    };
+    if (!check(&ticket, response, now)) try out.writeAll("older");
 }
 
 // ---- Native converters
@@ -450,7 +543,8 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
 }
 
 /// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
-/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node. With `release`, the client gives its floor up first.
+/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node. With `release`, the client gives its floor up
+/// first.
 fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
@@ -458,17 +552,20 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor = .{};
     _ = ticket.copyFrom(client);
-    ticket.route = "any";
+    ticket.route = .any;
     ticket.routed = pool.stamp(now);
     try lines.writeFields(out, &ticket);
-    try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(ticket.at > history.stampAt(now -| hold_ms)), @intFromBool(now < client.writing_until) });
+    const is_held = ticket.at > history.stampAt(now -| hold_ms);
+    const is_writing = now < client.writing_until;
+    try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(is_held), @intFromBool(is_writing) });
     const is_sticky = ticket.options().is_sticky;
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     for (pool.nodes()) |*node| {
         const is_open = for (client.open) |read| {
             if (read.node == node.id) break ticket.options().follows_open_reads;
         } else false;
-        const has_floor = ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = ticket.routed }, null, now);
+        const next_read: floors.Read = .{ .node = node.id, .started = ticket.routed };
+        const has_floor = ticket.allows(ticket.floor(), pool, next_read, null, now);
         try out.print("{d} ", .{node.id});
         const is_home = is_sticky and node.id == home_id;
         const is_usable = node.listed and node.isReachable(now);
@@ -491,7 +588,8 @@ fn handOver(input: []const u8, now: i64, out: *Writer) !void {
     const request = lines.parseFields(Input, input) orelse return;
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return;
-    const client = node_heights.client(pool, floors.keyOf(request.pool, decisions.extract(request.decision, .client)), now);
+    const address = decisions.extract(request.decision, .client);
+    const client = node_heights.client(pool, floors.keyOf(request.pool, address), now);
     const newest = decisions.newestOf(request.decision);
     if (newest > 0 and decisions.isFinalized(request.decision)) {
         // No lane sees a hit of the persistent cache. With instant finality, some nodes may still lack its block.
@@ -500,9 +598,10 @@ fn handOver(input: []const u8, now: i64, out: *Writer) !void {
         client.floor.advance(pool, .{ .block = .{ .height = @min(named, cacheable) }, .at = pool.stamp(now) });
     }
     var height = client.floor.block.height;
-    for (client.open) |read| if (pool.byId(read.node)) |node| {
+    for (client.open) |read| {
+        const node = pool.byId(read.node) orelse continue;
         height = @max(height, node.history.highest(read.ended).height);
-    };
+    }
     try out.print("{d}", .{height});
 }
 
@@ -513,7 +612,8 @@ fn luaHandOver(lua: *Lua) callconv(.c) c_int {
 
 fn writeStamp(name: []const u8, now: i64, out: *Writer) !void {
     defer node_heights.unlock();
-    try out.writeAll(&lines.formatHex((node_heights.lock(name) orelse return).stamp(now)));
+    const pool = node_heights.lock(name) orelse return;
+    try out.writeAll(&lines.formatHex(pool.stamp(now)));
 }
 
 /// stamp(POOL): the present time, for `learn_block`.
@@ -523,7 +623,14 @@ fn luaStamp(lua: *Lua) callconv(.c) c_int {
 
 /// `input` is POOL|SERVER_ID|SERVER|STARTED|EVIDENCE|FIELD. Writes the height.
 fn learn(input: []const u8, body: []const u8, now: i64, out: *Writer) !void {
-    const Input = struct { pool: []const u8, node: []const u8, server: []const u8, started: u64, evidence: []const u8, field: []const u8 };
+    const Input = struct {
+        pool: []const u8,
+        node: []const u8,
+        server: []const u8,
+        started: u64,
+        evidence: []const u8,
+        field: []const u8,
+    };
     const request = lines.parseFields(Input, input) orelse return;
     var shown = shown_block.read(body, request.field, .head) orelse return;
     shown.evidence = std.meta.stringToEnum(history.Evidence, request.evidence) orelse return;
@@ -538,10 +645,11 @@ fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(learn, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
-/// head_requests(POOL): the field with the height and the methods or paths, separated by spaces, by which its policy asks a
-/// node for its head; nil if it has none.
+/// head_requests(POOL): the field with the height and the methods or paths, separated by spaces, by which its policy
+/// asks a node for its head; nil if it has none.
 fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
-    const table = (pools.policyOf(api.toString(lua, 1)) orelse return 0).policy.monotonic orelse return 0;
+    const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
+    const table = loaded.policy.monotonic orelse return 0;
     var out: Writer = .fixed(&output);
     for (table.ask) |request| out.print("{s} ", .{request}) catch return 0;
     return api.pushString(lua, table.height) + api.pushString(lua, out.buffered());
@@ -549,13 +657,15 @@ fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
 
 /// block_call(POOL): the field with the height, and the template of the policy's call for a block; nil if it has none.
 fn luaBlockCall(lua: *Lua) callconv(.c) c_int {
-    const call = (pools.policyOf(api.toString(lua, 1)) orelse return 0).policy.block_call orelse return 0;
+    const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
+    const call = loaded.policy.block_call orelse return 0;
     return api.pushString(lua, call.height) + api.pushString(lua, call.template);
 }
 
 /// logs_method(POOL): the policy's method for EVM logs; nil if it has none.
 fn luaLogsMethod(lua: *Lua) callconv(.c) c_int {
-    return pushFound(lua, (pools.policyOf(api.toString(lua, 1)) orelse return 0).policy.logs_method orelse "");
+    const loaded = pools.policyOf(api.toString(lua, 1)) orelse return 0;
+    return pushFound(lua, loaded.policy.logs_method orelse "");
 }
 
 fn setUnreachable(name: []const u8, server: []const u8, now: i64, _: *Writer) error{}!void {
@@ -573,7 +683,8 @@ fn luaReportUnreachable(lua: *Lua) callconv(.c) c_int {
 
 /// False if a node that is asked for its head cannot show its hash. A read would then stay open until the next probe.
 fn tracksHashes(pool: []const u8) bool {
-    const table = (pools.policyOf(pool) orelse return true).policy.monotonic orelse return true;
+    const loaded = pools.policyOf(pool) orelse return true;
+    const table = loaded.policy.monotonic orelse return true;
     return !std.mem.endsWith(u8, table.height, ";");
 }
 

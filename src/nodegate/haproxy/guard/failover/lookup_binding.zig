@@ -101,15 +101,17 @@ const ResponseReader = struct {
         self.needs_more = is_whole_read and self.is_partial and self.body.len < failover.enough_bytes;
         if (self.needs_more) return;
         const body = classify.decompressed(self.body, if (is_whole_read) .all else .start);
-        if (request.shape != .write) return lookups.readResponse(self.context, &request, self.status, body, results[0..request.count]);
+        if (request.shape != .write) {
+            return lookups.readResponse(self.context, &request, self.status, body, results[0..request.count]);
+        }
         lookups.readCreated(self.context, self.status, body, &request);
         @memset(results[0..request.count], .found);
         if (request.count > 0) markAsNew(self.context.pool, body);
     }
 };
 
-/// Read-your-writes: lookups of an EVM transaction that was just sent must not go to the lane for old receipts, to which
-/// its node may not belong.
+/// Read-your-writes: lookups of an EVM transaction that was just sent must not go to the lane for old receipts, to
+/// which its node may not belong.
 fn markAsNew(pool: []const u8, response: []const u8) void {
     _, const result = std.mem.cut(u8, response, "\"result\"") orelse return;
     _, const hash = std.mem.cut(u8, result, "\"0x") orelse return;
@@ -120,12 +122,19 @@ fn markAsNew(pool: []const u8, response: []const u8) void {
 fn isPaid(pool: []const u8) bool {
     const store = cache.lock();
     defer cache.unlock();
-    return (store.pools.getPtr(pool) orelse return false).state.paid;
+    const found = store.pools.getPtr(pool) orelse return false;
+    return found.state.paid;
 }
 
 // ---- Native converters
 
-var fetches: struct { target: *const haproxy.Fetch, body: *const haproxy.Fetch, response_body: *const haproxy.Fetch, backend: *const haproxy.Fetch, server: *const haproxy.Fetch } = undefined;
+var fetches: struct {
+    target: *const haproxy.Fetch,
+    body: *const haproxy.Fetch,
+    response_body: *const haproxy.Fetch,
+    backend: *const haproxy.Fetch,
+    server: *const haproxy.Fetch,
+} = undefined;
 
 pub fn register() !void {
     fetches = .{
@@ -153,8 +162,8 @@ fn readRequest(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
     return @intFromBool(value.len > 0);
 }
 
-/// Converter: a status to a sample if the current response has not found what another node may have. Waits for enough of
-/// the body.
+/// Converter: a status to a sample if the current response has not found what another node may have. Waits for enough
+/// of the body.
 pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
     const status = sample.value.number;
     if (!request.restore(failover.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
@@ -164,7 +173,13 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
     if (!fetches.server.of(sample)) return 0;
     const server = sample.value.number;
     if (!fetches.response_body.of(sample)) return 0;
-    var reader: ResponseReader = .{ .context = context, .server = server, .status = status, .body = sample.bytes(), .is_partial = sample.flags & failover.may_change != 0 };
+    var reader: ResponseReader = .{
+        .context = context,
+        .server = server,
+        .status = status,
+        .body = sample.bytes(),
+        .is_partial = sample.flags & failover.may_change != 0,
+    };
     const ids = reader.alternatives() orelse return 0;
     haproxy.setString(sample, "retry"); // also ends the wait
     return @intFromBool(ids.len > 0);
@@ -175,23 +190,34 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
 /// lookups(BACKEND, DECISION, TARGET, BODY): same as the converter.
 fn luaLookups(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return 0;
-    var reader: RequestReader = .{ .context = context, .text = toString(lua, if (context.policy.form == .rest) 3 else 4) };
+    const text = if (context.policy.form == .rest) toString(lua, 3) else toString(lua, 4);
+    var reader: RequestReader = .{ .context = context, .text = text };
     const value = reader.read(context.shape() orelse return 0);
     return if (value.len > 0) api.pushString(lua, value) else 0;
 }
 
-/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL): the server ids to retry on, best first
-/// and separated by spaces; `has_usable_results`; and the `Result.grade` of each lookup. Nil if more of the body is needed.
+/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL): the server ids to retry on, best
+/// first and separated by spaces; `has_usable_results`; and the `Result.grade` of each lookup. Nil if more of the body
+/// is needed.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     if (!request.restore(toString(lua, 3))) return api.pushString(lua, "");
-    var reader: ResponseReader = .{ .context = context, .server = api.toInteger(lua, 4), .status = api.toInteger(lua, 5), .body = toString(lua, 6), .is_partial = api.toBoolean(lua, 7) };
+    var reader: ResponseReader = .{
+        .context = context,
+        .server = api.toInteger(lua, 4),
+        .status = api.toInteger(lua, 5),
+        .body = toString(lua, 6),
+        .is_partial = api.toBoolean(lua, 7),
+    };
     var buffer: [node_heights.max_nodes * 21]u8 = undefined;
     var words: std.Io.Writer = .fixed(&buffer);
     for (reader.alternatives() orelse return 0) |id| words.print("{d} ", .{id}) catch break;
     var grades: [lookups.max_items]u8 = undefined;
-    for (grades[0..request.count], results[0..request.count]) |*grade, result| grade.* = result.grade();
-    return api.pushString(lua, words.buffered()) + api.pushBoolean(lua, reader.has_usable_results) + api.pushString(lua, grades[0..request.count]);
+    for (grades[0..request.count], results[0..request.count]) |*grade, result| grade.* = @backingInt(result.grade());
+    var pushed = api.pushString(lua, words.buffered());
+    pushed += api.pushBoolean(lua, reader.has_usable_results);
+    pushed += api.pushString(lua, grades[0..request.count]);
+    return pushed;
 }
 
 pub const functions = .{ .{ "lookups", luaLookups }, .{ "alternatives", luaAlternatives } };

@@ -1,5 +1,5 @@
-//! Lookups: calls that ask for one thing, such as a receipt, which a node that is behind does not have yet. This file reads
-//! what a request looks up, and what the response has found. Pure.
+//! Lookups: calls that ask for one thing, such as a receipt, which a node that is behind does not have yet. This file
+//! reads what a request looks up, and what the response has found. Pure.
 
 const std = @import("std");
 const blocks = @import("../blocks.zig");
@@ -14,6 +14,7 @@ const find = @import("../headers.zig").find;
 const rawText = @import("../compare.zig").rawText;
 const Value = json.Value;
 const Wyhash = std.hash.Wyhash;
+const assert = @import("../assertions.zig").assert;
 
 /// As many calls as HAProxy forwards in one batch. Further lookups of a request are ignored.
 pub const max_items = 100;
@@ -23,6 +24,10 @@ const max_id_bytes = 81;
 /// Fields of an IRI transaction, in trytes.
 const iri_address_offset = 2187;
 const iri_bundle_offset = 2349;
+
+const ok_status = 200;
+const first_redirect_status = 300;
+const not_found_status = 404;
 
 /// One thing that is looked up. `key` identifies it within all pools, and `call` is the hash of its JSON-RPC call's id.
 pub const Item = extern struct { key: u64, call: u64 = 0 };
@@ -35,7 +40,8 @@ pub const Request = extern struct {
     count: u32 = 0,
     items: [max_items]Item = undefined,
 
-    /// `list`: one call for several ids. `write`: the request looks nothing up, but its response names what it has created.
+    /// `list`: one call for several ids. `write`: the request looks nothing up, but its response names what it has
+    /// created.
     pub const Shape = enum(u32) { single, list, batch, write };
     const header_bytes = @offsetOf(Request, "items");
 
@@ -150,7 +156,9 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     const before = request.count;
     for (method.lookup_ids) |path| {
         const argument = argumentAt(document, arguments, path) orelse continue;
-        for (stringsIn(document, argument)) |*id| request.add(.{ .key = context.keyOf("", id.text), .call = call_hash });
+        for (stringsIn(document, argument)) |*id| {
+            request.add(.{ .key = context.keyOf("", id.text), .call = call_hash });
+        }
     }
     if (request.count == before) request.add(.{ .key = context.keyOf(method.name, arguments.text), .call = call_hash });
     if (request.count > 1 and request.shape == .single) request.shape = .list;
@@ -199,20 +207,23 @@ pub const Result = union(enum) {
     /// A transaction that is in none of the node's blocks.
     pending,
     not_found,
-    /// The node lacks the item's block, but only a node that is ahead explains why: the result is preconfirmed, or an error
-    /// such as `header not found` may also be the node's fault.
+    /// The node lacks the item's block, but only a node that is ahead explains why: the result is preconfirmed, or an
+    /// error such as `header not found` may also be the node's fault.
     no_block,
 
-    /// A digit that is greater for a more complete result. One that was not read is assumed to be complete.
-    pub fn grade(self: Result) u8 {
-        if (self.isMissing()) return '0';
-        return if (self == .pending) '1' else '2';
+    /// One that was not read is assumed to be complete.
+    pub fn grade(self: Result) Grade {
+        if (self.isMissing()) return .missing;
+        return if (self == .pending) .pending else .complete;
     }
 
     pub fn isMissing(self: Result) bool {
         return self == .not_found or self == .no_block;
     }
 };
+
+/// How complete a result is, as a digit that Lua can compare.
+pub const Grade = enum(u8) { missing = '0', pending = '1', complete = '2' };
 
 /// The block hash of a preconfirmed receipt, on most nodes.
 const zero_hash = "\"0x00000000000000000000000000000000";
@@ -223,30 +234,32 @@ const block_search_bytes = 2048;
 pub fn needsMore(context: Context, request: *const Request, body: []const u8) bool {
     if (request.shape != .single) return true;
     const method = context.method() orelse return false;
-    return method.not_found != null or (context.policy.form == .jsonrpc and classify.readCall(&.{}, 200, body).needs_more);
+    if (method.not_found != null) return true;
+    return context.policy.form == .jsonrpc and classify.readCall(&.{}, ok_status, body).needs_more;
 }
 
 /// Write the result for each item of the request.
 pub fn readResponse(context: Context, request: *const Request, status: i64, body: []const u8, results: []Result) void {
+    assert(results.len == request.count);
     if (request.shape != .batch) return @memset(results, resultOfCall(context, status, body));
     @memset(results, .unknown);
-    if (status != 200 or !std.mem.startsWith(u8, body, "[")) return;
+    if (status != ok_status or !std.mem.startsWith(u8, body, "[")) return;
     var at: usize = 0;
     while (find(body, at, '{')) |start| {
         at = start + (classify.endOfObject(body[start..]) orelse body.len - start);
         const response = body[start..at];
         const call = Wyhash.hash(0, callIdOf(response) orelse continue);
-        for (request.all(), results) |item, *result| if (item.call == call) {
-            result.* = resultOfRpc(context, status, response);
-        };
+        for (request.all(), results) |item, *result| {
+            if (item.call == call) result.* = resultOfRpc(context, status, response);
+        }
     }
 }
 
 fn resultOfCall(context: Context, status: i64, body: []const u8) Result {
     const is_rpc = context.policy.form == .jsonrpc;
-    if (status != 200 and !is_rpc) return if (status == 404) .not_found else .unknown;
+    if (status != ok_status and !is_rpc) return if (status == not_found_status) .not_found else .unknown;
     // JSON-RPC 1.0 has errors under other statuses.
-    if (status != 200 and classify.readSingle(body).failure == null) return .unknown;
+    if (status != ok_status and classify.readSingle(body).failure == null) return .unknown;
     const method = context.method() orelse return .unknown;
     for (method.not_found orelse &.{}) |phrase| if (hasPhrase(body, phrase)) return .not_found;
     return if (is_rpc) resultOfRpc(context, status, body) else .found;
@@ -269,7 +282,8 @@ fn resultOfRpc(context: Context, status: i64, response: []const u8) Result {
     if (reading.is_null or reading.class == .@"not-found") return .not_found;
     if (reading.outcome == .missing) return .no_block;
     if (reading.outcome != .ok or reading.needs_more) return .unknown;
-    const result = shown_block.valueAt(response[0..@min(response.len, block_search_bytes)], "result") orelse return .found;
+    const start = response[0..@min(response.len, block_search_bytes)];
+    const result = shown_block.valueAt(start, "result") orelse return .found;
     const hash = shown_block.valueAt(result, "blockHash") orelse return .found;
     if (std.mem.startsWith(u8, hash, zero_hash)) return .no_block;
     if (!std.mem.startsWith(u8, result, "{")) return .found;
@@ -289,7 +303,8 @@ fn callIdOf(response: []const u8) ?[]const u8 {
             at = classify.endOfString(response, start) orelse return null;
             if (!json.eql(response[start..at], "\"id\"")) continue;
             const value = classify.valueAt(response, at) orelse continue;
-            const end = if (std.mem.startsWith(u8, value, "\"")) classify.endOfString(value, 0) else std.mem.findAny(u8, value, ",} \r\n\t");
+            const is_string = std.mem.startsWith(u8, value, "\"");
+            const end = if (is_string) classify.endOfString(value, 0) else std.mem.findAny(u8, value, ",} \r\n\t");
             return value[0 .. end orelse return null];
         },
         else => at += 1,
@@ -299,7 +314,9 @@ fn callIdOf(response: []const u8) ?[]const u8 {
 
 /// Add the ids in the response to a write: transactions, blocks and objects that its node now has.
 pub fn readCreated(context: Context, status: i64, body: []const u8, request: *Request) void {
-    if (status >= 300 or (context.policy.form == .jsonrpc and classify.readSingle(body).failure != null)) {
+    const is_failure = status >= first_redirect_status or
+        (context.policy.form == .jsonrpc and classify.readSingle(body).failure != null);
+    if (is_failure) {
         request.count = 0;
         return;
     }

@@ -1,5 +1,7 @@
-//! Which nodes may have what a lookup has not found: one that has returned or created the same thing, or one that is ahead.
-//! A pending transaction is on no node's chain, so each lookup is retried only once for each new height. Times are in ms.
+//! Which nodes may have what a lookup has not found: one that has returned or created the same thing, or one that is
+//! ahead.
+//! A pending transaction is on no node's chain, so each lookup is retried only once for each new height. Times are in
+//! ms.
 
 const std = @import("std");
 const lookups = @import("lookups.zig");
@@ -37,7 +39,8 @@ pub const Response = struct {
     now: i64,
 
     fn sightingOf(self: Response, item: lookups.Item) Sighting {
-        var sighting = (self.state.sightings.get(item.key) orelse return .{}).*;
+        const stored = self.state.sightings.get(item.key) orelse return .{};
+        var sighting = stored.*;
         if (self.now - sighting.at >= ttl_ms) return .{};
         if (sighting.absent_since != self.pool.reorg_at) sighting.absent_at = 0;
         return sighting;
@@ -125,7 +128,8 @@ pub const Response = struct {
         return ids.items;
     }
 
-    /// Read-your-writes: a batch or list is retried as a whole, and another node may lack what was just sent to this one.
+    /// Read-your-writes: a batch or list is retried as a whole, and another node may lack what was just sent to this
+    /// one.
     fn hasFreshWrite(self: Response) bool {
         if (self.request.count == 1) return false;
         for (self.request.all(), self.results) |item, result| {
@@ -140,7 +144,9 @@ pub const Response = struct {
     fn isUsable(self: Response, server: u64) bool {
         if (server == 0 or server == self.server) return false;
         if (self.request.shape == .single) return true;
-        return !self.isAhead(self.ownNode() orelse return true, self.nodeWithId(server) orelse return true);
+        const own = self.ownNode() orelse return true;
+        const other = self.nodeWithId(server) orelse return true;
+        return !self.isAhead(own, other);
     }
 
     /// Whether `node` is known to have a block that `other` may have lacked when it got the request.
