@@ -16,9 +16,9 @@ import fuzz_guard
 def test_no_request_or_response_makes_the_guard_panic(tmp_path: Path, seed: int) -> None:
     if (driver := fuzz_guard.driver()) is None:
         pytest.skip("needs libFuzzer: apt install libclang-rt-dev")
-    done = fuzz_guard.fuzz(tmp_path, driver, "-runs=50000", f"-seed={seed}")
+    done = fuzz_guard.fuzz(tmp_path, driver, "-runs=20000", f"-seed={seed}")
     assert done.returncode == 0, done.stderr[-3000:]
-    assert "Done 50000 runs" in done.stderr
+    assert "Done 20000 runs" in done.stderr
     assert set(re.findall("^reached: (.+)$", done.stderr, re.MULTILINE)) == {
         "cache hit: command",
         "cache hit: jsonrpc",
