@@ -13,6 +13,15 @@ and the access log still apply. Like HAProxy, it outlives the daemon.
 - `jsonrpc`: messages and WebSocket frames.
 
 The daemon supervises it with `nodegate.gateway.relay`. What it shares with HAProxy is in `nodegate.haproxy.contract`.
+
+Every handler keeps these invariants:
+
+- The guard has validated a request before a node or the cache sees it. The relay runs the same guard as HAProxy for
+  the bodies that HAProxy cannot hold.
+- What the relay sends on a client's behalf carries that client's identity, so HAProxy limits and logs it as the
+  client's own. The cost of a request is charged once, however many parts or retries it has.
+- Large buffers are reserved in the memory budget. A full budget streams or refuses; it does not grow.
+- A cache is only an optimisation: after any failure in it, the request goes to a node.
 """
 
 BACKLOG = 4096

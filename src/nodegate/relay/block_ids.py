@@ -33,7 +33,9 @@ def parse_decimal_block(argument: object) -> int | str | None:
             return argument
         if len(argument) <= _MAX_NUMBER_CHARS and argument.isascii() and argument.isdecimal():
             return int(argument) or None
-    return argument if type(argument) is int and argument > 0 else None
+    if type(argument) is int and argument > 0:
+        return argument
+    return None
 
 
 def parse_block(argument: object) -> int | str | None:
@@ -57,12 +59,18 @@ def parse_block(argument: object) -> int | str | None:
 
 @lru_cache(maxsize=256)  # the calls of a backfill name few blocks
 def _tag_or_number(text: str) -> int | str | None:
-    return text if text in TAGS else optional_quantity(text)
+    if text in TAGS:
+        return text
+    return optional_quantity(text)
 
 
 def range_bound(argument: object) -> int | None:
     """The number of a range's first or last block. None if it depends on the state of the chain, or is invalid."""
-    block = None if isinstance(argument, dict) else parse_block(argument)
+    if isinstance(argument, dict):
+        return None
+    block = parse_block(argument)
     if block == EARLIEST:
         return 0
-    return block if isinstance(block, int) else None
+    if isinstance(block, int):
+        return block
+    return None

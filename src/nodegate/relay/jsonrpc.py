@@ -104,7 +104,9 @@ def result_of(response: Buffer, call_id: str) -> Raw | None:
         is_own = members.id == Raw(call_id) or id_key(str(members.id, "utf-8")) == id_key(call_id)
     except (ValueError, RecursionError):
         return None
-    return members.successful_result if is_own else None
+    if not is_own:
+        return None
+    return members.successful_result
 
 
 def is_error(response: Buffer) -> bool:
@@ -131,8 +133,10 @@ def parse_responses(body: Buffer, ids: Sequence[str]) -> list[Response] | None:
     has exactly one well-formed response for each, with the same spelling."""
     by_id = {}
     try:
-        is_array = bytes(body[:1]) == b"["
-        texts = [memoryview(item) for item in _ITEMS.decode(body)] if is_array else [memoryview(body)]
+        if bytes(body[:1]) == b"[":
+            texts = [memoryview(item) for item in _ITEMS.decode(body)]
+        else:
+            texts = [memoryview(body)]
         for text in texts:
             members = _RESPONSE.decode(text)
             by_id[str(members.id, "utf-8")] = Response(text, members.successful_result)
@@ -236,7 +240,9 @@ def json_object(response: bytes | bytearray) -> dict[str, Any]:
         document = json.loads(response)
     except (ValueError, RecursionError):
         return {}
-    return document if isinstance(document, dict) else {}
+    if not isinstance(document, dict):
+        return {}
+    return document
 
 
 def json_field(response: bytes | bytearray, name: str) -> Any:

@@ -121,9 +121,11 @@ class NodeClient:
             known.pop(self._servers.get(without % NODE_NUMBERS, ""), None)
         untried = [number for number in range(SURVEY_NUMBERS) if number not in self._servers]
         numbers = [*known.values()][:nodes] + untried[: SURVEY_TRIES * max(0, nodes - len(known))]
+        if not numbers:
+            return []
         tasks = [asyncio.create_task(self.send(body, number)) for number in numbers]
         try:
-            done = (await asyncio.wait(tasks, timeout=timeout))[0] if tasks else set()
+            done, _ = await asyncio.wait(tasks, timeout=timeout)
         finally:
             for task in tasks:
                 task.cancel()
@@ -142,7 +144,10 @@ class NodeClient:
         return response.node, response.body
 
     async def _post(self, body: bytes, node: int | str, *, once: bool = False) -> _Response:
-        headers = self.headers(node) if isinstance(node, int) else {**self.headers(0), SERVER: node}
+        if isinstance(node, int):
+            headers = self.headers(node)
+        else:
+            headers = {**self.headers(0), SERVER: node}
         if once:
             headers[ONCE] = "1"
         with suppress(aiohttp.ClientError, OSError, TimeoutError):

@@ -31,7 +31,8 @@ CHECK_INTERVAL = 1.0
 BUSY_SHARE = 0.7
 """A worker is added above this mean load of the processes."""
 
-IDLE_SHARE, IDLE_CHECKS = 0.4, 60
+IDLE_SHARE = 0.4
+IDLE_CHECKS = 60
 """A worker is stopped after this many checks in a row at which the others could have done its work at this load."""
 
 HANG_TIMEOUT = 20.0

@@ -117,7 +117,8 @@ def _hash_query(state: PoolState, height: int) -> tuple[Query, str] | None:
 
 def _hash_in(result: bytes, query: Query, path: str) -> str | None:
     try:
-        document = msgspec.json.decode(unpack_document(result)[1] if query.target else result)
+        body = unpack_document(result)[1] if query.target else result
+        document = msgspec.json.decode(body)
     except (ValueError, RecursionError):
         return None
     return optional_hash(dig(document, path))

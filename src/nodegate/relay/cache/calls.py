@@ -91,9 +91,11 @@ def canonical(value: object) -> str:
 def final_block(argument: object, finalized: int) -> int | str | None:
     """The number in `argument` if that block is final, or the hash, which may be. None for anything else, such as a tag."""
     block = parse_block(argument)
-    if isinstance(block, int):
-        return block if block <= finalized else None
-    return None if block in TAGS else block
+    if isinstance(block, int) and block > finalized:
+        return None
+    if block in TAGS:
+        return None
+    return block
 
 
 def as_cacheable(
@@ -176,7 +178,8 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
         parsed = _RESULT.decode(result)
     except (ValueError, RecursionError):
         return Finding.UNUSABLE
-    items = [each for each in (parsed if isinstance(parsed, list) else [parsed]) if isinstance(each, Item)]
+    elements = parsed if isinstance(parsed, list) else [parsed]
+    items = [each for each in elements if isinstance(each, Item)]
     # A block's trace has an error for each transaction whose tracer timed out. With an action, it is the transaction's own.
     if isinstance(parsed, list) and any(
         item.removed or (item.error != NULL and item.action == NULL) for item in items
@@ -189,7 +192,9 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
     if len(heights) > 1 or any(block.lower() not in item.hashes for item in located):
         return Finding.UNUSABLE
     height = next(iter(heights), None)
-    return Finding.NO_HEIGHT if height is None else height
+    if height is None:
+        return Finding.NO_HEIGHT
+    return height
 
 
 def decimal_height_of(result: Buffer | Raw, block: int | str, fields: str | None) -> int | Finding:
@@ -226,5 +231,7 @@ def is_final_document(body: Buffer, content_type: str, block: int | str) -> bool
         parsed = msgspec.json.decode(body, type=_RestBody)
     except (ValueError, RecursionError):
         return False
-    is_final = isinstance(block, int) if parsed.finalized is None else parsed.finalized
+    is_final = parsed.finalized
+    if is_final is None:
+        is_final = isinstance(block, int)
     return is_final and not parsed.execution_optimistic and parsed.data != NULL and not is_empty(parsed.data)

@@ -37,7 +37,9 @@ class Compressed(NamedTuple):
             size = zstandard.frame_content_size(self.frame)
         except zstandard.ZstdError:
             return 0
-        return size if 0 < size <= MAX_VALUE_BYTES + len(self.key) else 0
+        if 0 < size <= MAX_VALUE_BYTES + len(self.key):
+            return size
+        return 0
 
     def decompress(self) -> memoryview | None:
         """None if the frame is damaged."""

@@ -63,7 +63,9 @@ def parse_query(call: CacheableCall) -> LogQuery | None:
     """None unless the call is for the logs of a range of final blocks, with a standard filter."""
     if call.method != METHOD or not isinstance(call.block, int):
         return None
-    criteria = call.params[0] if isinstance(call.params, list) and len(call.params) == 1 else None
+    if not isinstance(call.params, list) or len(call.params) != 1:
+        return None
+    criteria = call.params[0]
     if not isinstance(criteria, dict):
         return None
     criteria = {name: value for name, value in criteria.items() if value is not None}
@@ -80,7 +82,8 @@ def parse_query(call: CacheableCall) -> LogQuery | None:
 
 
 def _alternatives(value: Any) -> str:
-    return ",".join(sorted({canonical(each) for each in (value if isinstance(value, list) else [value])}))
+    values = value if isinstance(value, list) else [value]
+    return ",".join(sorted({canonical(each) for each in values}))
 
 
 def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
@@ -95,7 +98,12 @@ def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
         best = max(
             (each for each in begun if each.last >= position), key=lambda each: each.last, default=None
         )
-        end = min(last, best.last if best else segments[-1].first - 1 if segments else last)
+        if best:
+            end = min(last, best.last)
+        elif segments:  # a gap before the next segment
+            end = min(last, segments[-1].first - 1)
+        else:
+            end = last
         steps.append(Step(Span(position, end), best))
         position = end + 1
     return steps
@@ -108,7 +116,9 @@ def heights_of(result: Buffer) -> list[int] | None:
     except (ValueError, RecursionError):
         return None
     heights = [height for item in items if (height := item.height) is not None and not item.removed]
-    return heights if len(heights) == len(items) else None
+    if len(heights) < len(items):
+        return None
+    return heights
 
 
 def logs_of(result: Buffer) -> list[Raw]:

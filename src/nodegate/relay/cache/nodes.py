@@ -41,17 +41,22 @@ class Nodes:
             if query.accept:
                 headers["accept"] = query.accept
             document = await self._request(node, "GET", query.target, headers, b"", max_bytes)
-            return None if document is None else pack_document(*document)
+            if document is None:
+                return None
+            return pack_document(*document)
         body = encode_call(query.method, query.params)
         response = await self.post(pool, state, node, body, max_bytes)
-        result = None if response is None else result_of(response, "1")
-        return None if result is None else bytes(result)
+        if response is None or (result := result_of(response, "1")) is None:
+            return None
+        return bytes(result)
 
     async def post(self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int) -> bytes | None:
         """The source's response to a JSON-RPC request. None after any error, and if it has over `max_bytes`."""
         headers = {**_headers(pool, state, node), "content-type": "application/json"}
         response = await self._request(node, "POST", "/", headers, body, max_bytes)
-        return None if response is None else response[1]
+        if response is None:
+            return None
+        return response[1]
 
     async def _request(
         self, node: str, method: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int

@@ -22,7 +22,8 @@ from nodegate.relay.cache.state import prepare_directory
 FILE_NAME = "finalized-1.sqlite"
 """The number is the format's version."""
 
-MIN_RESERVE_BYTES, MAX_RESERVE_BYTES = 256 * 2**20, 5 * 2**30
+MIN_RESERVE_BYTES = 256 * 2**20
+MAX_RESERVE_BYTES = 5 * 2**30
 """The cache leaves a tenth of the file system free, within these bounds."""
 
 MAX_LOG_BYTES = 8 * 2**20
@@ -323,7 +324,8 @@ def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[S
         entry = found.get(key)
         if entry is not None and entry.value is None and max_bytes > 0:
             entry = _select(db, [key], sys.maxsize).get(key)
-            max_bytes -= len(entry.value or b"") if entry else 0
+            if entry is not None and entry.value:
+                max_bytes -= len(entry.value)
         entries.append(entry)
     return entries
 

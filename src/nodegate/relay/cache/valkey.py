@@ -121,8 +121,10 @@ class ValkeyBackend:
     """See `Backend`. It uses at most `max_bytes`, or half of the server's `maxmemory` if the user may read that."""
 
     def __init__(self, url: str, max_bytes: int, gateway: str) -> None:
+        if url.startswith("valkey"):
+            url = url.replace("valkey", "redis", 1)
         self._client: Any = redis.Redis.from_url(
-            url.replace("valkey", "redis", 1) if url.startswith("valkey") else url,
+            url,
             socket_timeout=TIMEOUT,
             socket_connect_timeout=TIMEOUT,
             retry=Retry(NoBackoff(), 0),
@@ -140,13 +142,15 @@ class ValkeyBackend:
     @_operation
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
         rows = self._get(args=(PREFIX, max_bytes, *keys))
-        origins = (_origin(record) if record else None for record, _ in rows)
-        return [
-            Stored(origin.node, origin.anchor, row[1] if isinstance(row[1], bytes) else None)
-            if origin
-            else None
-            for origin, row in zip(origins, rows, strict=True)
-        ]
+        entries: list[Stored | None] = []
+        for record, value in rows:
+            if not record or not (origin := _origin(record)):
+                entries.append(None)
+            elif isinstance(value, bytes):
+                entries.append(Stored(origin.node, origin.anchor, value))
+            else:
+                entries.append(Stored(origin.node, origin.anchor, None))
+        return entries
 
     def get_nowait(self, keys: Sequence[str], max_bytes: int) -> None:
         """Every read waits for the server."""
@@ -238,7 +242,9 @@ class ValkeyBackend:
 
     def _limit(self) -> int:
         server = self._maxmemory()
-        self._known_limit = min(self._max_bytes, server // 2) if server else self._max_bytes
+        self._known_limit = self._max_bytes
+        if server:
+            self._known_limit = min(self._max_bytes, server // 2)
         return self._known_limit
 
     def _numbers(self, key: str) -> dict[tuple[str, str], int]:

@@ -58,7 +58,8 @@ class Witnesses:
         random.shuffle(ordered)
         forgotten = time.monotonic() - FAILURE_MEMORY
         ordered.sort(key=lambda node: max(forgotten, self._failed_at.get((node, method), forgotten)))
-        return ordered[: 1 if method == logs.METHOD else MAX_WITNESSES]
+        count = 1 if method == logs.METHOD else MAX_WITNESSES
+        return ordered[:count]
 
     async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[bool | None]:
         """Whether `node` confirms each candidate; None where it returns no result. Several candidates go in one batch."""

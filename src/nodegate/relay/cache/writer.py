@@ -64,7 +64,9 @@ def _last_deletion(directory: Path) -> float:
         marked = (directory / _DELETION_MARKER).stat().st_mtime
     except OSError:
         return 0.0
-    return marked if marked <= time.time() else 0.0
+    if marked > time.time():
+        return 0.0
+    return marked
 
 
 @dataclass(slots=True)
@@ -174,8 +176,12 @@ class Writer:
         deleted = set(self._older_than_deletion(group))
         rows = []
         for key, (origin, value) in group.entries.items():
-            if key not in deleted:
-                rows.append((key, origin, compress(key, value) if key in group.uncompressed else value))
+            if key in deleted:
+                continue
+            if key in group.uncompressed:
+                rows.append((key, origin, compress(key, value)))
+            else:
+                rows.append((key, origin, value))
         self._backend.put(rows)
         if overtaken := [key for key in self._older_than_deletion(group) if key not in deleted]:
             self._backend.remove(overtaken)

@@ -64,7 +64,9 @@ class CacheAccess:
     async def load(self, call: CacheableCall, reservation: Reservation) -> memoryview | None:
         """The call's result. None on a miss, and if there is no memory for it: a node's response can be streamed."""
         entry = await self.reserved_entry(call.key, reservation)
-        return None if entry is None else self.result_in(entry, call)
+        if entry is None:
+            return None
+        return self.result_in(entry, call)
 
     async def reserved_entry(self, key: str, reservation: Reservation) -> Compressed | None:
         """The entry, if there is one, and memory for its value."""
@@ -110,8 +112,9 @@ def for_nodes(decision: Decision, sender: Sender, body: bytes) -> Decision:
     decision = decision.admitted(
         rates_counted=bool(headers.get(RATED)), cached=len(body) <= MAX_BUFFERED_BODY_BYTES
     )
-    has_key = decision.key != "-" or "x-api-key" in headers
-    return decision if has_key else decision.without_extra_rules()
+    if decision.key != "-" or "x-api-key" in headers:
+        return decision
+    return decision.without_extra_rules()
 
 
 def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[str, str]:

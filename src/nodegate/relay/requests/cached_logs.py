@@ -41,7 +41,9 @@ async def read_segments(
     if not all(step.segment for step in steps):
         return None
     found = await _read(access, call, query, steps, reservation)
-    return None if found is None else _as_array(found.values())
+    if found is None:
+        return None
+    return _as_array(found.values())
 
 
 async def _plan(cache: PoolCache, query: logs.LogQuery) -> list[logs.Step]:
@@ -111,15 +113,19 @@ class CachingRangeSender(RangeSender):
             return None
         await self._access.admission.wait_for(cache, [call.key])
         result = await self._access.load(call, self.sender.reservation)
-        return None if result is None else _partial(call, [result])
+        if result is None:
+            return None
+        return _partial(call, [result])
 
     async def _combine(self, call: CacheableCall, decision: Decision) -> HttpResponse | None:
         """The response from cached segments and fetched gaps, or a gap's error. None if the cache does not help."""
         reservation = self.sender.reservation
         query = logs.parse_query(call)
-        steps = _merge_gaps(await _plan(self._access.cache, query)) if query else []
+        if query is None:
+            return None
+        steps = _merge_gaps(await _plan(self._access.cache, query))
         reserved = reservation.size
-        found = await _read(self._access, call, query, steps, reservation) if query else None
+        found = await _read(self._access, call, query, steps, reservation)
         if not found:
             return None
         gaps = [step.span for step in steps if step.segment is None]

@@ -76,7 +76,9 @@ class FinalizedRequests:
 
     def _access(self, sender: Sender) -> CacheAccess | None:
         """None if the request has to bypass the cache."""
-        cache = None if _must_bypass(sender.request) else self._store.pool(sender.pool)
+        if _must_bypass(sender.request):
+            return None
+        cache = self._store.pool(sender.pool)
         if cache is None:
             return None
         # The guard may have seen a rewind before the cache.
@@ -225,9 +227,15 @@ async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) ->
     """The response to a call, if the cache has all of its result."""
     if access.cache.settings.combine_log_ranges and _is_range(call):
         parts = await read_segments(access, call, sender.reservation)
-        return None if parts is None else result_response(call.id, *parts)
-    result = await access.load(call, sender.reservation) if access.can_hit(call) else None
-    return None if result is None else access.hit(call, result)
+        if parts is None:
+            return None
+        return result_response(call.id, *parts)
+    if not access.can_hit(call):
+        return None
+    result = await access.load(call, sender.reservation)
+    if result is None:
+        return None
+    return access.hit(call, result)
 
 
 @asynccontextmanager

@@ -54,10 +54,11 @@ async def handle_get_trytes(sender: Sender, request: ParsedRequest) -> None:
 def _transactions(response: bytes | bytearray) -> list[str]:
     """The transactions in a response to getTrytes; none unless all are well-formed."""
     items = json_field(response, "trytes")
-    is_valid = isinstance(items, list) and all(
-        isinstance(each, str) and _TRANSACTION.fullmatch(each) for each in items
-    )
-    return items if is_valid else []
+    if not isinstance(items, list):
+        return []
+    if not all(isinstance(each, str) and _TRANSACTION.fullmatch(each) for each in items):
+        return []
+    return items
 
 
 async def _fill(sender: Sender, decision: Decision, call: dict[str, object], found: dict[str, str]) -> None:

@@ -32,7 +32,8 @@ class BatchWriter:
     def add_rate_limited(self, text: Buffer, wait: str) -> None:
         """Add the response to a rate-limited call, with its Retry-After in seconds."""
         self._rate_limited.append(text)
-        self._retry_after = max(self._retry_after, int(wait) if wait.isdecimal() else 1)
+        seconds = int(wait) if wait.isdecimal() else 1
+        self._retry_after = max(self._retry_after, seconds)
 
     async def add(self, text: Buffer) -> None:
         """Add a response, the beginning of one, or several with commas between them."""

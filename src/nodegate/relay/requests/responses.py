@@ -51,7 +51,9 @@ async def ids_in(body: Buffer) -> list[str]:
         if len(ids) >= MAX_CALLS:
             return ids
     ids += _ids(scanner.feed(b""))
-    return ids if scanner.is_between_objects else []
+    if not scanner.is_between_objects:
+        return []
+    return ids
 
 
 def _ids(pieces: Iterable[Piece]) -> list[str]:
@@ -194,5 +196,9 @@ class Responses:
 
 
 def _error_in(text: bytearray) -> object:
-    error = json_field(text, "error") if len(text) <= SMALL_RESPONSE_BYTES else None
-    return error if isinstance(error, dict) else None
+    if len(text) > SMALL_RESPONSE_BYTES:
+        return None
+    error = json_field(text, "error")
+    if not isinstance(error, dict):
+        return None
+    return error

@@ -62,7 +62,8 @@ class Scanner:
             elif self._in_string or not self._expects_id:
                 self._in_string = not self._in_string
             elif match := _ID.match(text, offset, offset + MAX_ID_BYTES):
-                self._id, offset = match[1].decode(errors="replace"), match.end() - 1
+                self._id = match[1].decode(errors="replace")
+                offset = match.end() - 1
             elif chunk and len(text) - offset < MAX_ID_BYTES:
                 break
             else:
@@ -82,8 +83,10 @@ class Scanner:
             pattern = _TO_QUOTE
         elif not self._depth:
             pattern = _TO_OBJECT
+        elif self._expects_id:
+            pattern = _TO_BRACE_OR_ID
         else:
-            pattern = _TO_BRACE_OR_ID if self._expects_id else _TO_BRACE
+            pattern = _TO_BRACE
         return _end_of(pattern, text, offset)
 
 

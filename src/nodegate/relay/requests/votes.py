@@ -40,8 +40,10 @@ def _comparable_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def reads_latest(call: Call) -> bool:
     """True if a call names `latest`, or has no parameter that could be another block or a hash."""
+    if not isinstance(call.params, list):
+        return True
     blocks = set()
-    for each in call.params if isinstance(call.params, list) else ():
+    for each in call.params:
         if isinstance(each, dict):
             blocks |= {parse_block(each), parse_block(each.get("toBlock"))}
         elif isinstance(each, str):
@@ -52,7 +54,9 @@ def reads_latest(call: Call) -> bool:
 def newest_common(heads: Iterable[BlockRef], needed: int) -> BlockRef | None:
     """The newest of these heads that `needed` of them have reached; None if there are too few."""
     ordered = sorted(heads, key=lambda head: head.height, reverse=True)
-    return ordered[needed - 1] if len(ordered) >= needed else None
+    if len(ordered) < needed:
+        return None
+    return ordered[needed - 1]
 
 
 def at_block(call: Call, height: int) -> Call:
@@ -63,8 +67,12 @@ def at_block(call: Call, height: int) -> Call:
     def pinned(value: Any) -> Any:
         return hex(height) if value == LATEST else value
 
-    params = [
-        {name: pinned(value) for name, value in each.items()} if isinstance(each, dict) else pinned(each)
-        for each in call.params
-    ]
-    return call if params == call.params else call.with_params(params)
+    params = []
+    for each in call.params:
+        if isinstance(each, dict):
+            params.append({name: pinned(value) for name, value in each.items()})
+        else:
+            params.append(pinned(each))
+    if params == call.params:
+        return call
+    return call.with_params(params)

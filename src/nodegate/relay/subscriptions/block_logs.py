@@ -88,7 +88,9 @@ class BlockLogs:
             return indexed
         is_complete = not has_receipts and not await asyncio.to_thread(contradicts_bloom, block, indexed)
         self._note(block, is_complete=is_complete)
-        return indexed if is_complete else None
+        if not is_complete:
+            return None
+        return indexed
 
     async def index_state(self, block: Block, node: int | str) -> IndexState:
         """Compare a block's logs at a node with the evidence. Only a range uses the node's index; a hash may not."""
@@ -181,7 +183,9 @@ class BlockLogs:
         is_complete = None
         for node in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
             block = await self.header(hex(height), node)
-            state = IndexState.ABSENT if block is None else await self.index_state(block, node)
+            if block is None:
+                continue
+            state = await self.index_state(block, node)
             if state in {IndexState.INDEXED, IndexState.EMPTY}:
                 return True
             if state is IndexState.LATE:
@@ -194,4 +198,6 @@ def _result_of(response: bytes) -> Any:
     document = json_object(response)
     if "result" not in document or document.get("error") is not None:
         return None
-    return [] if document["result"] is None else document["result"]
+    if document["result"] is None:
+        return []
+    return document["result"]

@@ -54,7 +54,11 @@ def parse_block(document: object) -> Block:
     if not isinstance(document, dict):
         raise Malformed("a block is not an object")
     transactions = document.get("transactions")
-    hashes = [document.get("hash"), *(transactions if isinstance(transactions, list) else ())][:MAX_HASHES]
+    hashes = [document.get("hash")]
+    transaction_count = None
+    if isinstance(transactions, list):
+        hashes += transactions[: MAX_HASHES - 1]
+        transaction_count = len(transactions)
     header = {name: value for name, value in document.items() if name not in _BODY_FIELDS}
     if len(encoded := to_bytes(header)) > MAX_HEADER_BYTES:
         header = {
@@ -69,7 +73,7 @@ def parse_block(document: object) -> Block:
             number=quantity(header["number"], "a block's number"),
             header=encoded,
             hashes="".join(hash_prefix(each) for each in hashes if isinstance(each, str)),
-            transactions=len(transactions) if isinstance(transactions, list) else None,
+            transactions=transaction_count,
             bloom=parse_bloom(document.get("logsBloom")),
         )
     except (KeyError, TypeError, ValueError) as error:

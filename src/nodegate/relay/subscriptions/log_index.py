@@ -90,8 +90,7 @@ class LogIndex:
 
     async def _before_null_round(self, server: str, name: str) -> Block | None:
         """The block before the height `name`, if the node's chain has skipped that height."""
-        height = optional_quantity(name) if len(name) < HASH_LENGTH else None
-        if height is None:
+        if len(name) >= HASH_LENGTH or (height := optional_quantity(name)) is None:
             return None
         head = await self._logs.header("latest", server)
         if head is None or head.number < height:

@@ -21,7 +21,8 @@ from nodegate.relay.subscriptions.topics import HEADS, PENDING, UPSTREAM_TOPICS,
 
 log = logging.getLogger("nodegate.subscriptions")
 
-RECONNECT_DELAY, REFUSED_RECONNECT_DELAY = 1.0, 30.0
+RECONNECT_DELAY = 1.0
+REFUSED_RECONNECT_DELAY = 30.0
 """Seconds before reconnecting: normally, and after `MAX_ATTEMPTS` refusals."""
 
 MAX_ATTEMPTS = 20

@@ -27,7 +27,9 @@ limits the number of those WebSockets, for each client and in total."""
 MAX_INDEX_KEYS = 1000
 """Values by which one filter is indexed. Trying a larger filter on every log is cheaper than its index."""
 
-BASE_BYTES, VALUE_BYTES, INDEX_KEY_BYTES = 1024, 200, 350
+BASE_BYTES = 1024
+VALUE_BYTES = 200
+INDEX_KEY_BYTES = 350
 """Memory of a subscription or filter, of each address or topic in it, and of each of its entries in the feed's index."""
 
 IndexKey = tuple[int, str]
@@ -72,11 +74,11 @@ class LogFilter:
     def index_keys(self) -> frozenset[IndexKey]:
         """The filter's index keys: every matching log has one of them, and few other logs do."""
         wanted = {ADDRESS: self.addresses, **dict(enumerate(self.topics))}
-        position = next(
-            (position for position in RAREST_FIRST if 0 < len(wanted.get(position, ())) <= MAX_INDEX_KEYS),
-            None,
-        )
-        return frozenset({ANY} if position is None else {(position, text) for text in wanted[position]})
+        for position in RAREST_FIRST:
+            values = wanted.get(position, frozenset())
+            if 0 < len(values) <= MAX_INDEX_KEYS:
+                return frozenset((position, text) for text in values)
+        return frozenset({ANY})
 
 
 def index_keys_of(log: Mapping[str, Any]) -> tuple[IndexKey, ...]:
@@ -201,7 +203,9 @@ def memory_of(params: object) -> int:
     if not isinstance(criteria, dict):
         return BASE_BYTES
     topics = criteria.get("topics")
-    positions = [criteria.get("address"), *(topics[:MAX_TOPICS] if isinstance(topics, list) else ())]
+    positions = [criteria.get("address")]
+    if isinstance(topics, list):
+        positions += topics[:MAX_TOPICS]
     values = sum(len(position) if isinstance(position, list) else 1 for position in positions)
     return BASE_BYTES + values * VALUE_BYTES + min(values, MAX_INDEX_KEYS) * INDEX_KEY_BYTES
 

@@ -90,9 +90,10 @@ class RegistrationStore:
         """At most `limit` registrations that have changed `after` that revision; with `key`, only that one."""
         if not self._path.exists():
             return []
+        key_condition = "" if key is None else "AND key = :key"
         query = f"""
             SELECT key, item, last_slot, received FROM registrations
-            WHERE {_IN_SCOPE} AND {_CURRENT} AND revision > :after {"" if key is None else "AND key = :key"}
+            WHERE {_IN_SCOPE} AND {_CURRENT} AND revision > :after {key_condition}
             LIMIT :limit
         """  # noqa: S608 -- only constants are interpolated
         parameters = {**scope.parameters, "after": after, "key": key, "limit": limit}

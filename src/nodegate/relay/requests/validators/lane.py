@@ -99,8 +99,10 @@ class Lane:
         """Send a request with the client's and these lower-case `headers` to node `index`, and read the whole response.
         If that node has just failed, another one may respond: see `ANSWERED`. If the lane has shrunk and has no such
         node, the status is 503. Raises OverBudget."""
-        decision = self._decision.without_cost() if free else self._decision
-        if not free:
+        decision = self._decision
+        if free:
+            decision = decision.without_cost()
+        else:
             self._decision = decision.without_cost()
         response = await self._exchange(decision, index, method, target, body, headers)
         if PICK in response.headers:
