@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend import error_responses
@@ -11,7 +13,7 @@ from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
 from nodegate.haproxy.config.frontend import acme, health, listeners, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.syntax import Config, Words, words
+from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, words
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
@@ -47,38 +49,45 @@ def build(gateway: GatewaySpec) -> Config:
         defaults=(*_defaults(settings.gateway), *error_responses.default_errors(gateway.traffic.values())),
         peers=sharing.sections(guarded.sharing, gateway.paths.peers_socket) if gateway.policies else (),
         users=access.userlists(services) if services is not None else (),
-        frontends=(
-            listeners.clients(gateway),
-            *([listeners.grpc_calls(gateway)] if gateway.grpc else []),
-            *([listeners.calls(gateway)] if gateway.policies else []),
-            *([listeners.history_reads(gateway)] if history.is_enabled(guarded) else []),
-            *subscriptions.reads(gateway),
-            *([finalized.evidence_frontend(gateway)] if gateway.policies else []),
-            rewriting.frontend(gateway),
-            listeners.exporter(gateway),
-            *health.frontends(gateway),
-            *acme.listener(settings.gateway),
-        ),
-        backends=(
-            *tables(gateway),
-            *quotas.tables(gateway),
-            *refusals(gateway),
-            *grpc.backends(gateway),
-            *cache.backends(gateway),
-            *health.backends(gateway),
-            *registration.backends(settings),
-            *acme.backends(settings.gateway),
-            *subscriptions.backends(gateway),
-            *large_bodies.backends(gateway),
-            *([finalized.reports_backend()] if gateway.policies else []),
-            *rewriting.backends(gateway),
-            *(
-                pool_backend(gateway, name, lane)
-                for name in gateway.pools
-                for lane in (MAIN_LANE, *other_lanes(guarded, name))
-            ),
-        ),
+        frontends=tuple(_frontends(gateway)),
+        backends=tuple(_backends(gateway)),
     )
+
+
+def _frontends(gateway: GatewaySpec) -> Iterator[Frontend]:
+    yield listeners.clients(gateway)
+    if gateway.grpc:
+        yield listeners.grpc_calls(gateway)
+    if gateway.policies:
+        yield listeners.calls(gateway)
+    if history.is_enabled(gateway.guarded):
+        yield listeners.history_reads(gateway)
+    yield from subscriptions.reads(gateway)
+    if gateway.policies:
+        yield finalized.evidence_frontend(gateway)
+    yield rewriting.frontend(gateway)
+    yield listeners.exporter(gateway)
+    yield from health.frontends(gateway)
+    yield from acme.listener(gateway.settings.gateway)
+
+
+def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
+    yield from tables(gateway)
+    yield from quotas.tables(gateway)
+    yield from refusals(gateway)
+    yield from grpc.backends(gateway)
+    yield from cache.backends(gateway)
+    yield from health.backends(gateway)
+    yield from registration.backends(gateway.settings)
+    yield from acme.backends(gateway.settings.gateway)
+    yield from subscriptions.backends(gateway)
+    yield from large_bodies.backends(gateway)
+    if gateway.policies:
+        yield finalized.reports_backend()
+    yield from rewriting.backends(gateway)
+    for name in gateway.pools:
+        for lane in (MAIN_LANE, *other_lanes(gateway.guarded, name)):
+            yield pool_backend(gateway, name, lane)
 
 
 def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
@@ -86,7 +95,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     services = gateway.services
     # Buffers need space for whole bodies only where those are validated.
     buffers = [_buffer_size(gateway), rules.buffer_size(services, settings)]
-    return (
+    lines = [
         words("default-path", "config"),
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
@@ -105,10 +114,12 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         # Always loaded, so that the first node with a key needs no reload.
         words("lua-load-per-thread", gateway.paths.directory / key_mask.file_name()),
         *program.process_lines(gateway),
-        # Overrides the value set for policies.
-        *([words("tune.h2.fe.max-concurrent-streams", grpc.MAX_STREAMS)] if gateway.grpc else []),
-        *(rules.process_lines(services, gateway.paths) if services is not None else ()),
-    )
+    ]
+    if gateway.grpc:  # overrides the value set for policies
+        lines.append(words("tune.h2.fe.max-concurrent-streams", grpc.MAX_STREAMS))
+    if services is not None:
+        lines += rules.process_lines(services, gateway.paths)
+    return tuple(lines)
 
 
 def _buffer_size(gateway: GatewaySpec) -> int:

@@ -102,12 +102,16 @@ class GatewaySpec:
 
     def under(self, policy: EnforcedPolicy) -> Words:
         """The condition that a request is under this policy; empty if all are."""
-        return () if self.uniform else if_equals(Var.POLICY, policy.name)
+        if self.uniform:
+            return ()
+        return if_equals(Var.POLICY, policy.name)
 
     @property
     def under_any(self) -> Words:
         """The condition that a request is under any policy; empty if all are under the same one."""
-        return () if self.uniform else if_found(Var.POLICY)
+        if self.uniform:
+            return ()
+        return if_found(Var.POLICY)
 
     # ---- clients ----------------------------------------------------------------------------------------
 
@@ -122,7 +126,9 @@ class GatewaySpec:
         options = self.settings.gateway
         if options.tls_listen:
             return f"ssl_fc,iif({https},{http})"
-        return f"str({https if options.tls_certificate else http})"
+        if options.tls_certificate:
+            return f"str({https})"
+        return f"str({http})"
 
     @cached_property
     def proxied(self) -> bool:

@@ -13,15 +13,19 @@ from nodegate.haproxy.contract.paths import METHODS, ROUTES
 
 
 def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
-    maps = {} if gateway.sole_pool else {ROUTES: route_entries(gateway)}
+    maps = {}
+    if not gateway.sole_pool:
+        maps[ROUTES] = route_entries(gateway)
     if any(gateway.traffic_of(name).method_key for name in gateway.pools if gateway.guarded.of(name) is None):
         maps[METHODS] = method_entries(gateway)
     if any(has_affinity(gateway.settings.pool(name), gateway.traffic_of(name)) for name in gateway.pools):
         maps[STANDBY] = {}  # filled from the nodes (`planner.tiers`)
     if tokens.is_enabled(gateway.guarded):
         maps[ISSUERS] = {}  # filled from the nodes (`planner.features`)
-    services = maps_of(gateway.services, gateway.guarded) if gateway.services is not None else {}
-    return maps | client_address.map_entries(gateway) | services | gateway.guarded.maps()
+    maps |= client_address.map_entries(gateway)
+    if gateway.services is not None:
+        maps |= maps_of(gateway.services, gateway.guarded)
+    return maps | gateway.guarded.maps()
 
 
 def route_entries(gateway: GatewaySpec) -> dict[str, str]:
@@ -41,12 +45,13 @@ def route_entries(gateway: GatewaySpec) -> dict[str, str]:
         for route in routes_of(name, pool):
             path = route[route.index("/") :].rstrip("/")
             depth = path.count("/") if pool.strip_path else 0
-            policy = gateway.guarded.of(name)
-            kind = f"/{policy.kind}" if policy is not None else ""
-            last = services is not None and route == "/" and pool.paths is None
-            if last and services is not None and not services.rest:
-                continue
-            entries.setdefault(CATCH_ALL if last else route.rstrip("/") + "/", f"{name}/{depth}{kind}")
+            target = f"{name}/{depth}"
+            if (policy := gateway.guarded.of(name)) is not None:
+                target += f"/{policy.kind}"
+            if services is None or route != "/" or pool.paths is not None:
+                entries.setdefault(route.rstrip("/") + "/", target)
+            elif services.rest:
+                entries.setdefault(CATCH_ALL, target)
     return dict(sorted(entries.items()))
 
 

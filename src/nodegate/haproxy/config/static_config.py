@@ -64,15 +64,7 @@ def build_static_config(
         config_hash=hash_config(config),
         maps=map_entries(gateway),
         transports={
-            backend_name(name, lane): Transport(
-                ca_bundle=pool_ca_bundle(settings, name, paths),
-                http2=gateway.traffic_of(name).http2,
-                providers=str(
-                    paths.providers_by_header_socket
-                    if gateway.traffic_of(name).tells_server
-                    else paths.providers_socket
-                ),
-            )
+            backend_name(name, lane): _transport(gateway, name)
             for name in gateway.pools
             for lane in (MAIN_LANE, *pools.other_lanes(guarded, name))
         },
@@ -85,6 +77,15 @@ def build_static_config(
             pool for pool, name in guarded.names.items() if guarded.policies[name].basic_auth
         ),
         service_pools=frozenset() if services is None else services.pools,
+    )
+
+
+def _transport(gateway: GatewaySpec, pool: str) -> Transport:
+    paths = gateway.paths
+    traffic = gateway.traffic_of(pool)
+    socket = paths.providers_by_header_socket if traffic.tells_server else paths.providers_socket
+    return Transport(
+        ca_bundle=pool_ca_bundle(gateway.settings, pool, paths), http2=traffic.http2, providers=str(socket)
     )
 
 

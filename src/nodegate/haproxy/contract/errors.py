@@ -59,7 +59,9 @@ at a limit. Limits therefore use RESOURCE_EXHAUSTED (8)."""
 def retry_after(style: Style, seconds: str) -> str:
     """The Retry-After value for a number or log-format string. ethers 6 reads a plain number as milliseconds and spends all
     its retries within a second. With a leading zero it uses its own backoff, and other clients read the same seconds."""
-    return f"0{seconds}" if style is Style.JSON_RPC else seconds
+    if style is Style.JSON_RPC:
+        return f"0{seconds}"
+    return seconds
 
 
 def body(style: Style, status: int, text: str) -> str:

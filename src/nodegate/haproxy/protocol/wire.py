@@ -232,7 +232,9 @@ def check_reply(reply: str) -> str:
     text = match["text"].strip()
     severity = match["severity"]
     if (severity is not None and int(severity) < _WARNING_SEVERITY) or text.startswith("Unknown command"):
-        raise Refused(" ".join(text.splitlines()[0].split()) if text else "no reason given")
+        if not text:
+            raise Refused("no reason given")
+        raise Refused(" ".join(text.splitlines()[0].split()))
     return text
 
 

@@ -59,12 +59,12 @@ class Binary:
         if self.released is None or today - self.released <= MAX_RELEASE_AGE:
             return None
         where = f" ({self.bugs})" if self.bugs else ""
-        remedy = (
-            "It is the fallback from PyPI: install your distribution's package (Debian 13: apt install haproxy), which "
-            "nodegate prefers if it is 2.8 to 3.2"
-            if self.bundled
-            else f"Upgrade {self.path}"
-        )
+        remedy = f"Upgrade {self.path}"
+        if self.bundled:
+            remedy = (
+                "It is the fallback from PyPI: install your distribution's package (Debian 13: apt install haproxy), which "
+                "nodegate prefers if it is 2.8 to 3.2"
+            )
         return (
             f"HAProxy {self.version} was released on {self.released}, is {(today - self.released).days} days old, and lacks all fixes "
             f"since{where}. {remedy}; then restart HAProxy"
@@ -159,7 +159,9 @@ def bundled_path() -> Path | None:
     if spec is None or spec.origin is None:
         return None
     path = Path(spec.origin).parent / "bin" / "haproxy"
-    return path if os.access(path, os.X_OK) else None
+    if not os.access(path, os.X_OK):
+        return None
+    return path
 
 
 def _library_path(path: Path) -> dict[str, str]:
@@ -167,8 +169,10 @@ def _library_path(path: Path) -> dict[str, str]:
     libraries = path.parent / "lib"
     if path != bundled_path() or not libraries.is_dir():
         return {}
-    others = os.environ.get("LD_LIBRARY_PATH")
-    return {"LD_LIBRARY_PATH": f"{libraries}:{others}" if others else str(libraries)}
+    search_path = str(libraries)
+    if others := os.environ.get("LD_LIBRARY_PATH"):
+        search_path += f":{others}"
+    return {"LD_LIBRARY_PATH": search_path}
 
 
 def _build_report(path: Path, environment: Mapping[str, str]) -> str:

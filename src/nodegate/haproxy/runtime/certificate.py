@@ -18,7 +18,9 @@ def system_ca_bundle() -> Path | None:
     """The system's CA bundle, None if there is none. HAProxy's `@system-ca` is not used: it relies on OpenSSL, and the
     wheel's OpenSSL points to a directory on its build machine."""
     cafile: str | None = ssl.get_default_verify_paths().cafile  # None when there is no such file
-    return None if cafile is None else Path(cafile)
+    if cafile is None:
+        return None
+    return Path(cafile)
 
 
 def read_certificate(*files: Path, setting: str = "gateway.tls_certificate") -> str:
@@ -79,7 +81,8 @@ def certificate_expiry(text: str) -> Instant | None:
                 return None
             digits = found[1].decode()
             if len(digits) == 12:  # a two-digit year means 1950 to 2049 (RFC 5280)
-                digits = ("19" if digits[:2] >= "50" else "20") + digits
+                century = "19" if digits[:2] >= "50" else "20"
+                digits = century + digits
             moment = datetime.strptime(digits, "%Y%m%d%H%M%S").replace(tzinfo=UTC)
         except ValueError:
             return None

@@ -70,28 +70,31 @@ def for_old_config(plan: Plan, wanted: Routing, running: Mapping[Key, Server]) -
             return replace(server, host=None)
         return server
 
-    changes = tuple(
-        change if change.server is None else replace(change, server=named(change.server))
-        for change in plan.changes
-        if change.map_name in {None, *MAPS, SECRETS}
-        and (
-            change.kind is not ChangeKind.SET_HOST
-            or change.server is None
-            or named(change.server) is change.server
-        )
-    )
+    changes = []
+    for change in plan.changes:
+        if change.map_name not in {None, *MAPS, SECRETS}:
+            continue
+        if change.server is None:
+            changes.append(change)
+            continue
+        server = named(change.server)
+        if change.kind is not ChangeKind.SET_HOST or server is change.server:
+            changes.append(replace(change, server=server))
     servers = {key: named(server) for key, server in wanted.servers.items()}
-    return replace(plan, changes=changes), replace(wanted, servers=servers)
+    return replace(plan, changes=tuple(changes)), replace(wanted, servers=servers)
 
 
 def latest_failures(
     known: Mapping[Key, tuple[int, float]], counts: Mapping[Key, int], now: float
 ) -> dict[Key, tuple[int, float]]:
     """By server: the count of failed connections, and when that count was first seen. `counts` are the current ones."""
-    return {
-        key: known[key] if key in known and known[key][0] == count else (count, now)
-        for key, count in counts.items()
-    }
+    latest = {}
+    for key, count in counts.items():
+        if key in known and known[key][0] == count:
+            latest[key] = known[key]
+        else:
+            latest[key] = (count, now)
+    return latest
 
 
 def defer_deletions(changes: Sequence[Change], keys: Set[Key]) -> list[Change]:
@@ -124,9 +127,12 @@ def first_error(sent: ChangeCommands, replies: Sequence[str]) -> str | None:
 
 def format_error(change: Change, text: str) -> str:
     """Prefix an error with the change that caused it: `add main/node-1: …`."""
-    subject = f" {change.server.backend}/{change.server.name}" if change.server else ""
-    subject = f" {change.map_name}" if change.map_name else subject
-    return f"{change.kind.value}{subject}: {text}"
+    subject = change.kind.value
+    if change.map_name:
+        subject += f" {change.map_name}"
+    elif change.server:
+        subject += f" {change.server.backend}/{change.server.name}"
+    return f"{subject}: {text}"
 
 
 def haproxy_key(server: Server) -> Key:
@@ -200,7 +206,9 @@ class ServerChanges:
         counts = {key: count for key, count in reports.parse_failures(reply).items() if key in leaving}
         self._failures = latest_failures(self._failures, counts, now)
         early = {key for key, (_, since) in self._failures.items() if now - since < DELETE_DELAY}
-        return defer_deletions(changes, early) if early else changes
+        if not early:
+            return changes
+        return defer_deletions(changes, early)
 
     async def _update_node_map(self, orders: Sequence[ChangeCommands]) -> None:
         """Add new servers to the node map before creating them. The map does not exist if no pool needs it."""
@@ -215,13 +223,14 @@ class ServerChanges:
 
     def _holders(self, added: Mapping[str, Server]) -> dict[int, str]:
         """The node that holds each numeric id. A node whose server is renamed cannot reuse its id while the old one exists."""
-        return {
-            number: name
-            if (new := added.get(name)) is None or new.host == runs.host
-            else f"{name}:{runs.host}"
-            for number, runs in self.ids.items()
-            for name in (runs.name,)
-        }
+        holders = {}
+        for number, runs in self.ids.items():
+            new = added.get(runs.name)
+            if new is None or new.host == runs.host:
+                holders[number] = runs.name
+            else:
+                holders[number] = f"{runs.name}:{runs.host}"
+        return holders
 
     async def _send(self, orders: Sequence[ChangeCommands]) -> list[tuple[ChangeCommands, str]]:
         """Send the commands over one connection. Returns the refused changes with their errors."""

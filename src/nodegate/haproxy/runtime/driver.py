@@ -99,7 +99,8 @@ class HaproxyDriver:
         self.outcomes = OutcomeCounters(self._process.runtime)
         self.provider_counters = ProviderCounters(self._process.runtime, self.paths.quotas)
         self._exporter = Exporter(self.paths.exporter_socket)
-        self.obeys, self.release = self._exporter.obeys, self._process.listeners.release
+        self.obeys = self._exporter.obeys
+        self.release = self._process.listeners.release
         self.firewall = HaproxyFirewall(
             self._process.runtime, lambda: self._static.guarded, BanFile(self.paths.bans)
         )
@@ -214,8 +215,10 @@ class HaproxyDriver:
         try:
             await reconcile()
         except _RejectedReload as error:
-            service = "; after a change to ports below 1024 or to maxconn, run `sudo nodegate install`"
-            raise Refused(f"{error}{'' if self._settings.gateway.start_haproxy else service}") from error
+            message = str(error)
+            if not self._settings.gateway.start_haproxy:
+                message += "; after a change to ports below 1024 or to maxconn, run `sudo nodegate install`"
+            raise Refused(message) from error
         finally:
             self._is_all_or_nothing = False
 
@@ -288,8 +291,10 @@ class HaproxyDriver:
         return self._process.binary.names_nodes and bool(named_pools(self._settings, [pool], None))
 
     def storage_faults(self) -> tuple[str, ...]:
-        bans = self.firewall.file.fault
-        return (*self.access_log.faults, *([] if bans is None else [bans]))
+        faults = list(self.access_log.faults)
+        if self.firewall.file.fault is not None:
+            faults.append(self.firewall.file.fault)
+        return tuple(faults)
 
     async def refresh_certificate(self) -> bool:
         """As `Lifecycle.refresh_certificate`."""

@@ -83,7 +83,8 @@ class Lifecycle:
         start it, or if it runs but does not respond."""
         if not self._gateway.start_haproxy:
             now = asyncio.get_running_loop().time()
-            self._lost_at = now if self._lost_at is None else self._lost_at
+            if self._lost_at is None:
+                self._lost_at = now
             if now - self._lost_at > LISTENER_HOLD_TIMEOUT:
                 self._process.listeners.release()
             raise Unavailable(

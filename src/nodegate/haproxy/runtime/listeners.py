@@ -56,7 +56,8 @@ class Listeners:
             found = await asyncio.to_thread(fetch_listeners, self._runtime)
         except (OSError, struct.error) as error:
             log.info("HAProxy's listeners are not held: %s", error)
-            found, in_time = [], not isinstance(error, TimeoutError)
+            found = []
+            in_time = not isinstance(error, TimeoutError)
         before = self._held
         self._held = found
         _close(before)
@@ -181,10 +182,9 @@ async def wait_for_addresses(
 
 def _bind_error(listen: str, held: Addresses) -> OSError | None:
     host, port = split_host_port(listen)
+    interface = None if host == "*" else host
     try:
-        found = socket.getaddrinfo(
-            None if host == "*" else host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        )
+        found = socket.getaddrinfo(interface, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         if any(address[:2] in held for *_, address in found):
             return None
         for family, kind, protocol, _, address in found[:1]:

@@ -14,7 +14,8 @@ READ_INTERVAL = 0.02
 """Seconds between reads while lines arrive. Waking the reader for every line would cost HAProxy more than writing it. The
 pipe holds the lines of this interval at 50,000 requests per second."""
 
-QUIET_FACTOR, QUIET_BYTES = 5, 65_536
+QUIET_FACTOR = 5
+QUIET_BYTES = 65_536
 """The interval is this much longer after a read of fewer bytes, when each wake-up costs more than its lines. The pipe then still holds a sudden
 20,000 requests per second."""
 
@@ -72,7 +73,9 @@ class Log:
             before = os.pread(self._lost, DIGITS, 0)
             if before.isdigit() and not more:
                 return  # the file's mtime must stay the time of the last loss
-            total = (int(before) if before.isdigit() else 0) + more
+            total = more
+            if before.isdigit():
+                total += int(before)
             os.pwrite(self._lost, b"%0*d\n" % (DIGITS, total), 0)
         except OSError:
             return  # the disk filled up before the number was first written
@@ -92,7 +95,10 @@ def copy(pipe: int, log: Log, pause: float = READ_INTERVAL) -> None:
     while chunk := os.read(pipe, CHUNK_BYTES):
         whole, end, rest = (rest + chunk).rpartition(b"\n")
         log.append(json_lines(whole + end))
-        time.sleep(pause if len(chunk) >= QUIET_BYTES else QUIET_FACTOR * pause)
+        if len(chunk) >= QUIET_BYTES:
+            time.sleep(pause)
+        else:
+            time.sleep(QUIET_FACTOR * pause)
 
 
 if __name__ == "__main__":

@@ -46,10 +46,9 @@ def encode_heads(pool: PoolHeights) -> str:
     for node in nodes:
         if node.head is not None:
             started = max(0, int(1000 * (node.head.started - CLOCK_MARGIN)))
-            digits = _HASH_DIGITS.match(node.head.hash)
-            records.append(
-                f"{ids[node.server.name]},{node.head.height},{started},{digits[1] if digits else ''}"
-            )
+            found = _HASH_DIGITS.match(node.head.hash)
+            digits = found[1] if found else ""
+            records.append(f"{ids[node.server.name]},{node.head.height},{started},{digits}")
     return "|".join(records)
 
 

@@ -75,7 +75,8 @@ class Store:
         last = self.config()
         if not unchanged or last is None:
             self.put_maps(maps)
-            last = insert_servers(text, {} if last is None else split_servers(last)[1])
+            servers = {} if last is None else split_servers(last)[1]
+            last = insert_servers(text, servers)
         return dict.fromkeys(filter(None, (last, text, read_text(self.paths.good_config))))
 
     def draft(self, text: str) -> Path:
@@ -86,7 +87,9 @@ class Store:
 
     def put(self, text: str, servers: Lines | None = None) -> None:
         """Make `text` the configuration that the next start reads; `servers` are those in it, if they are known."""
-        self._put_nodes(split_servers(text)[1] if servers is None else servers)
+        if servers is None:
+            servers = split_servers(text)[1]
+        self._put_nodes(servers)
         write_text(self.paths.config, text)
         self.paths.new_config.unlink(missing_ok=True)
 
@@ -119,10 +122,8 @@ class Store:
             # The running process's quotas include the calls that it has counted. A new one counts from 0, and would spend
             # that much again until nodegate corrects it.
             left = _entries(read_text(self.paths.quotas))
-            entries = {
-                key: min(value, left[key], key=int) if key in left else value
-                for key, value in entries.items()
-            }
+            capped = {key: min(value, left[key], key=int) for key, value in entries.items() if key in left}
+            entries = {**entries, **capped}
         write_text(self.paths.map_file(name), "".join(f"{line}\n" for line in wire.map_lines(entries)))
 
 

@@ -134,11 +134,12 @@ class Watched:
 
     def _sample(self) -> Threads:
         now = threads_of(self.pid)
-        since = self._since
-        self._since = {
-            task: since[task] if task in since and thread.computes_since(since[task]) else thread
-            for task, thread in now.items()
+        unbroken = {
+            task: before
+            for task, before in self._since.items()
+            if task in now and now[task].computes_since(before)
         }
+        self._since = {**now, **unbroken}
         return now
 
 
@@ -169,15 +170,18 @@ class HangDetector:
         if self._frozen >= FROZEN_SAMPLES:
             return Liveness.FROZEN
         used = sum(thread.ticks - self._first[task].ticks for task, thread in threads.items())
-        return Liveness.SPINNING if used >= MAX_BUSY_CPU * _TICKS else None
+        if used >= MAX_BUSY_CPU * _TICKS:
+            return Liveness.SPINNING
+        return None
 
 
 def count_misses(before: int, found: Liveness) -> tuple[int, bool]:
     """The number of consecutive misses, and whether to replace HAProxy now, which resets the count."""
     if found in {Liveness.RESPONDED, Liveness.GONE}:
         return 0, False
-    is_hung = before + 1 >= MAX_MISSES and found in {Liveness.FROZEN, Liveness.SPINNING}
-    return (0, True) if is_hung else (before + 1, False)
+    if before + 1 >= MAX_MISSES and found in {Liveness.FROZEN, Liveness.SPINNING}:
+        return 0, True
+    return before + 1, False
 
 
 async def watch(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 
 from nodegate.common.errors import Unsafe
 from nodegate.common.model import Traffic
@@ -59,90 +60,158 @@ def pool_ca_bundle(settings: Settings, pool: str, paths: Paths) -> CaBundle | No
 
 
 def pool_backend(gateway: GatewaySpec, name: str, lane: str) -> Backend:
-    pool = gateway.pool(name)
-    policy = gateway.guarded.of(name)
-    traffic = gateway.traffic_of(name)
-    options = gateway.settings.gateway
-    guarded = gateway.guarded
-    named = name in gateway.named
-    ca = pool_ca_bundle(gateway.settings, name, gateway.paths)
-    header = options.node_header
-    shown = alias_sample(name) if options.node_alias else gateway.node if named else "srv_name"
-    lane_config = guarded.lanes(name).get(lane)
-    sticky = has_affinity(gateway.settings.pool(name), traffic)
-    once = lane_config is not None and lane_config.once
-    repeatable = _retry_conditions(name, traffic) if policy is None else rules.retry_conditions(lane)
-    resends = _resends_transactions(lane_config, traffic)
-    if resends:
-        repeatable = (*repeatable, transactions.IS_TRANSACTION)
-    elif once and traffic.metered:
-        repeatable = ()
-    queue_timeout = (lane_config and lane_config.queue_timeout) or pool.queue_timeout
-    sheds = policy is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
-    streams = _has_streams(gateway, name, lane)
-    hedging = hedging_of(gateway, name, lane, repeatable)
-    lines = (
-        *hedging.timer,
-        *(transactions.attempt_lines() if resends else ()),
-        *failover.lane_lines(gateway, name, lane, hedging.check, status_retries.rules(lane_config)),
-        *short_range_lines(gateway, name),
-        *hedging.latency,
-        *(monotonic.response_lines(gateway, name, lane) if sticky else ()),
-        *cache_store_lines(gateway, name, lane, sticky=sticky),
-        *_balance(gateway, name, lane, affinity=sticky),
-        words("option", "allbackups"),  # by default HAProxy uses only the first node of a backup tier
-        words("timeout", "connect", milliseconds(pool.connect_timeout)),
-        words("timeout", "check", milliseconds(pool.connect_timeout)),
-        # Expiry returns 504. A policy sets a timeout per method.
-        words("timeout", "server", milliseconds(pool.server_timeout)),
-        words("timeout", "queue", milliseconds(queue_timeout)),
-        words("timeout", "tunnel", milliseconds(pool.tunnel_timeout)),
-        _connection_reuse(lane_config),
-        *([NO_DELAY] if traffic.grpc or streams else []),
-        *(api_keys.stream_lines() if streams and policy is not None else ()),
-        words("retries", status_retries.retries(pool.retries, lane_config)),
-        _retry_on(traffic, once=once and not resends),
-        *(_method_lines(traffic) if policy is None and name not in gateway.method_keys else ()),
-        *rules.lane_lines(policy, lane),
-        *([transactions.request_line()] if resends else []),
-        *_retry_lines(repeatable),
-        *(quotas.pool_lines() if traffic.metered else ()),
-        # For gRPC, the relay does the retry.
-        *(() if traffic.grpc else history.retry_lines(gateway, name, lane)),
-        *error_responses.http_errors(
-            error_responses.style_of(traffic),
-            pool=f"{name}, nodes with {HISTORY_FEATURES[lane]}" if lane in HISTORY_FEATURES else name,
-            policy=policy.name if policy is not None else "",
-        ),
-        # A server added at run time can only use CA files that were loaded at startup.
-        *([words("default-server", "ca-file", ca.file)] if ca else []),
-        # Servers set this themselves. Here it changes the config hash when the pool's kind changes.
-        *([words("default-server", "proto", "h2")] if traffic.http2 else []),
-        *(rules.sanitize_headers(forwarded=gateway.services is not None) if policy is None else ()),
-        *([] if pool.websocket else [_no_websocket(traffic)]),
-        *([trace_line()] if policy is None and options.access_log else []),
-        *_request_id(options, lane),
-        *_forwarding(gateway, pool, traffic),
-        _protect_cookies(),
-        *(monotonic.target_lines(gateway, name, lane) if sticky else ()),
-        *_upstream(pool, traffic),
-        *(_host_header_lines() if named else ()),
-        *([words("http-send-name-header", SERVER)] if traffic.tells_server else []),
-        *tokens.server_lines(lane),
-        *new_block_lines(gateway, name),
-        *(monotonic.request_lines(gateway, name, lane) if sticky else ()),
-        *log_index_lines(gateway, name),
-        *(writer_lines(gateway, name, lane) if sticky else ()),
-        # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
-        words("http-response", "del-header", "Keep-Alive"),
-        *([words("http-response", "set-header", header, f"%[{shown}]")] if header else []),
-        *([transactions.response_line(gateway)] if resends else []),
-        # Last, because most requests skip the rules after its first.
-        *(shedding_lines(error_responses.style_of(traffic), name, queue_timeout) if sheds else ()),
-    )
+    """The backend of one lane of the pool `name`."""
     # HAProxy warns about rules that follow a `use-server`.
-    ordered = sorted(lines, key=lambda line: line[0] == "use-server")
-    return Backend(name=backend_name(name, lane), lines=tuple(ordered))
+    lines = sorted(_LaneRules(gateway, name, lane).lines(), key=lambda line: line[0] == "use-server")
+    return Backend(name=backend_name(name, lane), lines=tuple(lines))
+
+
+class _LaneRules:
+    """The lines of one lane's backend. Their order matters: HAProxy runs the rules of each phase as they are written."""
+
+    def __init__(self, gateway: GatewaySpec, name: str, lane: str) -> None:
+        self.gateway = gateway
+        self.name = name
+        self.lane = lane
+        self.pool = gateway.pool(name)
+        self.policy = gateway.guarded.of(name)
+        self.traffic = gateway.traffic_of(name)
+        self.options = gateway.settings.gateway
+        self.config = gateway.guarded.lanes(name).get(lane)
+        self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
+        self.once = self.config is not None and self.config.once
+        self.resends = _resends_transactions(self.config, self.traffic)
+        self.repeatable = self._repeatable()
+        self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
+
+    def lines(self) -> Iterator[Words]:
+        yield from self._failover_and_cache()
+        yield from _balance(self.gateway, self.name, self.lane, affinity=self.sticky)
+        yield from self._connections()
+        yield from self._retries()
+        yield from self._errors()
+        yield from self._server_defaults()
+        yield from self._headers_and_cookies()
+        yield from self._routing()
+        yield from self._response_headers()
+        # Last, because most requests skip the rules after its first.
+        if self.policy is not None and self.lane not in {HISTORY_LANE, UPGRADE_LANE}:
+            yield from shedding_lines(error_responses.style_of(self.traffic), self.name, self.queue_timeout)
+
+    def _repeatable(self) -> tuple[Words, ...]:
+        """Conditions, any of which allows a request to be sent again."""
+        if self.policy is None:
+            conditions = _retry_conditions(self.name, self.traffic)
+        else:
+            conditions = rules.retry_conditions(self.lane)
+        if self.resends:
+            return (*conditions, transactions.IS_TRANSACTION)
+        if self.once and self.traffic.metered:
+            return ()
+        return conditions
+
+    def _failover_and_cache(self) -> Iterator[Words]:
+        hedging = hedging_of(self.gateway, self.name, self.lane, self.repeatable)
+        yield from hedging.timer
+        if self.resends:
+            yield from transactions.attempt_lines()
+        by_status = status_retries.rules(self.config)
+        yield from failover.lane_lines(self.gateway, self.name, self.lane, hedging.check, by_status)
+        yield from short_range_lines(self.gateway, self.name)
+        yield from hedging.latency
+        if self.sticky:
+            yield from monotonic.response_lines(self.gateway, self.name, self.lane)
+        yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)
+
+    def _connections(self) -> Iterator[Words]:
+        yield words("option", "allbackups")  # by default HAProxy uses only the first node of a backup tier
+        yield words("timeout", "connect", milliseconds(self.pool.connect_timeout))
+        yield words("timeout", "check", milliseconds(self.pool.connect_timeout))
+        # Expiry returns 504. A policy sets a timeout per method.
+        yield words("timeout", "server", milliseconds(self.pool.server_timeout))
+        yield words("timeout", "queue", milliseconds(self.queue_timeout))
+        yield words("timeout", "tunnel", milliseconds(self.pool.tunnel_timeout))
+        yield _connection_reuse(self.config)
+        streams = _has_streams(self.gateway, self.name, self.lane)
+        if self.traffic.grpc or streams:
+            yield NO_DELAY
+        if streams and self.policy is not None:
+            yield from api_keys.stream_lines()
+
+    def _retries(self) -> Iterator[Words]:
+        yield words("retries", status_retries.retries(self.pool.retries, self.config))
+        yield _retry_on(self.traffic, once=self.once and not self.resends)
+        if self.policy is None and self.name not in self.gateway.method_keys:
+            yield from _method_lines(self.traffic)
+        yield from rules.lane_lines(self.policy, self.lane)
+        if self.resends:
+            yield transactions.request_line()
+        yield from _retry_lines(self.repeatable)
+        if self.traffic.metered:
+            yield from quotas.pool_lines()
+        if not self.traffic.grpc:  # for gRPC, the relay does the retry
+            yield from history.retry_lines(self.gateway, self.name, self.lane)
+
+    def _errors(self) -> tuple[Words, ...]:
+        subject = self.name
+        if self.lane in HISTORY_FEATURES:
+            subject += f", nodes with {HISTORY_FEATURES[self.lane]}"
+        policy_name = "" if self.policy is None else self.policy.name
+        return error_responses.http_errors(
+            error_responses.style_of(self.traffic), pool=subject, policy=policy_name
+        )
+
+    def _server_defaults(self) -> Iterator[Words]:
+        if ca := pool_ca_bundle(self.gateway.settings, self.name, self.gateway.paths):
+            # A server added at run time can only use CA files that were loaded at startup.
+            yield words("default-server", "ca-file", ca.file)
+        if self.traffic.http2:
+            # Servers set this themselves. Here it changes the config hash when the pool's kind changes.
+            yield words("default-server", "proto", "h2")
+
+    def _headers_and_cookies(self) -> Iterator[Words]:
+        if self.policy is None:
+            yield from rules.sanitize_headers(forwarded=self.gateway.services is not None)
+        if not self.pool.websocket:
+            yield _no_websocket(self.traffic)
+        if self.policy is None and self.options.access_log:
+            yield trace_line()
+        yield from _request_id(self.options, self.lane)
+        yield from _forwarding(self.gateway, self.pool, self.traffic)
+        yield _protect_cookies()
+
+    def _routing(self) -> Iterator[Words]:
+        """The node that a request goes to, and its path and host there."""
+        if self.sticky:
+            yield from monotonic.target_lines(self.gateway, self.name, self.lane)
+        yield from _upstream(self.pool, self.traffic)
+        if self.name in self.gateway.named:
+            yield from _host_header_lines()
+        if self.traffic.tells_server:
+            yield words("http-send-name-header", SERVER)
+        yield from tokens.server_lines(self.lane)
+        yield from new_block_lines(self.gateway, self.name)
+        if self.sticky:
+            yield from monotonic.request_lines(self.gateway, self.name, self.lane)
+        yield from log_index_lines(self.gateway, self.name)
+        if self.sticky:
+            yield from writer_lines(self.gateway, self.name, self.lane)
+
+    def _response_headers(self) -> Iterator[Words]:
+        # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
+        yield words("http-response", "del-header", "Keep-Alive")
+        if header := self.options.node_header:
+            yield words("http-response", "set-header", header, f"%[{self._shown_node()}]")
+        if self.resends:
+            yield transactions.response_line(self.gateway)
+
+    def _shown_node(self) -> str:
+        """The sample for the node's name as clients see it."""
+        if self.options.node_alias:
+            return alias_sample(self.name)
+        if self.name in self.gateway.named:
+            return self.gateway.node
+        return "srv_name"
 
 
 def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
@@ -170,10 +239,9 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
         guarded = gateway.guarded.of(name) is not None
         return affinity_lines(client_network, name, lane, lane_config, guarded=guarded)
     balance = gateway.pool(name).balance
-    return (
-        words("balance", balance),
-        *([words("hash-type", "consistent")] if balance == "source" else []),
-    )
+    if balance == "source":
+        return (words("balance", balance), words("hash-type", "consistent"))
+    return (words("balance", balance),)
 
 
 def _connection_reuse(lane_config: LaneConfig | None) -> Words:
@@ -187,7 +255,8 @@ def _retry_on(traffic: Traffic, *, once: bool) -> Words:
     """Retry conditions. A request that must be sent only `once` is retried only if the first node did not receive it."""
     if not traffic.metered:
         return words("retry-on", *RETRY_ON)
-    return words("retry-on", *(RETRY_ON[:1] if once else RETRY_ON), quotas.REFUSED)
+    conditions = RETRY_ON[:1] if once else RETRY_ON
+    return words("retry-on", *conditions, quotas.REFUSED)
 
 
 def _method_lines(traffic: Traffic) -> tuple[Words, ...]:

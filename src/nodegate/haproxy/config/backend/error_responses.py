@@ -72,10 +72,13 @@ def _http_error(style: Style, status: int, text: str, pool: str = "", policy: st
     from_node = status in _NODE_STATUSES
     if pool and from_node:
         text = f"pool {pool}: {text}"
-    after = ("hdr", "Retry-After", retry_after(style, _retry_seconds(policy))) if status == 503 else ()
-    rule = ("hdr", "X-Nodegate-Rule", NODE_ERROR_RULES[status]) if policy and from_node else ()
     content = _content(style, status, text, of_pool=bool(pool), by_call=bool(policy) and from_node)
-    return words("http-error", "status", status, *content, "hdr", "Cache-Control", "no-store", *after, *rule)
+    headers = ["hdr", "Cache-Control", "no-store"]
+    if status == 503:
+        headers += ("hdr", "Retry-After", retry_after(style, _retry_seconds(policy)))
+    if policy and from_node:
+        headers += ("hdr", "X-Nodegate-Rule", NODE_ERROR_RULES[status])
+    return words("http-error", "status", status, *content, *headers)
 
 
 def overloaded(style: Style, pool: str, retry: str) -> Words:

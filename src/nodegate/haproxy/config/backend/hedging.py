@@ -38,9 +38,9 @@ class Hedging:
 def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Words, ...]) -> Hedging:
     """The rules for requests that match one of `repeatable`."""
     is_guarded = gateway.guarded.of(pool) is not None
-    latency = (
-        (_record_line(gateway, lane),) if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE} else ()
-    )
+    latency: tuple[Words, ...] = ()
+    if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE}:
+        latency = (_record_line(gateway, lane),)
     # Closing an HTTP/2 connection would also end its other requests.
     if not repeatable or gateway.pool(pool).retries == 0 or gateway.traffic_of(pool).http2:
         return Hedging(latency=latency)

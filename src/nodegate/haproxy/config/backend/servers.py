@@ -73,10 +73,10 @@ def server_line(server: Server, transport: Transport) -> Words:
 
     A server that is not ready is written as disabled: after a start it has nothing to drain.
     """
-    disabled = () if server.state is ServerState.READY else ("disabled",)
-    return words(
-        server_name(server), target_address(server, transport), *server_options(server, transport), *disabled
-    )
+    line = words(server_name(server), target_address(server, transport), *server_options(server, transport))
+    if server.state is ServerState.READY:
+        return line
+    return (*line, "disabled")
 
 
 def target_address(server: Server, transport: Transport) -> str:
@@ -98,14 +98,17 @@ def address_of(server: Server) -> str:
 
 def server_options(server: Server, transport: Transport) -> Words:
     """Weight, limits, protocol and checks. Raises Unsafe if the certificate must be verified but cannot be."""
-    limit = () if server.maxconn is None else ("maxconn", server.maxconn)
-    protocol = ("alpn" if server.tls else "proto", "h2") if transport.http2 else ()
-    return words(
-        *("weight", server.weight, *limit, *_check(server)),
-        *(("backup",) if server.backup else ()),
-        *(*_tls(server, transport.ca_bundle), *protocol),
-        *("cookie", format_traits(server)),
-    )
+    options: list[object] = ["weight", server.weight]
+    if server.maxconn is not None:
+        options += ("maxconn", server.maxconn)
+    options += _check(server)
+    if server.backup:
+        options.append("backup")
+    options += _tls(server, transport.ca_bundle)
+    if transport.http2:
+        keyword = "alpn" if server.tls else "proto"
+        options += (keyword, "h2")
+    return words(*options, "cookie", format_traits(server))
 
 
 def _check(server: Server) -> Words:
@@ -122,11 +125,16 @@ def format_traits(server: Server) -> str:
     No backend uses cookies, so this has no other effect. When nodegate adopts a running HAProxy, it uses the value to
     compare TLS settings, and to find the node of a server that is not named by the node id.
     """
-    kind = "plain" if not server.tls else "verify" if server.verify else "noverify"
-    sni = server.sni if server.tls and server.sni else ""
+    kind = "plain"
+    sni = ""
+    if server.tls:
+        kind = "verify" if server.verify else "noverify"
+        sni = server.sni or ""
     if server.host is not None:
         return f"{kind}/{sni}/{server.name}"
-    return f"{kind}/{sni}" if sni else kind
+    if sni:
+        return f"{kind}/{sni}"
+    return kind
 
 
 @lru_cache(maxsize=65_536)  # a whole fleet: every read of HAProxy's state parses them again

@@ -16,8 +16,10 @@ METHODS_PER_LINE = 30
 
 def rules(lane: LaneConfig | None) -> tuple[Words, ...]:
     """One rule for all methods with the same statuses, because each rule costs every response of the lane."""
+    if lane is None:
+        return ()
     methods: dict[tuple[int, ...], list[str]] = {}
-    for method, statuses in lane.retry_statuses if lane else ():
+    for method, statuses in lane.retry_statuses:
         methods.setdefault(statuses, []).append(method)
     lines = []
     for statuses, names in methods.items():

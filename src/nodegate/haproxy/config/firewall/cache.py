@@ -6,6 +6,11 @@ later travels with the request, in a variable.
 HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is expected
 to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy to a node. A filter
 in the lanes would slow down every request. See docs/decisions/caching.md.
+
+An entry is valid for one head, unless its method's responses are final: a higher block ends it, and so does a reorg
+(`generations`). It records its node and when its request started, so monotonic reads apply to a hit as to a fresh
+response. Of identical concurrent misses one leads and the others wait; the leader's end is reported for every
+outcome, so that a failure does not leave them waiting.
 """
 
 from __future__ import annotations
@@ -103,13 +108,12 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
         "lf-string",
         f"%[{_lookup_bytes(6)}]",
     )
-    lines = (
-        set_var(Var.VERDICT, "str(served)"),
-        *(
-            [set_var(Var.DECISION, f"{_lookup_bytes(0, 5)},concat(,{Var.DECISION}),lua.nodegate_logged")]
-            if gateway.settings.gateway.access_log
-            else []
-        ),
+    lines = [set_var(Var.VERDICT, "str(served)")]
+    if gateway.settings.gateway.access_log:
+        lines.append(
+            set_var(Var.DECISION, f"{_lookup_bytes(0, 5)},concat(,{Var.DECISION}),lua.nodegate_logged")
+        )
+    lines += (
         words("http-request", f"sc-inc-gpc(0,{TRACK_METHOD})"),
         (*respond, "unless", *tenth, "or", *delivered),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", 1, "if", *charged),
@@ -117,7 +121,7 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
         words("http-request", "use-service", "lua.nodegate_cache_deliver", "if", *delivered),
         respond,
     )
-    return Backend(name=BACKEND, lines=lines)
+    return Backend(name=BACKEND, lines=tuple(lines))
 
 
 def _fill_backend(gateway: GatewaySpec) -> Backend:
@@ -184,7 +188,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
     cacheable = if_found(Var.CACHE)
     first = if_state("first")
     good = cond("status", 200)
-    return (
+    lines = [
         _track_leader(),
         # If the leader is queued, a waiter with a better place in the queue replaces it.
         words(
@@ -192,12 +196,14 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         ),
         # The cache can read no other compression than gzip.
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),
+    ]
+    if sticky:
         # A request diverted for a new block does not identify the client's own node.
-        *(
-            [words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))]
-            if sticky
-            else []
-        ),
+        lines.append(
+            words("http-response", f"sc-set-gpt0({TRACK_SHORT})", "srv_id", "if", *unless_found(Var.AHEAD))
+        )
+    return (
+        *lines,
         words("http-response", "wait-for-body", "time", BODY_TIMEOUT, "if", *cacheable, *good),
         words("http-response", f"set-var({Var.STORED})", CACHE_STORE, "if", *cacheable, *good),
         words("http-response", "set-header", "X-Cache", "miss", "if", *if_state("first", "alone")),

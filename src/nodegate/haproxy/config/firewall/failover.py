@@ -65,14 +65,11 @@ def lane_lines(
         rules = ((*accept, *cond("status", "lt", 400), *inspected), (*failover, "!", *inspected), *more)
     else:
         rules = tuple(more)
-    return (
-        *([] if is_grpc else _lookup_rules()),
-        *rules,
-        *_with_delay(slow),
-        *([] if is_grpc else [set_var(Var.LOOKUPS, LOOKUPS)]),
-        words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED)),
-        use_pinned,
-    )
+    lines = [*rules, *_with_delay(slow)]
+    if not is_grpc:
+        lines = [*_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
+    finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
+    return (*lines, finish, use_pinned)
 
 
 def _lookup_rules() -> tuple[Words, ...]:

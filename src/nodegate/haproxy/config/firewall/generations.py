@@ -11,7 +11,8 @@ from hashlib import blake2b
 
 from nodegate.common.model import FleetHealth, Node, PoolView
 
-MAX_LEAD_SECONDS, DEFAULT_BLOCK_TIME = 60.0, 0.1
+MAX_LEAD_SECONDS = 60.0
+DEFAULT_BLOCK_TIME = 0.1
 """How far a head served to a client may lead the last reconciliation's, in seconds of blocks, and the block time assumed
 until the pool's is known. Without this limit, a node with a bogus height would invalidate the other nodes' responses."""
 

@@ -106,7 +106,9 @@ class GuardedPools:
     def of(self, pool: str) -> EnforcedPolicy | None:
         """The policy of a pool, None when it has none."""
         name = self.names.get(pool)
-        return None if name is None else self.policies[name]
+        if name is None:
+            return None
+        return self.policies[name]
 
     def lanes(self, pool: str) -> Mapping[str, LaneConfig]:
         """The lanes of a pool, which may include the main lane: those of its policy, or none if it is crowded."""
@@ -191,5 +193,7 @@ def policy_map(name: str, policy: str) -> str:
 
 def limit(key: str, spent: str = "", *, default: int = UNLIMITED) -> str:
     """The sample for a value in the limits map, minus the variable `spent`."""
-    less = f",sub({spent})" if spent else ""
-    return f"{key},map_str_int({map_reference(LIMITS)},{default}){less}"
+    sample = f"{key},map_str_int({map_reference(LIMITS)},{default})"
+    if spent:
+        sample += f",sub({spent})"
+    return sample

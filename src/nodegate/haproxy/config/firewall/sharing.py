@@ -62,7 +62,9 @@ class Sharing:
     @property
     def own_suffix(self) -> str:
         """This gateway's key suffix, empty if limits are not shared."""
-        return key_suffix(self.me) if self.listen and self.limits else ""
+        if self.listen and self.limits:
+            return key_suffix(self.me)
+        return ""
 
 
 def key_suffix(name: str) -> str:
@@ -99,20 +101,18 @@ def _gateways(sharing: Sharing) -> Peers:
     others = sorted(
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
     )
-    return Peers(
-        name=SECTION,
-        lines=(
-            words("bind", sharing.listen, *tls),
-            words("server", sharing.me, *tls),
-            # One connection carries both directions, so a peer without TLS needs no access to this port.
-            *(words("server", other.name, other.address, *(tls if other.tls else ())) for other in others),
-        ),
-    )
+    lines = [words("bind", sharing.listen, *tls), words("server", sharing.me, *tls)]
+    for other in others:
+        # One connection carries both directions, so a peer without TLS needs no access to this port.
+        options = tls if other.tls else ()
+        lines.append(words("server", other.name, other.address, *options))
+    return Peers(name=SECTION, lines=tuple(lines))
 
 
 def table_words(sharing: Sharing, *, shared: bool) -> Words:
     """The `peers` argument of a `stick-table` line. `shared` tables are replicated to other gateways, if there are any."""
-    return words("peers", SECTION if shared and sharing.listen else SUCCESSOR)
+    section = SECTION if shared and sharing.listen else SUCCESSOR
+    return words("peers", section)
 
 
 def own_key(sample: str, sharing: Sharing) -> str:

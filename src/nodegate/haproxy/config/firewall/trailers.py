@@ -26,8 +26,9 @@ def refusal_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         *cond("req.hdr(content-length)", "-m", "found"),
         "!",
         *cond("req.hdr(upgrade)", "-m", "found"),
-        *(("!", *if_equals(Var.POOL, *gateway.grpc)) if gateway.grpc else ()),
     )
+    if gateway.grpc:
+        unsized += ("!", *if_equals(Var.POOL, *gateway.grpc))
     parts = ("internal.htx_blk.size(first)", "req.hdrs,length", "req.body_len")
     surplus = cond(f"internal.htx.data,sub({Var.SIZE})", "gt", 0)
     return (

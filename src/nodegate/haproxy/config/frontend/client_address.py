@@ -48,7 +48,9 @@ def map_entries(gateway: GatewaySpec) -> dict[str, dict[str, str]]:
         for name, networks in listed.items()
         if networks
     }
-    return maps | ({DOMINANT_CLIENT: dict(gateway.dominant_client)} if gateway.policies else {})
+    if gateway.policies:
+        maps[DOMINANT_CLIENT] = dict(gateway.dominant_client)
+    return maps
 
 
 def _is_marked(address: str, name: str, *marks: Mark) -> Words:
@@ -74,7 +76,9 @@ def proxy_protocol_lines(options: GatewaySettings) -> tuple[Words, ...]:
 
 def connection_rule(options: GatewaySettings) -> Words:
     """The earliest rule set that sees the client's address. `session` rules follow the PROXY header, but also TLS."""
-    return ("tcp-request", "session" if options.proxy_protocol else "connection")
+    if options.proxy_protocol:
+        return ("tcp-request", "session")
+    return ("tcp-request", "connection")
 
 
 def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -104,8 +108,10 @@ def header_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def may_be_banned(gateway: GatewaySpec) -> Words:
     """The condition that the client's address is one client's. Banning a proxy would ban everybody behind it."""
     client = f"var({gateway.client})"
-    named = ("!", *is_trusted_proxy(client)) if gateway.settings.gateway.trusted_proxies else ()
-    return ("!", *_is_marked(client, DOMINANT_CLIENT, *Mark), *named)
+    condition = ("!", *_is_marked(client, DOMINANT_CLIENT, *Mark))
+    if gateway.settings.gateway.trusted_proxies:
+        condition += ("!", *is_trusted_proxy(client))
+    return condition
 
 
 def _mark_proxied(*when: str) -> Words:

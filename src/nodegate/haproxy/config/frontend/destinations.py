@@ -16,6 +16,7 @@ from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
     guard_flag,
+    if_clause,
     if_equals,
     if_found,
     if_guard,
@@ -134,4 +135,4 @@ def _once(gateway: GatewaySpec, pool: str) -> Iterator[Words]:
 
 
 def _to(backend: str, *when: str) -> Words:
-    return words("use_backend", backend, *(("if", *when) if when else ()))
+    return words("use_backend", backend, *if_clause(when))

@@ -107,7 +107,8 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         fields["body"] = f'"%[{_BODY}]"'
         # Runs of 27 or more trytes reveal who owns what, so they are redacted.
         yield set_var(Var.BODY, f"req.body,bytes(0,{bodies}),regsub([A-Z9]{{27}}[A-Z9]*,~,g)")
-    yield set_var(Var.PATH, "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)")
+    path = "path,lua.nodegate_logged_path" if gateway.policies else "path,bytes(0,256)"
+    yield set_var(Var.PATH, path)
     if gateway.policies and not gateway.all_guarded:
         # Pools without a policy have methods, too.
         yield words(
@@ -121,9 +122,10 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         "log", f"fd@{DESCRIPTOR}", "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info"
     )
     yield words("log-format", _line(fields))
-    yield words(
-        "error-log-format", _line(NO_REQUEST | (_FORGED_PROXY_HEADER if options.proxy_protocol else {}))
-    )
+    error_fields = dict(NO_REQUEST)
+    if options.proxy_protocol:
+        error_fields |= _FORGED_PROXY_HEADER
+    yield words("error-log-format", _line(error_fields))
 
 
 def _call(gateway: GatewaySpec) -> dict[str, str]:

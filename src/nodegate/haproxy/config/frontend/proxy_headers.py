@@ -36,12 +36,12 @@ def id_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     header = gateway.settings.gateway.request_id_header
     if not proxies:
         return ()
+    own_id = set_var_fmt(Var.REQUEST_ID, REQUEST_ID)
+    if not header:
+        return (own_id,)
     given = f"req.fhdr({header})"
     taken = (*cond("src", "-m", "ip", *proxies), *cond(given, "-m", "reg", _VALID_ID))
-    return (
-        set_var_fmt(Var.REQUEST_ID, REQUEST_ID),
-        *([set_var(Var.REQUEST_ID, given, *taken)] if header else []),
-    )
+    return (own_id, set_var(Var.REQUEST_ID, given, *taken))
 
 
 def scheme_lines(gateway: GatewaySpec) -> tuple[Words, ...]:

@@ -14,8 +14,16 @@ POOLS_PER_LINE = 50
 
 def cond(sample: str, *match: object) -> Words:
     """An anonymous ACL. Variables are untyped, so numeric comparisons get an explicit `-m int`."""
-    number = ("-m", "int") if match and match[0] in {"eq", "lt", "le", "gt", "ge"} else ()
-    return words("{", sample, *number, *match, "}")
+    if match and match[0] in {"eq", "lt", "le", "gt", "ge"}:
+        match = ("-m", "int", *match)
+    return words("{", sample, *match, "}")
+
+
+def if_clause(condition: Words) -> Words:
+    """The end of a rule that applies under `condition`, or always if that is empty."""
+    if not condition:
+        return ()
+    return ("if", *condition)
 
 
 def if_found(name: Var) -> Words:
@@ -37,12 +45,12 @@ def if_pools(pools: Sequence[str]) -> Iterator[Words]:
 
 
 def set_var(name: Var, sample: str, *when: str) -> Words:
-    return words("http-request", f"set-var({name})", sample, *(("if", *when) if when else ()))
+    return words("http-request", f"set-var({name})", sample, *if_clause(when))
 
 
 def set_var_fmt(name: Var, text: str, *when: str) -> Words:
     """Set a variable to a log-format string, with samples as `%[…]`."""
-    return words("http-request", f"set-var-fmt({name})", text, *(("if", *when) if when else ()))
+    return words("http-request", f"set-var-fmt({name})", text, *if_clause(when))
 
 
 def stop_if_refused() -> Words:

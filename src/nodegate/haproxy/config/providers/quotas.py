@@ -28,7 +28,9 @@ from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table,
 from nodegate.haproxy.contract.errors import Style, body, retry_after
 from nodegate.haproxy.contract.variables import Var
 
-CALLS, COOLDOWNS, METHODS = "st_provider_calls", "st_provider_rests", "st_provider_methods"
+CALLS = "st_provider_calls"
+COOLDOWNS = "st_provider_rests"
+METHODS = "st_provider_methods"
 """Stick tables: calls by node and process, so that processes do not overwrite each other's counts; the end of each node's
 cooldown; and requests by node, process and methods (`NODE|PID|eth_call*2,eth_chainId`), as a batch has only one counter."""
 
@@ -36,7 +38,9 @@ cooldown; and requests by node, process and methods (`NODE|PID|eth_call*2,eth_ch
 REFUSED = 425
 """Too Early (RFC 8470): HAProxy can retry on it, and nodes have no reason to return it."""
 
-MIN_COOLDOWN, DEFAULT_COOLDOWN, MAX_COOLDOWN = 1, 5, 3600
+MIN_COOLDOWN = 1
+DEFAULT_COOLDOWN = 5
+MAX_COOLDOWN = 3600
 """Seconds of cooldown after a provider throttles a node. The default applies without `Retry-After`."""
 
 ERROR_SCAN_BYTES = 512
@@ -227,7 +231,10 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
 
     no_table = unless_found(Var.POOL)
     exempt = [code for entry in coded if not entry.is_throttling for code in entry.codes]
-    yield (*no_table, *cond("status", 429), *(("!", *has_code(exempt)) if exempt else ()))
+    too_many = (*no_table, *cond("status", 429))
+    if exempt:
+        too_many += ("!", *has_code(exempt))
+    yield too_many
     for entry in coded:
         if entry.is_throttling:
             patterns = ['"' + '[^"]*'.join(map(re.escape, each.split("*"))) + '"' for each in entry.messages]
@@ -258,17 +265,19 @@ PERMANENT_RULES = ("provider-method", "provider-range", "provider-batch")
 
 
 def _term(field: Term) -> str:
-    number = ",add(0)" if field in {Term.RATE, Term.BATCH, Term.BLOCKS} else ""
-    return f"var({Var.TERMS}),field({field},|){number}"
+    sample = f"var({Var.TERMS}),field({field},|)"
+    if field in {Term.RATE, Term.BATCH, Term.BLOCKS}:
+        sample += ",add(0)"  # converts it to a number
+    return sample
 
 
 def _responses(when: str, refused: Words, *, has_lua: bool) -> tuple[Words, ...]:
-    text = (
-        f"%[lua.nodegate_provider_refusal,{ESCAPE_DEL}]"
-        if has_lua
-        else body(Style.PLAIN, REFUSED, "the node's provider is throttling requests")
-    )
-    kind = "lf-string" if has_lua else "string"
+    if has_lua:
+        kind = "lf-string"
+        text = f"%[lua.nodegate_provider_refusal,{ESCAPE_DEL}]"
+    else:
+        kind = "string"
+        text = body(Style.PLAIN, REFUSED, "the node's provider is throttling requests")
     return tuple(
         words(
             when,

@@ -170,8 +170,11 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     settings = gateway.settings
     ways = dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
-        protocol = ("proto", "h2") if http2 else ()
-        tls = ("ssl", "sni", f"var({Var.TLS_NAME})", *(("alpn", "h2") if http2 else ()))
+        protocol: Words = ()
+        tls: Words = ("ssl", "sni", f"var({Var.TLS_NAME})")
+        if http2:
+            protocol = ("proto", "h2")
+            tls += ("alpn", "h2")
         ways[transport_name(tls=False, verify=False, pool=None, http2=http2)] = protocol
         ways[transport_name(tls=True, verify=False, pool=None, http2=http2)] = (*tls, "verify", "none")
         trusted = {None: gateway.paths.ca_bundle} | {
@@ -199,16 +202,15 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _backend(name: str, options: Words, connect_timeout: float, *, masked: bool) -> Backend:
-    return Backend(
-        name=BACKEND + name + (key_mask.MASKED if masked else ""),
-        lines=(
-            *([key_mask.FILTER] if masked else []),
-            words("timeout", "connect", milliseconds(connect_timeout)),
-            words("timeout", "server", _NO_TIMEOUT),
-            words("timeout", "tunnel", _NO_TIMEOUT),
-            words("retries", 0),  # the pool's backend has other nodes to try
-            *_no_error_pages(),
-            # `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
-            words("server-template", "node", 1, "0.0.0.0:0", *options),
-        ),
+    lines = (
+        words("timeout", "connect", milliseconds(connect_timeout)),
+        words("timeout", "server", _NO_TIMEOUT),
+        words("timeout", "tunnel", _NO_TIMEOUT),
+        words("retries", 0),  # the pool's backend has other nodes to try
+        *_no_error_pages(),
+        # `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
+        words("server-template", "node", 1, "0.0.0.0:0", *options),
     )
+    if masked:
+        return Backend(name=BACKEND + name + key_mask.MASKED, lines=(key_mask.FILTER, *lines))
+    return Backend(name=BACKEND + name, lines=lines)

@@ -71,8 +71,12 @@ def access_lines() -> tuple[Words, ...]:
         _denied("if", *rule, *cond("req.fhdr(x-forwarded-for)", "-m", "sub", '"')),
     ]
     for number in range(MAX_FORWARDED_HOPS + 1):
-        address = "src" if number == 0 else f"req.hdr_ip(x-forwarded-for,{number})"
-        present = () if number == 0 else cond("req.hdr_cnt(x-forwarded-for)", "ge", number)
+        if number == 0:
+            address = "src"
+            present: Words = ()
+        else:
+            address = f"req.hdr_ip(x-forwarded-for,{number})"
+            present = cond("req.hdr_cnt(x-forwarded-for)", "ge", number)
         listed = cond(
             f"var({Var.TREATMENT}),concat(/,{Var.NETWORK}),map_str({map_reference(maps.ACCESS)})",
             "-m",

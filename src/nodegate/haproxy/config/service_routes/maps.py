@@ -114,7 +114,9 @@ def _maps(services: Services, kinds: tuple[tuple[str, str], ...]) -> Mapping[str
     builder.add_routes(services.routes, "")
     if services.redirects:
         builder.add_routes([route for route in services.routes if not _redirects(route)], AFTER_REDIRECT)
-    maps = {} if services.rules.matcher == "glob" else {SERVICES: builder.services}
+    maps = {}
+    if services.rules.matcher != "glob":
+        maps[SERVICES] = builder.services
     if services.globs:
         maps[SERVICE_GLOBS] = builder.globs
     if services.shared:
@@ -186,7 +188,10 @@ class _MapBuilder:
         """Add routes as regular expressions, in order: the first match wins."""
         host_regex = to_regex(host, IN_HOST) if is_glob_host(host, self.rules) else re.escape(host)
         for route in routes:
-            path = to_regex(route.path, ANY) + "$" if whole else re.escape(self._cased(route.path))
+            if whole:
+                path = to_regex(route.path, ANY) + "$"
+            else:
+                path = re.escape(self._cased(route.path))
             self.globs.setdefault(f"^{prefix}{host_regex}{path}", self._value(route))
 
     def _cased(self, path: str) -> str:
@@ -195,8 +200,10 @@ class _MapBuilder:
     def _value(self, route: PlacedRoute) -> str:
         values = []
         for variant in route.variants:
-            kind = self.kinds.get(variant.pool)
-            values.append(f"{variant.pool}/{variant.treatment.id or 0}" + (f"/{kind}" if kind else ""))
+            value = f"{variant.pool}/{variant.treatment.id or 0}"
+            if kind := self.kinds.get(variant.pool):
+                value += f"/{kind}"
+            values.append(value)
         if len(values) == 1:
             return values[0]
         name = hashlib.sha256(f"{route.host}{route.path}".encode()).hexdigest()[:10]
@@ -215,9 +222,13 @@ def treatment_of(key: str) -> str:
 
 def treatment_entries(treatment: RouteActions) -> Entries:
     """A treatment's map entries, by the last part of their key."""
-    access = (
-        "closed" if treatment.closed else "allow" if treatment.allow else "deny" if treatment.deny else ""
-    )
+    access = ""
+    if treatment.closed:
+        access = "closed"
+    elif treatment.allow:
+        access = "allow"
+    elif treatment.deny:
+        access = "deny"
     entries = {
         "access": access,
         "auth": treatment.auth,

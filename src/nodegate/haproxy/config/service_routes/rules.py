@@ -30,12 +30,11 @@ REWRITE_BYTES = 4096
 
 def process_lines(services: Services, paths: Paths) -> tuple[Words, ...]:
     """The `global` lines. Path normalisation is experimental in HAProxy."""
-    program = str(paths.directory / access.program_name(services.users))
-    return (
-        words("expose-experimental-directives"),
-        words("tune.http.maxhdr", MAX_HEADERS),
-        *([words("lua-load-per-thread", program)] if access.has_program(services.users) else []),
-    )
+    lines = [words("expose-experimental-directives"), words("tune.http.maxhdr", MAX_HEADERS)]
+    if access.has_program(services.users):
+        program = paths.directory / access.program_name(services.users)
+        lines.append(words("lua-load-per-thread", str(program)))
+    return tuple(lines)
 
 
 def buffer_size(services: Services | None, settings: Settings) -> int:
@@ -145,7 +144,9 @@ def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     sent = "req.hdr(host),port_only"
     socket = cond("req.hdr(upgrade)", "-i", "-m", "str", "websocket")
     own = cond(f"{gateway.by_scheme('https', 'http')},strcmp({Var.PROTO})", "eq", 0)
-    element = f"proto=%[var({Var.SCHEME})]; by=%[dst]; httpproto=http/%[req.ver]{'; tlsver=%[ssl_fc_protocol,lower]' if services.rules.tls else ''}"
+    element = f"proto=%[var({Var.SCHEME})]; by=%[dst]; httpproto=http/%[req.ver]"
+    if services.rules.tls:
+        element += "; tlsver=%[ssl_fc_protocol,lower]"
     lines = [
         words("http-request", "del-header", "Connection"),
         words("http-request", "set-header", "Connection", "upgrade", "if", *socket),
@@ -171,8 +172,9 @@ def forwarding_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     ]
     if gateway.settings.gateway.tls_listen:  # a plain connection has no TLS version
         lines.append(words("http-request", "replace-header", "Forwarded", "^(.*); tlsver=-?$", r"\1"))
-    untrusted = ("!", *if_found(Var.TRUSTED)) if trusted else ()
-    has_port = (*cond(sent, "gt", 0), *untrusted)
+    has_port = cond(sent, "gt", 0)
+    if trusted:
+        has_port += ("!", *if_found(Var.TRUSTED))
     lines.append(words("http-request", "set-header", "X-Forwarded-Port", f"%[{sent}]", "if", *has_port))
     if services.treated:
         lines += [
@@ -204,12 +206,11 @@ def _forwarded_header(name: str, own: str, extended: str, trusted: tuple[str, ..
     if not trusted:
         return (words("http-request", "set-header", name, own),)
     given = (*if_found(Var.TRUSTED), *cond(f"req.fhdr({name.lower()})", "-m", "found"))
-    return (
-        words("http-request", f"unset-var({Var.GIVEN})"),
-        set_var(Var.GIVEN, "bool(true)", *given),
-        *([words("http-request", "set-header", name, extended, "if", *given)] if extended else []),
-        words("http-request", "set-header", name, own, "if", *unless_found(Var.GIVEN)),
-    )
+    lines = [words("http-request", f"unset-var({Var.GIVEN})"), set_var(Var.GIVEN, "bool(true)", *given)]
+    if extended:
+        lines.append(words("http-request", "set-header", name, extended, "if", *given))
+    lines.append(words("http-request", "set-header", name, own, "if", *unless_found(Var.GIVEN)))
+    return tuple(lines)
 
 
 def _found_in(sample: str) -> Words:
@@ -243,8 +244,11 @@ def _restore_slashes(services: Services) -> list[Words]:
 def _lookups(services: Services, path: str, prefix: str = "") -> list[Words]:
     """All lookups in order. Each runs only while no route has been found."""
     rules = services.rules
-    hosts = [f"%[var({Var.HOST})]"] if services.ports else []
-    hosts += [] if rules.exact_port else [f"%[{_HOST}]"]
+    hosts = []
+    if services.ports:
+        hosts.append(f"%[var({Var.HOST})]")
+    if not rules.exact_port:
+        hosts.append(f"%[{_HOST}]")
     lines: list[Words] = []
     for number, host in enumerate((*hosts, "")):
         lines.append(set_var_fmt(Var.MAP_KEY, f"{prefix}{host}%[{path}]", *unless_found(Var.ROUTE)))
