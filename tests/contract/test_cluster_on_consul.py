@@ -156,7 +156,7 @@ async def test_a_damaged_record_is_reported_and_can_be_replaced(client: ConsulCl
     one, local = shared(client, "a")
     async with running(one.follow):
         await KeyValues(client).put("nodegate/policies/iri", b"\xff nonsense")
-        await until(lambda: one.shared_faults, what="it is said")
+        await until(lambda: one.shared_faults, what="the fault is reported")
         await one.put("iri", document())
         # What it read just before may still be on its way.
         await until(lambda: one.shared_faults == (), what="it is well again")

@@ -355,15 +355,15 @@ async def test_gateways_join_leave_and_expire(
 ) -> None:
     monkeypatch.setattr(lease_membership, "RENEW_INTERVAL", 0.1)
     a, b, c = (membership(store, name) for name in "abc")
-    stranger = membership(other, "d")
-    async with running(a.follow(), b.follow(), stranger.follow()):
+    other_cluster = membership(other, "d")
+    async with running(a.follow(), b.follow(), other_cluster.follow()):
         async with running(c.follow()):  # all three compete for the first Lease
             await until(lambda: all(alive(each) == {"a", "b", "c"} for each in (a, b, c)))
             assert a.gateways.members["b"].peers == "127.0.0.1:14268"
             await b.leave()
             await until(lambda: alive(a) == {"a", "c"})
             monkeypatch.setattr(lease_membership, "LEASE_DURATION", 1)
-        await until(lambda: alive(a) == {"a"} and alive(stranger) == {"d"})
+        await until(lambda: alive(a) == {"a"} and alive(other_cluster) == {"d"})
     assert a.faults == ()
 
 

@@ -241,7 +241,7 @@ class InHAProxy:
     def exchange(
         self, method: str, target: bytes, headers: Headers, body: bytes
     ) -> tuple[dict[str, str], str]:
-        """One request over the connection that is kept: the answer's headers and the guard's line."""
+        """One request over the persistent connection: the response's headers and the guard's line."""
         lines = [method.encode() + b" " + target + b" HTTP/1.1"]
         lines += [name.encode() + b": " + value for name, value in headers]
         if method == "POST" and not any(name == "content-length" for name, _ in headers):
@@ -254,7 +254,7 @@ class InHAProxy:
         return self.raw(request)
 
     def raw(self, request: bytes) -> tuple[dict[str, str], str]:
-        """Bytes as they are; the answer's headers with `status`, and the line (empty if HAProxy refused)."""
+        """Send raw bytes. Returns the response's headers with `status`, and the line (empty if HAProxy refused)."""
         if self._connection is None:
             self._connection = socket.create_connection(("127.0.0.1", self.port), TEST_TIMEOUT)
         self._connection.sendall(request)

@@ -147,7 +147,7 @@ structured = st.builds(
     st.booleans(),
     st.booleans(),
 )
-"""JSON texts of the right shape with arguments near the bounds, and NaN where floats are odd."""
+"""Well-formed JSON bodies with arguments near the bounds, and NaN where floats are odd."""
 
 bodies = st.one_of(st.binary(max_size=60), mutated(), structured)
 

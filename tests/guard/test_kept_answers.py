@@ -1,4 +1,4 @@
-"""Answers that are given again: to the question that they answer, and to nobody for too long."""
+"""The guard's response cache: each entry serves only its own request, and only while it is valid."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from nodegate.common.documents import parse
 from nodegate.nodes.kinds.policies import load_policy
 
 OPEN = 'default = "allow"\n[methods.read]\ncache = 60\nfinal = true\nunknown_args = "allow"\n'
-"""A method whose answers hold for ever, whatever it is asked for."""
+"""A method whose responses never expire, whatever its parameters."""
 
 READ = b'{"jsonrpc":"2.0","id":7,"method":"read","params":[]}'
 
@@ -406,7 +406,7 @@ def test_a_new_head_invalidates_head_entries_and_a_new_chain_invalidates_all() -
     chain = rpc("eth_chainId")
 
     def words() -> list[str]:
-        """What is said of two equal calls each, when nodes are at block 6."""
+        """The cache outcomes of two identical calls per method, with the nodes at block 6."""
         found = []
         for call, said in ((number, "0x6"), (chain, "0x1")):
             lookup = cache.ask(call)

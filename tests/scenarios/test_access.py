@@ -112,7 +112,7 @@ class Trials:
         return (await self._gateway.nodes()).get(self._name, {}).get("intent")
 
     async def _intend(self, visitor: Visitor, wanted: str, action: str) -> bool:
-        """By the API or on the owner's page, whichever opens; then it is so with the next pass."""
+        """Through the API or the owner's page, whichever is accessible; it takes effect at the next reconciliation."""
         before = await self._intent()
         done = await visitor.api("PATCH", self._record, {"intent": wanted}) or await visitor.send(
             f"{self._mine}/{action}"

@@ -63,7 +63,7 @@ unknown_args = "allow"
 
 
 async def test_web3_reads_the_chain_and_sends_a_transaction_through_the_gateway() -> None:
-    # Three anvils are three chains: who reads what it wrote must come back to the same node.
+    # Three anvils are three chains: a client that reads its own writes must come back to the same node.
     toml = QUICK + 'balance = "source"\n'
     async with anvils(*[CHAIN_ID] * 3) as nodes, Gateway(nodes, toml=toml, policy=UNLOCKED) as gateway:
         await gateway.until_serving(*ids(nodes))

@@ -25,7 +25,7 @@ HANDS_OVER_AFTER = 6.0
 
 
 async def asked(gateway: Gateway, body: str) -> tuple[int, str | None]:
-    """Status and rule of the answer to a client's request."""
+    """Status and rule of the response to a client's request."""
     headers = {"X-IOTA-API-Version": "1", "Content-Type": "application/json"}
     async with (
         aiohttp.ClientSession() as client,

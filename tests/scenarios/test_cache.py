@@ -1,4 +1,4 @@
-"""Answers that are given again, in a real HAProxy: each to the question that it answers, and none for too long."""
+"""The response cache in a real HAProxy: each entry serves only its own request, and only while it is valid."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def result(found: Callable[[dict[str, Any]], object]) -> Callable[[Request], byt
 
 
 def source(response: Response) -> str | None:
-    """Where an answer is from."""
+    """Where a response came from."""
     assert response.status == 200, response.body
     return response.headers.get("x-cache")
 
@@ -88,7 +88,7 @@ unknown_args = "allow"
 
 
 def written(random: Random) -> tuple[bytes, str]:
-    """A call in one of many spellings, and what is asked by it: the names of members and values that could be taken for
+    """A call in one of many spellings, and its meaning. It has field names and values that could be taken for
     an id, for a mark or for another call."""
     id = random.choice([1, 7, 2**60, "7", "a-b", "!", '"id":7', "x,y", "", None, 1.5])
     value = random.choice(
@@ -252,7 +252,7 @@ async def test_a_new_head_invalidates_head_entries_and_a_new_chain_invalidates_a
         chain = rpc("eth_chainId")
 
         async def asked() -> list[list[str | None]]:
-            """Where the answers to two equal calls are from, for each of the three."""
+            """Where the responses to two identical calls come from, for each of the three methods."""
             return [[source(await rig.ask(body, ME)) for _ in range(2)] for body in (number, latest, chain)]
 
         new = ["miss", "hit"]
@@ -333,7 +333,7 @@ async def test_the_cached_head_is_never_older_than_one_that_any_client_has_seen(
         assert await head("192.0.2.1") == 6  # nobody has heard of the new one
         assert await head("192.0.2.3", cache_control="no-cache") == 7
         assert [await head("192.0.2.1"), await head("192.0.2.2")] == [7, 7]
-        await see(rig, 6, level=False)  # what a pass has seen may be older
+        await see(rig, 6, level=False)  # a reconciliation may have seen an older height
         assert [await head("192.0.2.1"), await head("192.0.2.4")] == [7, 7]
 
 
@@ -351,8 +351,8 @@ async def test_a_stale_entry_is_served_during_revalidation_and_hits_cost_less() 
             return source(await rig.ask(info, ME)) == "miss"
 
         node.gate.clear()
-        first = asyncio.create_task(until(outdated, what="the answer is too old"))
-        await until(lambda: len(node.requests) == 2, what="a node is asked again")
+        first = asyncio.create_task(until(outdated, what="the entry is stale"))
+        await until(lambda: len(node.requests) == 2, what="the entry is revalidated")
         other = await rig.ask(info, ME)
         assert (source(other), other.json["appName"]) == ("stale", "IRI")
         await rig.put(toml.replace("cache = 1", "cache = 60"))  # the new answer outlasts a slow test

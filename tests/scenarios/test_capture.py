@@ -37,7 +37,7 @@ tshark = pytest.mark.skipif(
 
 
 def oracle(data: bytes, place: Path) -> tuple[Counter[str], Counter[str]]:
-    """What tshark says: requests, and requests without an answer, by command."""
+    """tshark's counts of requests and of unanswered requests, by command."""
     place.write_bytes(data)
     done = subprocess.run(
         [
@@ -100,7 +100,7 @@ def doubled(packets: list[Packet]) -> bytes:
     [
         pytest.param(pcap(DAY.sorted()), 0, id="whole"),
         pytest.param(doubled(DAY.sorted()), 0, id="doubled"),
-        # tshark calls an answer whose last chunk is cut off none; here the head of an answer is one.
+        # tshark does not count a response whose last chunk is cut off; here a response's head is enough.
         pytest.param(pcap(DAY.sorted())[:-700], 1, id="truncated"),
     ],
 )

@@ -30,7 +30,7 @@ PROGRAMS = {
 
 
 async def wake(gateway: Gateway) -> None:
-    """Have the service beside HAProxy started, which takes batches apart: web3.js 4 waits for these no longer than a second."""
+    """Start the relay, which splits batches: web3.js 4 waits at most a second for a batch."""
     notification = {"jsonrpc": "2.0", "method": "eth_chainId"}
     async with aiohttp.ClientSession() as session, session.post(gateway.url, json=notification) as response:
         assert await response.read() == b""

@@ -23,7 +23,7 @@ held = [socket.create_server(("0.0.0.0", port)) for port in {PORTS}]
 time.sleep(3600)
 """
 CLOSED = 0.4
-"""Seconds without an answer on a link that answers in a thousandth of one."""
+"""Seconds to wait for a response on a link with a latency of a millisecond."""
 
 
 @pytest.fixture(scope="module")

@@ -462,7 +462,7 @@ async def test_the_scheme_in_either_header_of_a_trusted_proxy_applies_to_both() 
             sent = (await rig.get("/", **given)).sent
             assert (given, sent["x-forwarded-proto"]) == (given, proto)
             assert scheme is None or f"proto={scheme}" in sent["forwarded"].replace('"', "").lower()
-        # A proxy that ends TLS: whoever came by https is not sent there for ever.
+        # Behind a proxy that terminates TLS, an HTTPS client is not redirected in a loop.
         assert (await rig.get("/sec/a")).location == "https://gateway.example/sec/a"
         assert (await rig.get("/sec/a", X_Forwarded_Proto="https")).node == "web-1"
 

@@ -33,7 +33,7 @@ def small_disk(place: Path) -> Iterator[None]:
 
 
 def fill(file: Path) -> None:
-    """Take all room that is left."""
+    """Use up all remaining space."""
     with suppress(OSError), file.open("ab", buffering=0) as stuffing:
         while True:
             stuffing.write(b"\0" * 4096)

@@ -1,4 +1,4 @@
-"""geth behind the gateway, where it is installed: its answers, and a client with go-ethereum's library."""
+"""geth behind the gateway, where it is installed: its responses, and a client with go-ethereum's library."""
 
 from __future__ import annotations
 

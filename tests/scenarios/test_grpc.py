@@ -92,7 +92,7 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
     batch = b"".join(field(1, bytes([place]) * 131_072) for place in range(20))
     assert len(repeated(await channel.unary_unary(EXECUTE)(batch, timeout=TEST_TIMEOUT), 1)) == 20
 
-    # Who asks for what there is not hears so at once, even if he keeps his side of the call open.
+    # A call to an unknown method fails at once, even if the client keeps its side of the stream open.
     reflection = channel.stream_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")()
     began = time.monotonic()
     assert await reflection.code() is UNIMPLEMENTED

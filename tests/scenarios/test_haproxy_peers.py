@@ -45,7 +45,7 @@ class Proxy:
         self.shape = self.driver.static_config({"main": "iri"}, {"main": adapters()["iri"].traffic}, guarded)
 
     async def reload(self) -> None:
-        """Take on the present shape, as a pass does."""
+        """Apply the current static config, as a reconciliation does."""
         change = Change(kind=ChangeKind.RELOAD, why="peers", config_hash=self.shape.config_hash)
         running = (await self.driver.running()).routing
         wanted = replace(running, config_hash=self.shape.config_hash, maps=self.shape.maps)
@@ -75,7 +75,7 @@ async def proxies(*sharings: Sharing) -> AsyncIterator[list[Proxy]]:
 
 
 def pair(folder: Path, *authorities: Authority) -> list[Sharing]:
-    """Two that know each other, each with a certificate of its own authority."""
+    """Two peers, each with a certificate from its own CA."""
     places = {name: f"127.0.0.1:{free_port()}" for name in "ab"}
     found = []
     for (name, place), authority in zip(places.items(), authorities, strict=True):

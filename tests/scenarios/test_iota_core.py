@@ -48,7 +48,7 @@ async def check_unsent(lab: Lab, gateway: Gateway) -> None:
         for letter, node in zip("ABC", lab.nodes, strict=True)
     ]
     async with ClientSession(headers={"X-IOTA-API-Version": "1"}) as session:
-        for times in 1, 5, 100:  # the answer fits into HAProxy's buffers, the call alone, none of them
+        for times in 1, 5, 100:  # HAProxy's buffers fit the response, only the call, or neither
             hashes = ["A" * 81, *(each.hash for each in own)] * times
             async with session.post(gateway.url, json={"command": "getTrytes", "hashes": hashes}) as response:
                 assert (await response.json())["trytes"] == [empty, *(each.trytes for each in own)] * times

@@ -118,7 +118,7 @@ async def test_clients_get_the_nearest_gateway_that_serves(tmp_path: Path) -> No
                 async def led() -> bool:
                     return {network: await dig(network) for network in nearest} == nearest
 
-                # A gateway that has answered gdnsd's first question late is named after some good answers.
+                # A gateway that was slow in gdnsd's first check is listed after a few successful ones.
                 await until(led, what="each client gets the nearest gateway")
                 await near.down()
 

@@ -1,4 +1,4 @@
-"""Who has heard of a block can read it at once, although one of the nodes is late."""
+"""A client that was notified of a block can read it at once, although one of the nodes lags."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ def call(method: str, *params: object) -> dict[str, Any]:
 
 
 async def ask(socket: ClientWebSocketResponse, method: str, *params: object) -> dict[str, Any]:
-    """The answer to a call; notifications that come before it are dropped."""
+    """The response to a call; notifications that come before it are dropped."""
     await socket.send_json(call(method, *params))
     while (answer := await socket.receive_json()).get("id") != method:
         pass

@@ -209,7 +209,7 @@ def test_a_cloud_that_stops_responding_midway_is_reported_and_a_second_run_compl
         process = subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment
         )
-        # One short question each time: a look at all that is left takes as long as the rest of the purge.
+        # One short query each time: listing all remaining resources takes as long as the rest of the purge.
         until_sync(
             lambda: len(list(connection.network.security_groups())) < before,
             within=300,

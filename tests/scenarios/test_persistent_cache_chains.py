@@ -1,4 +1,4 @@
-"""The persistent cache in whole gateways, in front of real nodes whose chains are reorganised and reset."""
+"""The persistent cache in whole gateways, in front of real nodes whose chains have reorgs and resets."""
 
 from __future__ import annotations
 

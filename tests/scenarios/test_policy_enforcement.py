@@ -202,7 +202,7 @@ async def test_the_queue_is_fair_and_queued_clients_are_not_refused_or_banned() 
             return look
 
         busy = [asyncio.create_task(rig.ask("getNodeAPIConfiguration")) for _ in range(150)]
-        await until(waiting(150), what="a program waits for all its answers")
+        await until(waiting(150), what="a program waits for all its responses")
         wallet = asyncio.create_task(rig.ask("getNodeAPIConfiguration", by="192.0.2.2"))
         await until(waiting(151), what="a wallet waits behind it")
         node.gate.set()
@@ -229,7 +229,7 @@ async def test_connections_of_one_address_have_a_ceiling() -> None:
         await until(refused, what="the fourth connection is refused")
         for _, writer in held:
             writer.close()
-        await until(served, what="a closed connection makes room")
+        await until(served, what="a closed connection frees a slot")
 
 
 async def test_a_key_has_its_own_budget_and_methods() -> None:
@@ -376,7 +376,7 @@ async def test_a_stalled_lane_leaves_the_others_fast_and_says_so_itself() -> Non
         late = await first
         assert (late.status, rule(late)) == (504, "timeout")
         assert "error" in late.json
-        assert len(stalled) == 1  # it is not idempotent: no second node, no second try
+        assert len(stalled) == 1  # it is not idempotent, so there is no retry
         await until(lambda: len(rig.lines()) >= 12, what="all lines are written")
         by_rule = {line["rule"]: line for line in rig.lines()}
         assert by_rule["timeout"]["verdict"] == by_rule["queue"]["verdict"] == "failed"

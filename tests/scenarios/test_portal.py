@@ -80,7 +80,7 @@ async def test_the_whole_way_from_the_form_to_traffic_and_out_again(
 
         mail = await mails.mail(OWNER, "Confirm your node")
         await page.goto(mail.link)
-        await page.goto(mail.link)  # whoever only opens the link uses nothing up
+        await page.goto(mail.link)  # merely opening the link does not consume it
         await window.screenshots("portal-confirm")
         assert await gateway.nodes() == {}
         await press(page, "Confirm and join")
@@ -240,7 +240,9 @@ async def test_links_that_are_over_offer_a_new_one(window: Tab, node: NodeServer
         await window.screenshots("portal-link-over")
         await press(page, "Send me a new link")
         new = await mails.mail(OWNER, "The link to your nodes")
-        assert OWNER not in await page.inner_text("main")  # who found the link must not learn whose it is
+        assert OWNER not in await page.inner_text(
+            "main"
+        )  # a third party with the link must not learn whose it is
 
         await page.context.clear_cookies()
         await page.goto(f"{base}/mine")

@@ -244,7 +244,7 @@ def _hears_a_server_that_it_did_not_ask(debian: hostlab.Debian, other: netlab.Ho
     until_sync(lambda: "ready" in heard(), what="somebody listens")
     sent = other.run("python3", "-c", ANSWER, debian.address)
     assert sent.returncode == 0, sent.stderr
-    until_sync(lambda: "a lease" in heard(), what="the answer comes in")
+    until_sync(lambda: "a lease" in heard(), what="the response arrives")
 
 
 def _answers_over_ipv6(debian: hostlab.Debian, other: netlab.Host) -> None:

@@ -1,4 +1,4 @@
-"""A provider beside an own node: it is asked only what it grants, and what it refuses all the same costs no request."""
+"""A provider beside a self-hosted node: its limits are respected, and a call that it refuses anyway fails over."""
 
 from __future__ import annotations
 

@@ -133,7 +133,7 @@ async def test_a_failing_provider_is_reported_with_its_message_and_retried_for_t
     async with scene(scaling="size = 4\n", start=json.dumps(["/bin/sh", "-c", script])) as stage:
         await until(
             lambda: calls.exists() and len(calls.read_text().split()) > 1,
-            what="it is asked again",
+            what="the provider is retried",
         )
         assert len(set(calls.read_text().split())) == 1
         said = await stage.gateway.cli("scale", "status", "--json")

@@ -141,7 +141,7 @@ OVER = b'{"jsonrpc":"2.0","error":{"code":-32017,"message":"sender is over rate 
 
 
 def busy_for_one(request: Request) -> bytes:
-    """Who asks for this path has asked too often."""
+    """Requests for this path are rate limited."""
     headers = "Retry-After: 60\r\nContent-Type: application/json\r\n"
     return http(OVER, status=429, headers=headers) if request.path == "/often" else http()
 

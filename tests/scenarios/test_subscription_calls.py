@@ -70,7 +70,7 @@ def call(method: str, *params: object) -> dict[str, Any]:
 
 
 async def ask(socket: ClientWebSocketResponse, document: object) -> Any:
-    """The answer; notifications that come before it are dropped."""
+    """The response; notifications that come before it are dropped."""
     await socket.send_json(document)
     while "method" in (answer := await socket.receive_json()):
         pass

@@ -63,7 +63,7 @@ async def client(session: ClientSession, gateway: Gateway) -> AsyncIterator[Clie
 
 @asynccontextmanager
 async def raw(gateway: Gateway) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """A WebSocket whose frames the test itself writes, and whose client has little room for what comes."""
+    """A WebSocket whose frames the test itself writes, and whose client has a small receive buffer."""
     host, port = gateway.listen.split(":")
     with socket.socket() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)

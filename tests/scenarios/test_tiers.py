@@ -1,4 +1,4 @@
-"""Own nodes and one that costs money: who serves when own ones fail, return, and change their tier."""
+"""Self-hosted nodes and a paid one: failover and failback when nodes fail, recover, or change their tier."""
 
 from __future__ import annotations
 

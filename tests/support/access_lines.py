@@ -53,7 +53,7 @@ REFUSED: dict[str, Any] = {
 
 
 def raw(second: float = 0.0, **fields: Any) -> bytes:
-    """A line, `second` seconds after START; of a served getNodeInfo where nothing else is said."""
+    """A line, `second` seconds after START; by default of a served getNodeInfo."""
     moment = datetime.fromtimestamp(START + second, UTC)
     time = moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return json.dumps({"time": time} | SERVED | fields).encode()

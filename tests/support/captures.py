@@ -1,4 +1,4 @@
-"""Captures as bytes, with their ground truth: connections, requests and answers are laid out packet by packet.
+"""Captures as bytes, with their ground truth: connections, requests and responses are laid out packet by packet.
 
 made = Traffic(random.Random(1))
 made.exchange(client, requests=[Call("getNodeInfo", answer=200)])
@@ -33,7 +33,7 @@ class Packet(NamedTuple):
 
 @dataclass
 class Call:
-    """One request: the body, and how long the node takes for the answer; `wait` None: there is none."""
+    """One request: the body, and the node's response time `wait`, which is None if it never responds."""
 
     body: bytes
     wait: float | None = 0.01
@@ -154,7 +154,7 @@ class Traffic:
         close: bool = True,
         name: Callable[[Call], str] | None = None,
     ) -> float:
-        """A client's connection with one call after the other; a call without an answer is the last."""
+        """A client's connection with one call after the other; an unanswered call is the last."""
         line = self.connection(client, server=server)
         line.open(start)
         now = start + 0.001
@@ -251,7 +251,7 @@ def block(order: str, kind: int, body: bytes) -> bytes:
 
 def daily(requests: int, *, hung: int, seed: int = 7, clients: int = 40, between: float = 0.005) -> Traffic:
     """A node's day in small: keep-alive clients, small and big bodies both ways, chunks, refusals, and the call of
-    2018 with a reference that never gets an answer."""
+    2018 with a reference that never gets a response."""
     dice = random.Random(seed)
     made = Traffic(dice)
     bodies = [

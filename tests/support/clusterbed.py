@@ -262,7 +262,7 @@ def _configure(machine: Machine, net: Net, key: str, authority: Authority, token
 
 @asynccontextmanager
 async def watched(cluster: Cluster) -> AsyncIterator[list[Watching]]:
-    """A modest stream of clients through each gateway; each is asked by its own address."""
+    """A modest stream of clients through each gateway; each is reached at its own address."""
     async with AsyncExitStack() as stack:
         streams = [
             await stack.enter_async_context(watching(gateway.url, every=0.05, timeout=20.0))

@@ -243,7 +243,7 @@ class ConsulAgent:
     # The API
 
     def call(self, method: str, path: str, body: object = None, *, token: str | None = None) -> Any:
-        """One request; the answer's JSON, or its text. Raises ConsulError for a status of 400 or more."""
+        """One request; the response's JSON, or its text. Raises ConsulError for a status of 400 or more."""
         connection = http.client.HTTPConnection(self.address, self.ports.http, timeout=TEST_TIMEOUT)
         secret = token if token is not None else self.acl
         try:

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 @dataclass(frozen=True)
 class Certificates:
-    """PEM files: an authority, and a certificate of 127.0.0.1 that it signed, with its key."""
+    """PEM files: a CA, and a certificate of 127.0.0.1 that it signed, with its key."""
 
     ca: Path
     certificate: Path

@@ -406,7 +406,7 @@ class DaemonDouble:
         return stored
 
     def refresh(self) -> None:
-        """A pass: publish what is known now."""
+        """Publish the current state, as a reconciliation does."""
         with self.lock:  # tests publish from threads of their own: what is known last must stay
             before = self.snapshot
             self.snapshot = replace(

@@ -246,7 +246,7 @@ class Rig:
         await remove_folder(self.state)
 
     async def ensure(self) -> str | None:
-        """What nodegate does at its start: HAProxy runs, in the present shape if it has to be started."""
+        """What nodegate does at its start: HAProxy runs, with the current static config if it has to be started."""
         return await self.driver.ensure(self.shape)
 
     async def node(self, name: str, answer: Answer | None = None, **more: Any) -> Node:

@@ -27,7 +27,7 @@ def unpacked(package: str, release: str) -> Path:
 
 
 def _fetch(folder: Path, package: str, release: str) -> str:
-    """Unpack the package below `folder`; the reason in words when that does not work."""
+    """Unpack the package below `folder`. Returns the reason if that fails."""
     if not shutil.which("apt-get") or not shutil.which("dpkg"):
         return "this system has no apt"
     uri = next(iter(mirror()), None)

@@ -1,4 +1,4 @@
-"""One DNS question over UDP, in bytes: enough to see whom Consul names."""
+"""A minimal DNS query over UDP: enough to see which addresses Consul returns."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ class Pair:
         return {names[host["host"]]: {item["rule"]: item for item in host["results"]} for host in found}
 
     def runs_as_provisioned(self) -> None:
-        """Whoever was ready first has the address: the one with more priority does not take it back (nopreempt)."""
+        """The host that was ready first has the virtual IP: the one with higher priority does not take it back (nopreempt)."""
         until_sync(lambda: len(self.holders()) == 1, what="one host has the address")
         until_sync(
             lambda: self.members() == dict.fromkeys(("node1", "node2", "server"), "alive"),

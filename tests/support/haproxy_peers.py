@@ -13,7 +13,7 @@ and PEERS_F_RESYNC_REMOTE in HAProxy's source). Before that it has nothing to ha
 
 
 async def show_peers(runtime_socket: Path) -> str:
-    """The answer to `show peers`."""
+    """The output of `show peers`."""
     reader, writer = await asyncio.open_unix_connection(str(runtime_socket))
     try:
         writer.write(b"show peers\n")

@@ -57,7 +57,7 @@ class Debian:
         return self.net.address
 
     def ssh_options(self, port: int = 22, key: Path | None = None) -> list[str]:
-        """Options for ssh (and Ansible's `ssh_args`): the key, no questions, no known hosts."""
+        """Options for ssh (and Ansible's `ssh_args`): the key, no prompts, no known hosts."""
         return [
             "-i",
             str(key or self.key),

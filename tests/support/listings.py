@@ -1,4 +1,4 @@
-"""Small servers that list nodes as real ones do: the API of Kubernetes, a Docker Engine, a name server. Their answers were
+"""Small servers that list nodes as real ones do: the API of Kubernetes, a Docker Engine, a name server. Their responses were
 recorded from real ones."""
 
 from __future__ import annotations

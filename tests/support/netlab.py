@@ -99,7 +99,7 @@ class Host:
     def deafen(self, other: str) -> None:
         """Send nothing to the address any more."""
         _ip("-n", self.name, "route", "replace", "unreachable", f"{other}/32")
-        # Whoever is bound to the interface, as keepalived is, may send without a route: to nobody's address, then.
+        # A socket bound to the interface, like keepalived's, can send without a route: to an unused address, then.
         _ip("-n", self.name, "neigh", "replace", other, "lladdr", NOBODY, "dev", "eth0", "nud", "permanent")
 
     def hear(self, other: str) -> None:

@@ -1,4 +1,4 @@
-"""What a pass knows and wants, for tests of the planner: all that a test does not say is empty."""
+"""A reconciliation's facts and desired state, for tests of the planner: whatever a test omits is empty."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ BARE = replace(
 
 
 def a_shape(**fields: Any) -> StaticConfig:
-    """A gateway's shape without maps."""
+    """A gateway's static config without maps."""
     return replace(BARE, **fields)
 
 

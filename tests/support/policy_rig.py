@@ -86,7 +86,7 @@ class PolicyRig(Rig):
         return self.driver
 
     def reshape(self) -> StaticConfig:
-        """The shape that a pass would want now."""
+        """The static config that a reconciliation would want now."""
         pools = {"main": self.kind}
         guarded = self.policies.guarded(pools)
         assert self.policies.faults == ()
@@ -106,7 +106,7 @@ class PolicyRig(Rig):
         return node
 
     async def pass_(self) -> tuple[str, ...]:
-        """What a pass does for maps and skeleton."""
+        """Update the maps and the static config, as a reconciliation does."""
         self.reshape()
         running = (await self.driver.running()).routing
         changes = [
@@ -150,5 +150,5 @@ class PolicyRig(Rig):
 
 
 def rule(response: Response) -> str:
-    """The rule that an answer names."""
+    """The rule that a response names."""
     return response.headers.get("x-nodegate-rule", "")

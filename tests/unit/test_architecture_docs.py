@@ -28,7 +28,7 @@ PACKAGES = sorted(
 
 
 def rows() -> dict[str, tuple[str, bool]]:
-    """Each package of the map, as FOLDER/NAME, with what it does and whether it is said to be pure."""
+    """Each package of the map, as FOLDER/NAME, with what it does and whether it is documented as pure."""
     found: dict[str, tuple[str, bool]] = {}
     folder = ""
     for first, name, text in re.findall(r"^\| (\S*) ?\| (?:`(\w+)`)? ?\| (.+) \|$", MAP, re.MULTILINE):

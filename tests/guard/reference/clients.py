@@ -1,4 +1,4 @@
-"""Who asks: the client's address behind trusted proxies, its network's standing, and its API key."""
+"""The client's identity: its address behind trusted proxies, its network's rule, and its API key."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether texts fit the patterns of policies."""
+"""Matching strings against the patterns of policies."""
 
 from __future__ import annotations
 

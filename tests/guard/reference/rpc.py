@@ -24,7 +24,7 @@ from nodegate.core.policy.values import UNLISTED, Method, Policy
 from nodegate.haproxy.contract.decision import Route
 
 MAX_ID = 1024
-"""Bytes of an id that is a string: it is sent back with each answer."""
+"""Bytes of an id that is a string: it is echoed in each response."""
 
 _MEMBERS = frozenset({"jsonrpc", "id", "method", "params"})
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}")
@@ -32,7 +32,7 @@ _PLAIN_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.:-]{0,63}")
 
 class Call(NamedTuple):
     """One call that the policy lets through: the method's name in the policy, its rules, the price in units, the name
-    as it was asked for (None for one that could mean something to a log or a page), whether its answer is not to be
+    as it was sent (None for one that could mean something to a log or a page), whether its response is not to be
     served again although those of its method are, the lane of the nodes that have what it reads, None where all do, and
     the relay's handler for it."""
 

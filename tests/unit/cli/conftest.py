@@ -17,7 +17,7 @@ VARIABLES = ("NODEGATE_STATE", "NODEGATE_ADMIN", "NODEGATE_TOKEN", "XDG_STATE_HO
 def _own_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in VARIABLES:
         monkeypatch.delenv(name, raising=False)
-    # What a person waits for an answer is too short for a busy machine.
+    # The timeout for interactive use is too short for a busy machine.
     monkeypatch.setitem(AdminClient.__init__.__kwdefaults__, "timeout", TEST_TIMEOUT)
     monkeypatch.setenv("HOME", str(tmp_path))
 

@@ -278,7 +278,7 @@ def test_the_shell_completes_commands_and_node_ids_of_the_typed_gateway(
         )
         return done.stdout.split()
 
-    # Who presses the tab key does not wait for a slow gateway.
+    # Tab completion does not wait for a slow gateway.
     until_sync(lambda: completed("nodegate", "nodes", "drain", "--state", str(state), "al") == ["alpha"])
     assert completed("nodegate", "no") == ["nodes"]
 

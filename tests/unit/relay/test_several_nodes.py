@@ -1,4 +1,4 @@
-"""Calls for which one node is not enough: all of the answer comes together, or an error, however nodes fail."""
+"""Calls that need several nodes: the client gets the complete response or an error, however nodes fail."""
 
 from __future__ import annotations
 
@@ -38,8 +38,8 @@ async def service(
     memory: int = TOTAL_BYTES,
     branch: Callable[[], str] = lambda: "a",
 ) -> AsyncIterator[Ask]:
-    """The service in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
-    ConnectionError to break off. To a command of IRI they respond with all of the answer. HAProxy has kept answers to the calls that are `divided` from others by a 1.
+    """The relay in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
+    ConnectionError to break off. To a command of IRI they respond with the whole response. `divided` has a 1 for each call that HAProxy has cached.
     A block's hash repeats the digit that `branch` returns."""
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
     policy = load_policy(kind, parse(f'kind = "{kind}"\n{toml}', file="own.toml")).policy

@@ -1,4 +1,4 @@
-"""Texts of others on an operator's terminal."""
+"""Untrusted text on an operator's terminal."""
 
 from __future__ import annotations
 

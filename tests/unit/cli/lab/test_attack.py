@@ -1,4 +1,4 @@
-"""What `nodegate lab attack` says in words."""
+"""The text output of `nodegate lab attack`."""
 
 from __future__ import annotations
 

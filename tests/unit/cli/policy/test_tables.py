@@ -1,4 +1,4 @@
-"""A policy in words."""
+"""How a policy is displayed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TOML with lines: the locator against many layouts, and faults in words."""
+"""TOML with lines: the locator against many layouts, and error messages."""
 
 from __future__ import annotations
 

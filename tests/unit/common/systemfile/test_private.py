@@ -18,7 +18,7 @@ def test_a_file_is_private_and_replaced_as_a_whole(tmp_path: Path) -> None:
     write_private(file, "one\n")
     with file.open() as reader:
         write_private(file, "zwei é\n")
-        assert reader.read() == "one\n"  # who reads has the whole old one
+        assert reader.read() == "one\n"  # an open reader still has the complete old file
     assert read_private(file) == "zwei é\n"
     assert file.stat().st_mode & 0o777 == 0o600
     assert os.listdir(tmp_path) == ["token"]

@@ -141,8 +141,8 @@ def test_a_full_disk_takes_no_more_and_gives_what_it_has(file: SqliteFile) -> No
     assert notes(file) == ["a"]
 
 
-class WithoutRoom(SqliteFile):
-    """A file on a disk that has no room for another one beside it."""
+class OnFullDisk(SqliteFile):
+    """A file on a disk that has no space for another one beside it."""
 
     def _connect(self) -> sqlite3.Connection:
         error = sqlite3.OperationalError("unable to open database file")
@@ -155,7 +155,7 @@ def test_on_a_full_disk_a_checkpointed_file_can_be_read_but_not_written(
 ) -> None:
     note(file, "a")
     file.close()
-    full = WithoutRoom(tmp_path / "notes.db", FORM)
+    full = OnFullDisk(tmp_path / "notes.db", FORM)
     assert notes(full) == ["a"]
     with pytest.raises(Unavailable, match="unable to open"):
         note(full, "b")

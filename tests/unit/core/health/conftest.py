@@ -31,7 +31,7 @@ REFUSED = Failure(kind=FailureKind.REFUSED, text="connection refused")
 
 
 class Fleet:
-    """One pool of nodes a, b, c, …; `see` is one probe each, all at the same time, followed by a pass."""
+    """One pool of nodes a, b, c, …; `see` is one probe each, all at the same time, followed by an evaluation."""
 
     def __init__(self, size: int, criteria: Criteria, settings: Settings) -> None:
         self.nodes = {
@@ -59,7 +59,7 @@ class Fleet:
         )
 
     def evaluate(self, now: float) -> FleetHealth:
-        """One pass, without the rules that need memory (`test_memory`)."""
+        """One evaluation, without the stateful rules (`test_memory`)."""
         facts = facts_of(
             self.nodes.values(),
             now=Instant(now),

@@ -24,7 +24,7 @@ def verdict(status: Status, failures: int = 0) -> NodeHealth:
 def passed(
     health: FleetHealth, nodes: Sequence[Node], now: float, before: Mapping[str, NodeHealth] | None = None
 ) -> FleetHealth:
-    """What is thought of the nodes after a pass; `before` is that of the last one."""
+    """The nodes' health after an evaluation; `before` is the previous result."""
     return with_memory_rules(facts_of(nodes, health=health, now=Instant(now)), before or {}).health
 
 

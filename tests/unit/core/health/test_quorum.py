@@ -142,7 +142,7 @@ def test_of_two_the_one_that_is_ahead_and_moves_is_the_better_from_the_first_loo
     fleet: Build, timed: bool
 ) -> None:
     pool = fleet(2, max_lag=8)
-    for second in range(1000, 1400, 5):  # a block each second, and each node is asked every ten
+    for second in range(1000, 1400, 5):  # a block each second, and each node is probed every ten
         name, behind = ("a", 20) if second % 10 else ("b", 0)
         height = second - behind
         pool.see(float(second), **{name: block(height, height) if timed else height})
@@ -544,8 +544,8 @@ def test_readings_that_are_too_old_have_no_vote(fleet: Build) -> None:
     assert pool.height == 700
 
 
-def stood(pool: Any) -> float:
-    """For how many seconds the pool was seen to stand still."""
+def stalled_for(pool: Any) -> float:
+    """For how many seconds the pool was observed to be stalled."""
     view = pool.health.pools["main"]
     return float(view.stood_at - view.height_at)
 
@@ -559,7 +559,7 @@ def test_a_pool_is_stalled_for_as_long_as_half_of_its_nodes_are_observed_to_be(
     frozen = dict.fromkeys(pool.nodes, pool.height)
     for at in range(int(now), int(now) + 300, 2):
         pool.see(float(at), **frozen)
-    assert stood(pool) >= 298
+    assert stalled_for(pool) >= 298
 
 
 def test_an_old_observation_does_not_indicate_a_stall(fleet: Build) -> None:
@@ -568,7 +568,7 @@ def test_an_old_observation_does_not_indicate_a_stall(fleet: Build) -> None:
     for at in range(now, now + 600, 2):
         rare = {"b": 1000 + at // 2} if (at - now) % 100 == 0 else {}
         pool.see(float(at), a=1000 + at // 2, **rare)
-        assert stood(pool) <= 2
+        assert stalled_for(pool) <= 2
 
 
 def test_a_pool_that_is_not_probed_does_not_count_as_stalled(fleet: Build) -> None:
@@ -576,7 +576,7 @@ def test_a_pool_that_is_not_probed_does_not_count_as_stalled(fleet: Build) -> No
     now = walked(pool)
     pool.resting = {"a", "b"}
     pool.evaluate(now + 3000)
-    assert stood(pool) <= 10
+    assert stalled_for(pool) <= 10
 
 
 def test_a_pool_whose_leader_died_and_whose_other_node_is_frozen_is_stalled(
@@ -589,4 +589,4 @@ def test_a_pool_whose_leader_died_and_whose_other_node_is_frozen_is_stalled(
         pool.see(float(at), a=1000 + at // 10, b=behind)
     for at in range(now + 200, now + 500, 2):
         pool.see(float(at), a=refused, b=behind)
-    assert stood(pool) >= 290
+    assert stalled_for(pool) >= 290

@@ -106,7 +106,7 @@ class Gateway:
         return withhold_unsafe(diff(self.running, self.wanted()), replace(self.facts, now=NOW))
 
     def step(self) -> Plan:
-        """One pass: plan, and apply all of it."""
+        """One reconciliation: plan, and apply all of it."""
         plan = self.plan()
         self.running = applied(self.running, plan.changes)
         return plan

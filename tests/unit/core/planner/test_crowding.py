@@ -22,7 +22,7 @@ def pool(gateway: Callable[..., Any]) -> Any:
 
 
 def passes(made: Any, seconds: int, refusing: frozenset[str] = frozenset(), **sessions: int) -> set[str]:
-    """Who serves after so many seconds with so many requests at the nodes."""
+    """The nodes that serve after the given seconds, with the given requests in flight at each."""
     made.refusing = refusing
     for _ in range(seconds):
         made.now = Instant(made.now + 1)

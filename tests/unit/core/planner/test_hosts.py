@@ -77,7 +77,7 @@ def served(name: str, node: Node) -> Server:
 def test_host_names_stay_unique_and_correct_and_change_only_for_the_moved_node(
     steps: list[tuple[int, str | None]],
 ) -> None:
-    """Nodes come, go and move, one in each pass."""
+    """Nodes come, go and move, one in each reconciliation."""
     nodes: dict[str, Node] = {}
     running: dict[tuple[str, str], Server] = {}
     for number, url in steps:

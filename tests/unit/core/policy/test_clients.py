@@ -1,4 +1,4 @@
-"""Who asks: X-Forwarded-For from the right, networks by the most specific, keys by hash."""
+"""Identifying the client: X-Forwarded-For from the right, networks by the most specific, keys by hash."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What changes between two policies, in words."""
+"""Describing the differences between two policies."""
 
 from __future__ import annotations
 

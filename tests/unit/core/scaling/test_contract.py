@@ -1,4 +1,4 @@
-"""What is said between nodegate and a provider, and the ledger's file."""
+"""The protocol between nodegate and a provider, and the ledger's file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who holds the lease, by an API that answers as the real one does."""
+"""Leader election with a lease, against an API that responds as the real one does."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def test_one_holds_the_lease_until_it_is_gone_for_its_time(api: Api) -> No
             before = api.version
             await until(lambda: api.version > before + 3, what="it is renewed")
             assert {one.holder, two.holder} == {first}
-        await until(lambda: two.holder == "two", what="who is left has it")
+        await until(lambda: two.holder == "two", what="the remaining gateway holds the lease")
 
 
 async def test_without_permission_the_lease_has_no_holder_and_a_fault_says_why(api: Api) -> None:

@@ -1,4 +1,4 @@
-"""Who asks which node: the same answer everywhere, few moves, and never less than safe."""
+"""Which gateway probes which node: the same assignment everywhere, few moves, and local probes when in doubt."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ class Run:
         self.memory.peers = lambda: {str(id(each)): each.memory.document() or b"" for each in others}
 
     async def serves(self, reported: str, *, at: float = 0.0, pool: str = "main", kind: str = "evm") -> str:
-        """The chains that are healthy after a pass over one node for each letter in `reported`, which is its chain."""
+        """The chains that are healthy after a reconciliation with one node for each letter in `reported`, which is its chain."""
         nodes = [Node(id=f"n{n}", url=f"http://n{n}", kind=kind, pool=pool) for n in range(len(reported))]
         observations = {
             node.id: Observation(

@@ -33,7 +33,7 @@ from support import running, until
 
 
 class Counters(RuntimeSocket):
-    """HAProxy's, of `nodes`: the `silent` ones have requests and give no answers."""
+    """HAProxy's counters for `nodes`: the `silent` ones have requests and no responses."""
 
     def __init__(self, nodes: Sequence[str] = "abc", silent: Container[str] = "a") -> None:
         super().__init__(Path("nowhere"))
@@ -116,7 +116,7 @@ async def test_a_node_is_suspected_for_as_long_as_its_probe_has_no_response(
 async def test_a_node_that_responds_as_soon_as_the_others_is_not_hung(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The machine that all of them run on may have stood still."""
+    """The machine that all of them run on may have been paused."""
     asked: Counter[str] = Counter()
 
     async def answers(node: Node, address: str | None, within: Seconds) -> bool:

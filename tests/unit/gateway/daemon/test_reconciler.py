@@ -1,4 +1,4 @@
-"""When a change of the registry asks for a pass, and what a pass makes of one."""
+"""Which changes of the registry trigger a reconciliation, and what it does with them."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Data:
     def __init__(self) -> None:
         self.crowded: list[str] = []
         self.streams = self
-        self.lost = 0  # how often HAProxy gives no answer
+        self.lost = 0  # how often HAProxy does not respond
         self.bare = build_static_config(Settings(), (), {}, Paths(directory=Path("/nowhere")))
         self.routing = Routing(config_hash=self.bare.config_hash, maps=self.bare.maps)
 

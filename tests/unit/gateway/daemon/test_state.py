@@ -1,4 +1,4 @@
-"""The state directory: whose it is, and what is said when it cannot be used."""
+"""The state directory: its owner, and the errors when it cannot be used."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_another_users_directory_is_refused(tmp_path: Path) -> None:
 
 @pytest.fixture
 def full_disk(tmp_path: Path) -> Iterator[Path]:
-    """A directory on a disk without room for another byte."""
+    """A directory on a full disk."""
     if os.geteuid() != 0:
         pytest.skip("needs root, to mount a small disk")
     disk = tmp_path / "disk"

@@ -1,4 +1,4 @@
-"""The service beside HAProxy runs from its first client on, outlives whoever started it, and is replaced when it is gone."""
+"""The relay starts with its first client, outlives the daemon that started it, and is replaced when it dies."""
 
 from __future__ import annotations
 

@@ -280,7 +280,7 @@ def test_clients_are_counted_by_network_only_under_a_policy() -> None:
 
 
 def test_only_a_call_that_must_not_be_sent_twice_has_a_connection_of_its_own() -> None:
-    """One that a node closes in the same moment would cost its answer."""
+    """One that a node closes in the same moment would lose its response."""
     text = to_text(build(GatewaySpec(Settings(), ["main"], {"main": IRI}, PATHS, guarded(policy("iri")))))
     once, others = (
         block(text, f"backend pool_main{lane}") for lane in (":getTransactionsToApprove", ":write")

@@ -16,7 +16,7 @@ GOOD = "HAProxy version 2.8.1-dev 2023/01/01 - https://haproxy.org/\nFeature lis
 
 
 def script(path: Path, text: str) -> Path:
-    """An executable that says `text` whatever it is asked."""
+    """An executable that prints `text` whatever its arguments."""
     path.write_text(f"#!/bin/sh\n/bin/cat <<'END'\n{text}\nEND\n")
     path.chmod(0o755)
     return path

@@ -1,4 +1,4 @@
-"""The answers that HAProxy has cached, and what they hold for."""
+"""The responses that HAProxy has cached, and the pool state that keeps them valid."""
 
 from __future__ import annotations
 

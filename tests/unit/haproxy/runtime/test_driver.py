@@ -150,7 +150,7 @@ async def test_a_changed_policy_is_activated_without_a_reload_and_the_guard_is_u
     rig.haproxy.maps = {name: dict(entries) for name, entries in shape.maps.items()}
     assert await rig.driver.set_policies(iri) == ""
     assert rig.haproxy.heard("prepare map") == []
-    rig.haproxy.maps |= {"guard": {}, "limits": {}}  # as a pass leaves them that began earlier
+    rig.haproxy.maps |= {"guard": {}, "limits": {}}  # as an earlier reconciliation leaves them
     assert await rig.driver.set_policies(iri) == ""
     assert [command.split("/")[-1] for command in rig.haproxy.heard("prepare map")] == [
         "limits.map",

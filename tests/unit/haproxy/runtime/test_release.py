@@ -41,7 +41,7 @@ def a_server(
 
 
 def stream(number: int, server: str, answer: str, pool: str = "main", frontend: str = "clients") -> str:
-    """One stream as HAProxy shows it: `MSG_RPBEFORE` waits for its answer, `MSG_TUNNEL` is a WebSocket."""
+    """One stream as HAProxy shows it: `MSG_RPBEFORE` waits for its response, `MSG_TUNNEL` is a WebSocket."""
     return (
         f"0x{number}: [time]\n  flags=0x0, conn_retries=0,\n  frontend={frontend} (id=2)\n  backend=pool_{pool} (id=3)\n"
         f"  server={server} (id=1)\n  txn=0x1 flags=0x80000 x rsp.st={answer} x\n  scb=0x1 flags=0x1 state=EST x\n"

@@ -55,7 +55,7 @@ def place(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def serve(place: Path) -> Iterator[Serve]:
-    """A process that answers (`idle`), works without a rest (`busy`), is caught in a loop (`spinning`), or sleeps over the
+    """A process that responds (`idle`), works continuously (`busy`), is caught in a loop (`spinning`), or sleeps over the
     request (`stuck`)."""
     started: list[subprocess.Popen[bytes]] = []
 

@@ -147,7 +147,7 @@ async def test_the_end_of_an_alert_does_not_overtake_its_beginning(rig: Rig, err
     rig.receiver.error = None
     await put(about(2, "node/a"), about(3, "node/b"))
     await rig.rounds(5, step=10.0)
-    # Who has the first one need not wait until others have it.
+    # A receiver that has the first one need not wait for the others.
     assert rig.receiver.taken == ([2, 3, 1] if isinstance(error, TryLater) else [3, 1, 2])
 
 
@@ -210,7 +210,7 @@ async def test_a_full_disk_holds_up_no_alert_and_sends_none_twice(rig: Rig) -> N
     await rig.put(1)
     await rig.store.transact(lambda db: db.execute("PRAGMA max_page_count = 1"))
     with suppress(Unavailable):
-        for number in range(10_000):  # what room is left in the file's pages
+        for number in range(10_000):  # the space left in the file's pages
             await rig.store.append([], [StateChange("topic", str(number), "x" * 200, None)])
     deliveries = rig.outboxes.put(("ops", json.dumps({"n": n, "text": "x" * 9000})) for n in (2, 3))
     with pytest.raises(Unavailable, match="full"):

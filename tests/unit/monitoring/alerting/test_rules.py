@@ -211,7 +211,7 @@ def test_an_empty_pool_speaks_for_its_nodes_and_for_no_others() -> None:
     signals = [down("a", pool="main"), down("b", pool="main"), down("c", pool="other")]
     notices = rules.between(0, 200, Signal("pool-empty", "pool/main", 1, "nobody serves", "main"), *signals)
     assert [subjects(notice.firing) for notice in notices] == [["pool/main"], ["node/c"]]
-    # One of two comes back: the pool is no longer empty, and the other node is news.
+    # One of two comes back: the pool is no longer empty, and the other node's alert is now sent.
     notices = rules.between(200, 300, *signals[1:])
     assert [(subjects(n.firing), subjects(n.ended)) for n in notices] == [
         ([], ["pool/main"]),

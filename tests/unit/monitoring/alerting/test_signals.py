@@ -121,7 +121,7 @@ def test_a_pool_is_empty_as_soon_as_one_lane_finds_that_its_last_node_refuses() 
     lanes = (a_server("a", marked_down=True), a_server("a", backend="pool_main:write"))
     dead = snapshot(a_verdict("a", Status.DOWN, observed_at=T0), running=running(*lanes))
     assert values(dead)["pool-empty"] == 1
-    # One refused connection to a healthy node is no trouble: HAProxy has it back within a second.
+    # One refused connection to a healthy node is not a problem: HAProxy restores it within a second.
     assert "pool-empty" not in values(snapshot(a_verdict("a", observed_at=T0), running=running(*lanes)))
 
 

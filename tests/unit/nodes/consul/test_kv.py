@@ -67,7 +67,7 @@ PLAIN = re.compile(r"[a-zA-Z0-9,_./\-?&=]+")
 
 
 class Forgetful:
-    """Stands before an agent, hands everything on, and loses the answers to writes: `losses` are the ways in which
+    """A proxy in front of an agent that forwards everything, and loses the responses to writes: `losses` are the ways in which
     the next ones get lost, `reached` says whether the agent got them."""
 
     def __init__(self, agent: ConsulAgent) -> None:

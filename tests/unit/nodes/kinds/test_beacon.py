@@ -1,4 +1,4 @@
-"""Kind `beacon`: what is asked, what the answers mean, and what its policy lets through."""
+"""Kind `beacon`: the probe's requests, how responses are read, and what its policy allows."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from nodegate.nodes.kinds.detect import candidates, description, detection_failu
 
 
 def places(typed: str) -> dict[str, list[str]]:
-    """Who is asked at each URL, in order."""
+    """The kinds that are tried at each URL, in order."""
     found: dict[str, list[str]] = {}
     for node in candidates(typed):
         found.setdefault(node.url, []).append(node.kind)

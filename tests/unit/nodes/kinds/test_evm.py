@@ -31,7 +31,7 @@ NO_METHOD = {"error": {"code": -32601, "message": "the method does not exist"}}
 
 
 PAST = {"archive": True, "debug": False, "trace": False, "first_block": 1}
-"""Options without which a node is asked for what it has of the past (`test_evm_past`)."""
+"""Options that turn off the probes of a node's history (`test_evm_history`)."""
 
 
 def a_node(**options: str | int | float | bool) -> Node:

@@ -41,8 +41,8 @@ def replied(question: Question, past: Past) -> Answer:
 def probed(
     past: Past, refused: Callable[[Question], Answer | None] = lambda _: None, **options: Scalar
 ) -> tuple[Reading, Node, list[Question]]:
-    """The reading, the node with what was learned, and what it was asked about the past. What is `refused` as a whole has
-    an answer of its own."""
+    """The reading, the node with what was learned, and the history requests. A request that is `refused` as a whole gets
+    its own response."""
     node = Node(id="n", url="http://192.0.2.1:9545", kind="evm", options=options)
     answers: tuple[Answer, ...] = ()
     asked: list[Question] = []
@@ -149,7 +149,7 @@ def test_the_history_that_a_node_reports_is_used_without_probing_for_it(
 
 
 def test_geths_reported_retention_of_recent_blocks_is_used() -> None:
-    """The answer of geth 1.17.11 at block 398, moved to another height."""
+    """The response of geth 1.17.11 at block 398, moved to another height."""
     recent = {
         "disabled": False,
         "oldestBlock": hex(HEAD - 127),

@@ -1,4 +1,4 @@
-"""Kind `hornet`: what is asked of both generations, and what each answer means."""
+"""Kind `hornet`: the probe's requests for both generations, and how each response is read."""
 
 from __future__ import annotations
 

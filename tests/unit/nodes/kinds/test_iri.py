@@ -1,4 +1,4 @@
-"""Kind `iri`: what is asked, and what each kind of answer means."""
+"""Kind `iri`: the probe's requests, and how each kind of response is read."""
 
 from __future__ import annotations
 

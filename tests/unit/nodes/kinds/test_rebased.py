@@ -1,4 +1,4 @@
-"""Kind `rebased`: what a full node of IOTA Rebased is asked, and what its answers mean."""
+"""Kind `rebased`: the probe's requests to an IOTA Rebased full node, and how its responses are read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Kinds `rebased-graphql` and `rebased-grpc`: what their probes make of answers, and what their policies let through."""
+"""Kinds `rebased-graphql` and `rebased-grpc`: how their probes read responses, and what their policies allow."""
 
 from __future__ import annotations
 

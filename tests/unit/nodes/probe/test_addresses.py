@@ -1,4 +1,4 @@
-"""Which address of a name is asked: the choice sticks, a broken name server changes nothing."""
+"""Which address of a name is probed: the choice is sticky, and a broken name server changes nothing."""
 
 from __future__ import annotations
 

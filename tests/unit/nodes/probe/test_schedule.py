@@ -1,4 +1,4 @@
-"""Which node is asked when: a simulated prober walks the schedule on virtual time."""
+"""Which node is probed when: a simulated prober walks the schedule on virtual time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors of nodes and providers that refuse a range of blocks, and how such a range is divided."""
+"""Errors of nodes and providers that refuse a range of blocks, and how such a range is split."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ def trees(draw: st.DrawFn) -> list[Block]:
 
 
 def offered(chain: Chain, head: Block, known: dict[str, Block]) -> Change:
-    """What comes of a head, when all that is asked for can be had."""
+    """The change that a head causes, if every requested block is available."""
     while isinstance(change := chain.offer(head), str):
         chain.add_ancestor(known[change])
     return change

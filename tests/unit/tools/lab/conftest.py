@@ -65,7 +65,7 @@ def tangle() -> Tangle:
 
 @dataclass
 class Asked:
-    """An IRI node that is asked without a network; serialised work is done at once."""
+    """An IRI node that is called without a network; serialised work is done at once."""
 
     node: IriNode
     now: Instant = NOW

@@ -1,4 +1,4 @@
-"""Each habit of an EVM node changes its answers, and only their form."""
+"""Each habit of an EVM node changes its responses, and only their form."""
 
 from __future__ import annotations
 

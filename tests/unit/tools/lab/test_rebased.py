@@ -82,7 +82,7 @@ def execute(node: RebasedNode, transaction: str, now: Instant = NOW) -> Any:
 
 
 def differences(answer: Any, example: Any, path: str = "") -> list[str]:
-    """Where an answer has not the form of an example: members, types, and which texts are numbers."""
+    """How a response differs in form from an example: fields, types, and which strings are numbers."""
     if isinstance(example, dict) and isinstance(answer, dict):
         missing = [f"{path}.{name} is missing" for name in example if name not in answer]
         both = [name for name in example if name in answer]

@@ -159,7 +159,7 @@ def looks(port: int, tmp_path: Path, **changes: Any) -> int:
 
 @pytest.fixture
 def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a busy machine a good answer may take longer than the script waits."""
+    """On a busy machine a successful response may take longer than the script waits."""
     monkeypatch.setattr(keepalived, "CHECK_TIMEOUT", TEST_TIMEOUT)
 
 

@@ -81,7 +81,7 @@ async def test_events_can_be_queried_and_followed(desk: Desk, api: httpx.AsyncCl
     assert await kinds(api, "?kind=started&kind=stopped") == ["started"]
     assert await kinds(api, f"?since={T0 + 1}") == ["intent"]
     assert await kinds(api, "?after=1") == ["intent"]
-    for nothing_found in (f"?since={T0 + 9}", "?kind=stopped"):  # who follows wants what comes, not what was
+    for nothing_found in (f"?since={T0 + 9}", "?kind=stopped"):  # a follower wants new events, not old ones
         assert (await api.get(f"/api/v1/events{nothing_found}")).json() == {"events": [], "last": 2}
     waiting = asyncio.create_task(api.get("/api/v1/events?after=2&wait=30"))
     await asyncio.sleep(0)

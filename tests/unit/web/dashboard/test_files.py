@@ -1,4 +1,4 @@
-"""What stands between NiceGUI and the browser: files kept and packed, pages packed and with their nonce."""
+"""The middleware between NiceGUI and the browser: caching of files, compression, and the pages' nonces."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Slow:
             await send({**message, "body": message["body"][:half], "more_body": True})
             listening = asyncio.ensure_future(receive())
             for _ in range(3):
-                await asyncio.sleep(0)  # whoever has gone is heard within a turn
+                await asyncio.sleep(0)  # a disconnect is noticed within one turn of the loop
             gone = listening.done() and listening.result()["type"] == "http.disconnect"
             listening.cancel()
             if not gone:

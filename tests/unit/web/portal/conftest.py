@@ -1,5 +1,5 @@
-"""A portal without a daemon: a registry in memory, a clock that stands still, a node of the lab, and mails that
-are kept instead of sent."""
+"""A portal without a daemon: a registry in memory, a fixed clock, a node of the lab, and mails that
+are recorded instead of sent."""
 
 from __future__ import annotations
 

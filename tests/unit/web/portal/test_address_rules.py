@@ -1,4 +1,4 @@
-"""What owners type, and which addresses are asked at all."""
+"""How owners' input is parsed, and which addresses may be probed."""
 
 from __future__ import annotations
 

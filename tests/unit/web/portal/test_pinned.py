@@ -1,4 +1,4 @@
-"""A node's pinned address: kept by records, and the only one that is asked and that serves."""
+"""A node's pinned address: stored in its record, and the only one that is probed and that serves."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What kept answers hold for."""
+"""The pool state that determines how long cached responses are valid."""
 
 from __future__ import annotations
 

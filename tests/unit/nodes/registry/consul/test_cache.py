@@ -142,7 +142,7 @@ async def test_changes_that_follow_each_other_are_written_once_and_the_last_one_
 
     for index in (1, 2, 3):
         keeper.update(partial(memory, index), unchanged=False)
-    assert not file.exists()  # whoever waits for a change does not wait for the disk
+    assert not file.exists()  # a waiter for changes does not wait for the disk
     await until(file.exists, what="the inventory is kept")
     await keeper.finish()
     found = read_cache(file)

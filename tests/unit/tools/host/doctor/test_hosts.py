@@ -99,7 +99,7 @@ def test_a_name_that_looks_like_an_option_never_reaches_ssh() -> None:
 
 
 def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, status: int, output: str, errors: str) -> None:
-    """An ssh that says this, whatever it is asked."""
+    """An ssh with this output, whatever its arguments."""
     text = f"#!/bin/sh\ncat << 'END'\n{output}\nEND\ncat >&2 << 'END'\n{errors}\nEND\nexit {status}\n"
     (folder / "ssh").write_text(text)
     (folder / "ssh").chmod(0o755)

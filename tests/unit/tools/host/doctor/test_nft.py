@@ -94,7 +94,7 @@ def test_the_chain_is_walked_as_the_kernel_does(
 
 
 def test_a_reject_for_ipv6_alone_leaves_ipv4_to_the_limited_accept_behind_it() -> None:
-    """As nft 1.0.6 lists `meta nfproto ipv6 reject`: the family is left away, the answer implies it."""
+    """As nft 1.0.6 lists `meta nfproto ipv6 reject`: the family is omitted, because the reject type implies it."""
     rules = (
         rule(dport(2001), {"jump": {"target": "more"}}),
         rule({"reject": {"type": "icmpv6", "expr": "port-unreachable"}}, chain="more"),

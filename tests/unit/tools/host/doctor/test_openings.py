@@ -1,4 +1,4 @@
-"""Who gets in: the firewall, and SSH."""
+"""The audit of the firewall and of SSH."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several hosts together: who holds the shared address, and what one failure leaves of the others."""
+"""Auditing several hosts: which one holds the virtual IP, and how one failure affects the others."""
 
 from __future__ import annotations
 

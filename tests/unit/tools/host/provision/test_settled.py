@@ -18,7 +18,7 @@ Error: A fatal exception has occurred. Program will exit.
 
 
 def said_of_a_unit(folder: Path, journal: str) -> str:
-    """What is said of iri.service, which is about to start again and has `journal`."""
+    """The report on iri.service, which is about to start again and has `journal`."""
     (folder / "journal").write_text(journal)
     for name, does in (
         ("systemctl", "echo activating auto-restart 3"),

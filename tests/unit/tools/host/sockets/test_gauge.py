@@ -84,7 +84,7 @@ def test_a_response_clears_the_owed_count(server: Server, reading: object) -> No
     client, ours = server.connect()
     client.sendall(b"question")
     ours.recv(100)
-    until_sync(lambda: reading().sockets.owed == 1, what="it owes an answer")
+    until_sync(lambda: reading().sockets.owed == 1, what="it owes a response")
     ours.sendall(b"answer")
     client.recv(100)
     assert reading().sockets.owed == 0
