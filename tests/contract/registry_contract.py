@@ -111,7 +111,9 @@ class RegistryContract:
             name: (type(value), repr(value)) for name, value in options.items()
         }
 
-    async def test_creating_what_exists_is_a_conflict_and_writes_nothing(self, registry: Registry) -> None:
+    async def test_creating_an_existing_node_is_a_conflict_and_writes_nothing(
+        self, registry: Registry
+    ) -> None:
         first = await registry.put(a_node())
         index = (await registry.read()).index
         with pytest.raises(Conflict, match="n1"):
@@ -149,7 +151,7 @@ class RegistryContract:
                 await registry.delete("n1", lost)
         assert by_id(await registry.read())["n1"] == second
 
-    async def test_changing_what_was_deleted_is_a_conflict(self, registry: Registry) -> None:
+    async def test_changing_a_deleted_node_is_a_conflict(self, registry: Registry) -> None:
         first = await registry.put(a_node())
         await registry.delete("n1", first.version)
         with pytest.raises(Conflict, match="n1"):
@@ -164,7 +166,7 @@ class RegistryContract:
         with pytest.raises(Conflict):
             await registry.delete("n1", first.version)
 
-    async def test_deleting_what_is_not_there_says_so(self, registry: Registry) -> None:
+    async def test_deleting_a_missing_node_raises_not_found(self, registry: Registry) -> None:
         for version in (0, 1):
             with pytest.raises(NotFound, match="n1"):
                 await registry.delete("n1", version)
@@ -221,7 +223,7 @@ class RegistryContract:
         put = await registry.put(a_node("n2"))
         assert by_id(await registry.read())["n2"] == put
 
-    async def test_of_concurrent_creators_exactly_one_wins(self, store: Store) -> None:
+    async def test_exactly_one_of_several_concurrent_creators_wins(self, store: Store) -> None:
         clients = [store.open() for _ in range(4)]
         results = await asyncio.gather(
             *(client.put(a_node(weight=number)) for number, client in enumerate(clients)),
@@ -266,7 +268,9 @@ class RegistryContract:
         assert (after.nodes, after.index) == (before.nodes, before.index)
         assert (await registry.put(replace(node, weight=1))).version > node.version
 
-    async def test_a_waiting_changed_hears_of_a_broken_store(self, store: Store, registry: Registry) -> None:
+    async def test_a_waiting_changed_fails_when_the_store_breaks(
+        self, store: Store, registry: Registry
+    ) -> None:
         await registry.put(a_node())
         waiting = asyncio.create_task(registry.changed((await registry.read()).index))
         await asyncio.sleep(0)

@@ -123,7 +123,7 @@ async def test_a_returning_gateway_catches_up_before_it_acts(copies: list[Copy])
         }
 
 
-async def test_of_two_words_on_one_thing_the_later_one_counts_everywhere(copies: list[Copy]) -> None:
+async def test_the_last_write_to_a_key_wins_on_every_gateway(copies: list[Copy]) -> None:
     one, two, _ = copies
     await one.keys.put("x", b"early")
     await asyncio.sleep(0.002)

@@ -12,13 +12,13 @@ from guard.policies import shipped
 
 
 @pytest.mark.parametrize("case", cases(), ids=lambda case: f"{case.kind}: {case.name}")
-def test_the_reference_says_what_the_corpus_says(case: Case) -> None:
+def test_the_reference_matches_the_corpus(case: Case) -> None:
     assert Reference(shipped(case.kind)).body(case.body).startswith(case.expect)
 
 
 @pytest.mark.parametrize("native", [True, False], ids=["native", "by way of Lua"])
 @pytest.mark.parametrize("kind", ["iri", "evm", "bitcoin"])
-def test_haproxy_says_the_same_lines_as_the_reference(kind: str, native: bool, tmp_path: Path) -> None:
+def test_haproxy_returns_the_same_lines_as_the_reference(kind: str, native: bool, tmp_path: Path) -> None:
     policy = shipped(kind)
     reference = Reference(policy)
     of_kind = [case for case in cases() if case.kind == kind]

@@ -489,7 +489,7 @@ def test_a_batch_is_split_for_its_cache_hits_where_calls_are_paid_for() -> None:
     assert cache.divide(batch(chain, balance), mixed=True, client="192.0.2.2") == "10"
 
 
-def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_nodes_know() -> None:
+def test_clients_get_their_own_nodes_head_and_new_clients_the_head_that_all_nodes_have() -> None:
     cache = new_cache()
     number = rpc("eth_blockNumber")
     cache.see(5, affine=True)

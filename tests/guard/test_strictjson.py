@@ -61,7 +61,7 @@ def test_accepted_json_is_parsed_as_the_standard_library_parses_it(
         st.binary(max_size=40), st.text(alphabet='{}[]",:\\u0d8e19.-tfn ', max_size=20).map(str.encode)
     )
 )
-def test_it_only_takes_what_the_standard_library_takes_too(data: bytes) -> None:
+def test_the_parser_accepts_only_json_that_the_standard_library_accepts(data: bytes) -> None:
     try:
         read(data)
     except JsonFault:

@@ -14,7 +14,7 @@ from support.gateway import Gateway, ids, quick_lab
 pytestmark = pytest.mark.scenario
 
 
-async def test_validators_get_a_node_that_can_serve_them_and_hear_of_each_event_at_once() -> None:
+async def test_validators_get_a_node_that_can_serve_them_and_receive_each_event_at_once() -> None:
     news: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def stream(request: web.Request) -> web.StreamResponse:

@@ -296,7 +296,7 @@ async def test_a_transactions_sender_gets_a_head_as_new_as_its_receipt_and_then_
             assert [hex(height) in each.body.decode() for each in found] == [False, True, True, True]
 
 
-async def test_clients_get_the_head_of_their_own_node_and_new_ones_what_all_nodes_know() -> None:
+async def test_clients_get_their_own_nodes_head_and_new_clients_the_head_that_all_nodes_have() -> None:
     async with PolicyRig(BEHIND + kept("eth_blockNumber"), kind="evm") as rig:
         ahead = await rig.serve("ahead", result(lambda _: "0x7"))
         late = await rig.serve("late", result(lambda _: "0x6"))

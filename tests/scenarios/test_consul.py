@@ -248,7 +248,7 @@ async def _metrics(gateway: Gateway) -> dict[str, float]:
     }
 
 
-async def test_without_consul_and_without_anything_known_nodegate_says_so_and_ends() -> None:
+async def test_without_consul_and_without_a_cached_inventory_nodegate_exits_with_an_error() -> None:
     async with Gateway(toml=toml_of([f"consul://127.0.0.1:{free_port()}"]), start=False) as gateway:
         await gateway.start(ready=False)
         assert await gateway.ended() == 4

@@ -156,7 +156,9 @@ def test_the_image_has_bytecode(image: Buildah) -> None:
     )
 
 
-def test_a_container_that_cannot_keep_its_state_says_so(image: Buildah, tmp_path: Path) -> None:
+def test_a_container_with_a_read_only_state_directory_exits_with_an_error(
+    image: Buildah, tmp_path: Path
+) -> None:
     os.chown(tmp_path, 14267, 14267)
     container = image("from", "--pull-never", *LIMITS, "nodegate")
     volume = f"{tmp_path}:/var/lib/nodegate:ro"

@@ -61,7 +61,7 @@ async def rig() -> AsyncIterator[Rig]:
 # ---- servers at run time -------------------------------------------------------------------------------
 
 
-async def test_a_pool_without_nodes_answers_503_in_the_form_of_its_kind() -> None:
+async def test_a_pool_without_nodes_returns_503_in_the_format_of_its_kind() -> None:
     document = {"pools": {"main": {}, "evm": {}}}
     async with Rig(document, main=IRI, evm=EVM) as rig, rig.client() as client:
         iri = await client.send("POST", "/", call("getNodeInfo"))
@@ -1046,7 +1046,7 @@ async def test_files_and_sockets_are_private(rig: Rig) -> None:
     st.lists(st.text(st.characters(exclude_categories=["Cs", "Cc"]), min_size=1), min_size=20, max_size=60)
 )
 @settings(max_examples=3, phases=[Phase.generate])
-def test_any_text_is_one_word_to_haproxy(texts: list[str]) -> None:
+def test_any_quoted_string_is_one_word_to_haproxy(texts: list[str]) -> None:
     """Each text becomes the value of a variable; HAProxy must report exactly these."""
 
     async def reported() -> tuple[str, ...]:

@@ -197,7 +197,7 @@ def test_hosts_that_cannot_be_audited_are_named_and_the_others_go_on(pair: Pair)
     assert done.returncode == 2
 
 
-def test_without_the_right_to_sudo_it_says_so(pair: Pair) -> None:
+def test_a_host_that_refuses_sudo_is_reported_as_not_audited(pair: Pair) -> None:
     done = pair.doctor("--sudo", f"ops@{pair.other.address}")
     assert done.returncode == 4
     assert "not audited" in done.stdout

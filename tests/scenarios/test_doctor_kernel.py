@@ -98,7 +98,7 @@ table inet t {{
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_the_kernel_does_what_the_walk_says(net: netlab.Net, seed: int) -> None:
+def test_the_simulated_rule_walk_matches_the_kernel(net: netlab.Net, seed: int) -> None:
     host = net.hosts[0]
     text = written(random.Random(seed), net.address)
     loaded = host.run("nft", "-f", "-", input=f"flush ruleset\n{text}")

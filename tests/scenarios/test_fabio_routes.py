@@ -83,7 +83,7 @@ async def test_haproxy_takes_the_route_that_the_reference_takes(options: dict[st
         }
 
 
-async def test_fabios_order_in_plain_words(rig: FabioRig) -> None:
+async def test_routes_are_matched_in_fabios_order(rig: FabioRig) -> None:
     await rig.serve(TABLE)
     assert (await rig.get("/fools")).node == "foo-1"
     assert (await rig.get("x.y.abc.com/")).node == "glob-1"
@@ -499,7 +499,7 @@ async def test_a_connection_header_takes_no_header_away(rig: FabioRig, named: st
     assert named.lower() not in sent.get("connection", "").lower()
 
 
-async def test_a_websocket_goes_through_and_says_so(rig: FabioRig) -> None:
+async def test_a_websocket_is_forwarded_with_its_protocol_in_the_headers(rig: FabioRig) -> None:
     from support.dataplane_support import WEBSOCKET
 
     await rig.serve({"web-1": ["urlprefix-/"]})

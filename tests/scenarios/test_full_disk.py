@@ -51,7 +51,7 @@ async def metric(gateway: Gateway, name: str) -> float:
 
 
 @pytest.mark.parametrize("restart", [False, True])
-async def test_a_full_disk_costs_whole_lines_of_the_log_and_no_restart_and_says_so(
+async def test_a_full_disk_loses_only_whole_log_lines_causes_no_restart_and_is_reported(
     tmp_path: Path, *, restart: bool
 ) -> None:
     alert_log = tmp_path / "alerts"

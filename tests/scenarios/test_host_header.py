@@ -116,7 +116,7 @@ async def test_a_request_that_goes_to_a_second_node_gets_that_ones_name() -> Non
         ({"upstream_host": "inner.example"}, ("inner.example", "gateway.example")),
     ],
 )
-async def test_the_clients_name_or_one_for_all_when_the_pool_says_so(
+async def test_a_pool_can_forward_the_clients_host_header_or_set_one_for_all_nodes(
     pool: Mapping[str, object], expected: tuple[str, str | None]
 ) -> None:
     async with Rig({"pools": {"main": pool}}) as rig:

@@ -162,7 +162,7 @@ async def test_an_order_given_while_haproxy_is_gone_is_obeyed_when_it_is_back() 
             assert set(stream.report().by_node) == {"iri-2", "iri-3"}
 
 
-async def test_many_orders_at_once_all_come_through() -> None:
+async def test_many_concurrent_intent_changes_are_all_applied() -> None:
     async with quick_lab() as lab:
         await lab.start(6)
         async with Gateway(lab.nodes) as gateway:

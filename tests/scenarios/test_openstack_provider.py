@@ -64,7 +64,7 @@ def test_a_missing_cloud_resource_is_named_in_the_error(provider: Provider) -> N
     assert provider.servers() == []
 
 
-def test_without_a_gateway_it_says_who_calls_it() -> None:
+def test_run_by_hand_the_provider_names_the_variable_that_a_gateway_sets() -> None:
     done = ended("provider", "stop", rc={})
     assert done.returncode == 3
     assert "NODEGATE_NODE" in done.stderr

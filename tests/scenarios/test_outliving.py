@@ -93,7 +93,7 @@ async def test_a_crash_costs_the_requests_that_haproxy_had_in_hand_and_no_others
             assert report.failures <= 2 * 6  # as many connections as there are
 
 
-async def test_a_killed_master_of_haproxy_is_replaced_whoever_is_there() -> None:
+async def test_a_killed_haproxy_master_is_replaced_whether_or_not_the_daemon_was_running() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:
@@ -253,7 +253,7 @@ async def test_a_node_that_dies_while_nodegate_is_dead_costs_no_request() -> Non
             unharmed(stream.report())
 
 
-async def test_a_node_that_fell_ill_while_nodegate_was_dead_is_taken_out_after_the_restart() -> None:
+async def test_a_node_that_failed_while_nodegate_was_dead_is_ejected_after_the_restart() -> None:
     async with quick_lab() as lab:
         await lab.start(4)
         async with Gateway(lab.nodes) as gateway:
@@ -305,7 +305,7 @@ async def test_ctrl_c_stops_both_and_requests_in_flight_complete() -> None:
             assert report.failed == {"refused": 1}
 
 
-async def test_down_stops_what_runs_and_says_what_it_did() -> None:
+async def test_down_stops_the_running_processes_and_reports_them() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:

@@ -47,7 +47,9 @@ async def test_when_three_of_five_nodes_fail_the_minimum_keeps_serving_and_the_p
             unharmed(stream.report())
 
 
-async def test_the_last_ready_server_stays_although_it_is_ill_and_leaves_when_another_is_back() -> None:
+async def test_the_last_ready_server_stays_although_it_is_unhealthy_and_leaves_when_another_recovers() -> (
+    None
+):
     async with quick_lab() as lab:
         await lab.start(2)
         async with Gateway(lab.nodes) as gateway:

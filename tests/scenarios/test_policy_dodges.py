@@ -45,7 +45,7 @@ def forwarded(source: random.Random) -> list[str]:
     return [*lines[:-1], lines[-1] + source.choice(["", ", 127.0.0.1", ", 203.0.113.7"])]
 
 
-async def test_haproxy_and_the_reference_find_the_same_client_in_whatever_proxies_and_clients_say(
+async def test_haproxy_and_the_reference_find_the_same_client_in_any_forwarding_headers(
     seed: int,
 ) -> None:
     source = random.Random(seed)

@@ -272,7 +272,7 @@ async def test_links_that_are_over_offer_a_new_one(window: Tab, node: NodeServer
         await until(all_sent, what="no mail waits")
 
 
-async def test_registrations_outlive_a_mail_server_that_is_away_and_owners_hear_of_outages(
+async def test_registrations_survive_a_mail_server_outage_and_owners_are_notified_of_node_outages(
     window: Tab, lab: Lab, node: NodeServer, mails: MailServer
 ) -> None:
     page = window.page

@@ -35,7 +35,7 @@ async def test_readyz_is_503_before_the_first_reconciliation_and_200_after_it() 
             unharmed(stream.report())
 
 
-async def test_a_gateway_without_nodes_is_ready_and_says_503_to_clients() -> None:
+async def test_a_gateway_without_nodes_is_ready_and_returns_503_to_clients() -> None:
     async with Gateway() as gateway:
         async with gateway.load(connections=1, requests=1, rate=None) as stream:
             report = await stream.wait()

@@ -162,7 +162,7 @@ class Story:
         await self.goes_on()
 
 
-async def test_three_libraries_hear_of_each_block_and_log_once_whatever_happens(
+async def test_three_libraries_receive_each_block_and_log_once_despite_failures(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     heard: Heard = defaultdict(list)

@@ -73,7 +73,7 @@ async def test_a_remote_gateway_is_reached_by_address_and_token() -> None:
                 await terminal.until("token", "ended with 5")
 
 
-def test_without_a_terminal_it_says_what_to_use_instead() -> None:
+def test_without_a_terminal_top_suggests_another_command() -> None:
     done = subprocess.run(
         [*NODEGATE, "top"], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=False
     )
@@ -81,7 +81,7 @@ def test_without_a_terminal_it_says_what_to_use_instead() -> None:
     assert "nodes list --json" in done.stderr
 
 
-def test_without_textual_it_says_how_to_install_it() -> None:
+def test_without_textual_top_shows_how_to_install_it() -> None:
     hidden = (
         "import sys, importlib.abc\n"
         "class Hide(importlib.abc.MetaPathFinder):\n"

@@ -224,7 +224,7 @@ def test_contradictory_or_incomplete_values_are_refused(values: list[str], messa
 
 
 @needs_helm
-def test_it_works_as_a_subchart(tmp_path: Path) -> None:
+def test_the_chart_works_as_a_subchart(tmp_path: Path) -> None:
     shutil.copytree(CHART, tmp_path / "charts" / "nodegate")
     dependency = {"name": "nodegate", "version": __version__, "alias": "rpc", "condition": "rpc.enabled"}
     parent = {"apiVersion": "v2", "name": "chain", "version": "1.0.0", "dependencies": [dependency]}

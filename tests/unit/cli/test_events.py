@@ -17,7 +17,7 @@ def test_a_beginning_is_a_span_or_a_time_and_never_before_all_clocks(text: str, 
     assert events.parse_since(text, 100_000.0) == seconds
 
 
-def test_a_gateway_that_is_started_again_is_waited_for_and_said_once(
+def test_a_gateway_restart_is_waited_for_and_reported_once(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(events, "RETRY_INTERVAL", 0.0)

@@ -197,7 +197,7 @@ def test_files_that_hold_secrets_are_found_in_settings() -> None:
     assert secret_files(text) == ("/etc/a", "b/c")
 
 
-def test_of_a_real_certificate_with_its_key_only_the_public_part_stays() -> None:
+def test_only_the_public_part_of_a_certificate_with_its_key_is_left() -> None:
     pem = Authority().issue("gateway.example")
     public, _, private = pem.partition("-----BEGIN PRIVATE KEY-----")
     cleaned = Redactor()(pem)

@@ -22,7 +22,7 @@ def test_no_other_address_escapes_bans_by_flooding(address: str) -> None:
     assert dominant_client(requests(address, 100), None) is None
 
 
-def test_it_stays_dominant_down_to_half_of_the_requests() -> None:
+def test_a_client_stays_dominant_down_to_half_of_the_requests() -> None:
     assert dominant_client(requests("10.0.0.1", 50), "10.0.0.1") == "10.0.0.1"
     assert dominant_client(requests("10.0.0.1", 49), "10.0.0.1") is None
 

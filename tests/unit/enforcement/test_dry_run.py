@@ -170,7 +170,7 @@ def test_a_known_height_prices_an_open_range() -> None:
         ("5", 0),
     ],
 )
-def test_of_a_method_that_names_a_block_only_the_latest_is_cached(params: str, seconds: int) -> None:
+def test_a_method_with_a_block_parameter_is_cached_only_for_latest(params: str, seconds: int) -> None:
     rules = '[methods.blocks]\ncache = 1\nblock = "0"\n[methods.blocks.args]\n0 = {}\n'
     policy = load_policy("evm", parse(rules, file="blocks.toml")).policy
     body = f'{{"jsonrpc":"2.0","id":1,"method":"blocks","params":[{params}]}}'

@@ -31,7 +31,7 @@ from nodegate.relay.subscriptions.calls import SubscriptionCalls
 from support import TEST_TIMEOUT
 
 
-async def test_it_ends_when_haproxys_directory_is_gone_already(tmp_path: Path) -> None:
+async def test_the_relay_exits_if_haproxys_directory_is_already_gone(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "socket"))
         async with asyncio.timeout(TEST_TIMEOUT):

@@ -137,7 +137,7 @@ async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     await remove_folder(paths.directory)
 
 
-async def test_subscribers_hear_of_each_block_and_log_also_when_the_chain_turns(site: Site) -> None:
+async def test_subscribers_receive_each_block_and_log_even_across_a_reorg(site: Site) -> None:
     async with site.connected() as client, site.connected() as other:
         heads = await client.call("eth_subscribe", "newHeads")
         logs = await other.call("eth_subscribe", "logs", {"address": CONTRACT})

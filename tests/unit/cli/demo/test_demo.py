@@ -58,7 +58,7 @@ async def test_missed_and_duplicate_notifications_are_counted() -> None:
     assert subscribers.document() == {"sent": [3, 3, 3], "received": [3, 2, 4], "twice": [0, 0, 1]}
 
 
-async def test_a_look_that_fails_is_tried_again_until_time_is_up() -> None:
+async def test_a_failed_poll_is_retried_until_the_timeout() -> None:
     looks = iter([NotFound("not yet"), 1, 2, 3])
 
     async def look() -> int:

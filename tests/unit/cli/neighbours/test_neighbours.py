@@ -38,7 +38,7 @@ def neighbours(command: Command) -> Ask:
     return call
 
 
-async def test_list_shows_what_each_brought(neighbours: Ask) -> None:
+async def test_list_shows_each_neighbours_counters(neighbours: Ask) -> None:
     async with lab() as running:
         (node,) = await running.start(1)
         shown = await neighbours("list", "--node", node.url)

@@ -133,7 +133,7 @@ def test_no_node_like_that_is_not_taken_for_no_nodes(daemon: DaemonDouble, comma
     assert "nodes add" not in done.err
 
 
-def test_a_nodes_words_cannot_move_the_cursor_or_be_taken_for_markup(daemon: DaemonDouble, command: Command):
+def test_a_nodes_text_cannot_move_the_cursor_or_be_taken_for_markup(daemon: DaemonDouble, command: Command):
     daemon.add(an_iri("a"), a_verdict("a", Status.DOWN, reasons=("\x1b[2J[bold]gone[/bold]\nx",)))
     out = command("nodes", "list").out
     assert "\x1b" not in out
@@ -163,7 +163,7 @@ def test_a_node_that_does_not_exist_exits_as_not_found(command: Command):
         assert done.err == "nodegate: there is no node 'x'\n"
 
 
-def test_a_node_is_added_with_all_that_was_said_of_it(daemon: DaemonDouble, command: Command):
+def test_a_node_is_added_with_all_its_options(daemon: DaemonDouble, command: Command):
     done = command(
         "nodes",
         "add",
@@ -246,7 +246,7 @@ def test_add_can_wait_until_the_node_serves(daemon: DaemonDouble, command: Comma
     assert json.loads(done.out)["serving"] is True
 
 
-def test_add_that_waited_in_vain_says_how_the_node_is(daemon: DaemonDouble, command: Command):
+def test_an_add_that_times_out_reports_the_nodes_status(daemon: DaemonDouble, command: Command):
     daemon.verdicts["n1"] = a_verdict("n1", Status.DOWN, reasons=("connection refused",))
     done = command(
         "nodes", "add", "http://192.0.2.9", "--kind", "iri", "--id", "n1", "--wait", "--timeout", "1"
@@ -287,7 +287,7 @@ def test_nothing_is_changed_when_one_of_several_nodes_is_not_there(
     assert daemon.registry.nodes == before
 
 
-def test_a_failure_in_the_midst_says_what_is_done(daemon: DaemonDouble, command: Command):
+def test_a_failure_midway_reports_which_nodes_are_done(daemon: DaemonDouble, command: Command):
     for name in "abc":
         daemon.add(an_iri(name))
 
@@ -476,7 +476,9 @@ def test_export_writes_json_to_standard_output(daemon: DaemonDouble, command: Co
     assert command("nodes", "export", "--format", "plain").out == "iri http://192.0.2.1:14265\n"
 
 
-def test_services_for_consul_leave_out_what_leaves_and_say_so(daemon: DaemonDouble, command: Command):
+def test_the_consul_export_omits_nodes_that_are_leaving_and_reports_them(
+    daemon: DaemonDouble, command: Command
+):
     for name, intent in (("a", Intent.SERVE), ("b", Intent.DRAIN), ("c", Intent.REMOVE)):
         daemon.add(an_iri(name, intent=intent))
     done = command("nodes", "export", "--to", "consul-json")
@@ -540,7 +542,7 @@ def test_a_list_with_pinned_addresses_is_unchanged_the_second_time(
     assert json.loads(command("nodes", "export").out)["nodes"][0]["address"] == "127.0.0.1"
 
 
-def test_a_dry_run_says_what_would_come_and_what_is_left_out(
+def test_a_dry_run_lists_the_nodes_that_would_be_added_or_skipped(
     daemon: DaemonDouble, command: Command, tmp_path: Path
 ):
     daemon.add(an_iri("eu-1", weight=5))

@@ -111,7 +111,7 @@ def test_the_named_project_is_swept_and_else_that_of_the_credentials(cloud: Clou
     assert "belong to no project" in purge("--dry-run").err
 
 
-def test_of_many_things_ten_are_named(cloud: Cloud, purge: Callable[..., Any]):
+def test_at_most_ten_resources_are_listed_by_name(cloud: Cloud, purge: Callable[..., Any]):
     cloud.networks = [network(f"n{number:02}") for number in range(11)]
     assert "n09" in (shown := purge("--dry-run").out)
     assert "n10" not in shown

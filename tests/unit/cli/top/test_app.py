@@ -106,7 +106,7 @@ async def test_columns_give_way_to_the_reasons_and_return_in_a_wider_terminal(
         await until(lambda: "TIER HEIGHT" in lines(0) and reason in lines(2), what="all columns are back")
 
 
-async def test_keys_lead_through_panes_rows_and_orders_as_the_help_says(
+async def test_keys_switch_panes_rows_and_sort_orders_as_the_help_describes(
     client: Flaky, daemon: DaemonDouble
 ) -> None:
     daemon.add(
@@ -254,7 +254,7 @@ async def test_updates_keep_the_cursor_on_its_node_and_a_lost_connection_is_show
 @pytest.mark.parametrize(
     ("pane", "name"), [("methods", "drain"), ("clients", "serve"), ("nodes", "ban"), ("events", "unban")]
 )
-def test_where_a_key_means_nothing_it_says_what_to_choose(daemon: DaemonDouble, pane: str, name: str) -> None:
+def test_a_key_without_a_selection_prompts_for_one(daemon: DaemonDouble, pane: str, name: str) -> None:
     data = TopData(
         status=StatusDocument.model_construct(), nodes=NodesDocument(nodes=node_rows(daemon.snapshot)).nodes
     )

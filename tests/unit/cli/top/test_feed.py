@@ -45,7 +45,7 @@ def test_rates_are_per_second_and_survive_a_restart_of_the_counters() -> None:
     assert _rates({"a": 10}, {"a": 30}, None) == {}
 
 
-def test_looks_have_rates_from_the_second_on_and_say_what_is_missing() -> None:
+def test_polls_have_rates_from_the_second_on_and_report_missing_data() -> None:
     daemon = DaemonDouble()
     clock = iter((10.0, 12.0))
     daemon.add(an_iri("iri-1"), a_verdict("iri-1"), a_server("iri-1"))

@@ -389,7 +389,7 @@ class Outer(BaseModel):
         ("name = 'x'\nswitch = 'maybe'", "f:2: switch: should be true or false, not \"maybe\""),
     ],
 )  # fmt: skip
-def test_a_fault_has_file_line_key_and_words(text: str, expected: str) -> None:
+def test_a_fault_has_a_file_a_line_a_key_and_a_message(text: str, expected: str) -> None:
     with pytest.raises(BadDocument) as raised:
         validate(Outer, parse(text, file="f"))
     assert str(raised.value) == expected

@@ -37,7 +37,7 @@ def test_every_value_is_frozen_and_keyword_only_and_takes_no_other_attributes(va
 
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: value.__name__)
-def test_every_value_says_what_it_is(value: type) -> None:
+def test_every_value_type_has_a_docstring(value: type) -> None:
     assert value.__doc__
     assert not value.__doc__.startswith(f"{value.__name__}(")
 
@@ -65,7 +65,7 @@ def test_no_two_nodes_share_their_options() -> None:
     assert first.options is not second.options
 
 
-def test_words_are_spelt_as_the_api_and_the_registry_spell_them() -> None:
+def test_enum_values_are_spelt_as_in_the_api_and_the_registry() -> None:
     assert [intent.value for intent in Intent] == ["serve", "drain", "remove"]
     assert [status.value for status in Status] == ["up", "degraded", "down", "unknown"]
 

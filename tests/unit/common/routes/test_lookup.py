@@ -133,7 +133,7 @@ def test_globs(glob: str, matches: list[str], not_these: list[str]) -> None:
 
 @settings(max_examples=200)
 @given(st.text("ab*?[]{}!-,\\.^$()+|", max_size=12))
-def test_every_glob_is_a_regular_expression_or_says_what_is_wrong(glob: str) -> None:
+def test_every_glob_compiles_to_a_regular_expression_or_raises_a_clear_error(glob: str) -> None:
     try:
         pattern = to_regex(glob, IN_HOST)
     except ValueError as error:

@@ -79,7 +79,7 @@ def test_shares_of_those_who_serve_are_one_together(given: list[float], out: set
     assert all(0 <= weight <= 256 for weight in weights(shared).values())
 
 
-def test_a_treatment_is_called_by_what_it_does() -> None:
+def test_the_id_of_route_actions_depends_only_on_their_effect() -> None:
     redirect = Redirect(code=301, url="/x")
     different = [
         RouteActions(),

@@ -296,7 +296,7 @@ options = { batch = false, text = "x", number = 1.5 }
 """
 
 
-def test_a_good_file_is_what_it_says(write: Write) -> None:
+def test_a_valid_file_is_loaded_with_its_values(write: Write) -> None:
     loaded = load_settings(write(GOOD), {})
     assert loaded.gateway.listen == ("127.0.0.1:1", "[::1]:2")
     assert loaded.probe.interval == 10.0

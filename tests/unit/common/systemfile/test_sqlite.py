@@ -133,7 +133,7 @@ def test_a_missing_directory_is_an_error(tmp_path: Path) -> None:
         notes(SqliteFile(tmp_path / "nowhere" / "notes.db", FORM))
 
 
-def test_a_full_disk_takes_no_more_and_gives_what_it_has(file: SqliteFile) -> None:
+def test_a_full_disk_refuses_writes_and_allows_reads(file: SqliteFile) -> None:
     note(file, "a")
     file.transact(lambda db: db.execute("PRAGMA max_page_count = 3"))
     with pytest.raises(Unavailable, match="full"):
@@ -164,7 +164,7 @@ def test_on_a_full_disk_a_checkpointed_file_can_be_read_but_not_written(
         notes(full)
 
 
-async def test_a_change_is_waited_for_whoever_makes_it(file: SqliteFile, tmp_path: Path) -> None:
+async def test_a_waiter_sees_a_change_from_any_connection(file: SqliteFile, tmp_path: Path) -> None:
     def count(db: sqlite3.Connection) -> int:
         return int(db.execute("SELECT count(*) FROM notes").fetchone()[0])
 
@@ -181,7 +181,7 @@ async def test_a_change_is_waited_for_whoever_makes_it(file: SqliteFile, tmp_pat
     await store.close()
 
 
-async def test_a_store_may_be_closed_twice_and_then_says_so(file: SqliteFile) -> None:
+async def test_a_store_may_be_closed_twice_and_then_raises_unavailable(file: SqliteFile) -> None:
     store = SqliteStore(file, "notes")
     assert await store.transact(lambda _: 5) == 5
     await store.close()

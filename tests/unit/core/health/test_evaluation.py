@@ -53,7 +53,9 @@ def test_a_down_on_one_first_failure_is_marked_as_such(fleet: Build, refused: Fa
         assert (pool["a"].status, pool["a"].failures, pool["a"].since) == (Status.DOWN, failures, 1.0)
 
 
-def test_it_takes_fall_failures_to_go_down_and_the_reasons_count_them(fleet: Build, refused: Failure) -> None:
+def test_a_node_goes_down_after_fall_failures_and_the_reasons_count_them(
+    fleet: Build, refused: Failure
+) -> None:
     pool = fleet(1, fall=3)
     pool.see(1.0, a=100)
     pool.see(2.0, a=refused)
@@ -101,7 +103,9 @@ def test_one_successful_probe_resets_the_failures(fleet: Build, refused: Failure
     assert pool["a"].failures == 0
 
 
-def test_it_takes_rise_passes_to_come_back_and_a_relapse_starts_again(fleet: Build, refused: Failure) -> None:
+def test_a_node_comes_back_after_rise_successes_and_a_failure_resets_the_count(
+    fleet: Build, refused: Failure
+) -> None:
     pool = fleet(1, rise=2, fall=3)
     pool.see(1.0, a=refused)
     pool.see(2.0, a=100)
@@ -363,7 +367,7 @@ def model_status(outcomes: list[str], rise: int, fall: int) -> Status:
     passes=st.integers(1, 3),
 )
 @settings(max_examples=200)
-def test_the_state_machine_is_what_its_table_says(
+def test_the_state_machine_matches_its_model(
     fleet: Build, refused: Failure, outcomes: list[str], rise: int, fall: int, passes: int
 ) -> None:
     pool = fleet(1, rise=rise, fall=fall, max_latency=1.0)

@@ -78,7 +78,7 @@ def test_a_jumping_liar_does_not_shake_the_others(fleet: Build) -> None:
         assert (pool["b"].status, pool["c"].status) == (Status.UP, Status.UP)
 
 
-def test_a_liar_that_is_heard_first_is_found_out_with_the_quorum(fleet: Build) -> None:
+def test_a_false_height_that_arrives_first_is_detected_by_the_quorum(fleet: Build) -> None:
     pool = fleet(3, max_lag=1)
     pool.see(0.1, a=10**6)
     assert (pool["a"].status, pool.height) == (Status.UP, None)
@@ -124,7 +124,7 @@ def test_the_well_connected_are_not_called_liars_by_a_majority_that_admits_to_be
     assert pool.statuses() == "up up down down down"
 
 
-def test_of_one_node_only_its_own_word_is_known(fleet: Build) -> None:
+def test_a_single_node_is_evaluated_only_by_its_own_report(fleet: Build) -> None:
     pool = fleet(1, max_lag=1)
     pool.see(0.0, a=10**6)
     assert pool.statuses() == "up"
@@ -138,7 +138,7 @@ def block(height: int, time: float) -> Reading:
 
 
 @pytest.mark.parametrize("timed", [True, False])
-def test_of_two_the_one_that_is_ahead_and_moves_is_the_better_from_the_first_look_on(
+def test_in_a_pool_of_two_the_node_that_is_ahead_and_advancing_is_preferred_from_the_start(
     fleet: Build, timed: bool
 ) -> None:
     pool = fleet(2, max_lag=8)
@@ -166,7 +166,7 @@ def test_of_two_responding_nodes_the_one_with_an_old_head_goes_down(
     assert "heights behind the pool" in pool["a"].reasons[0]
 
 
-def test_of_two_that_are_close_together_none_is_suspected_and_the_distance_is_shown(fleet: Build) -> None:
+def test_two_nodes_that_are_close_together_stay_up_and_their_distance_is_shown(fleet: Build) -> None:
     pool = fleet(2, max_lag=8)
     for at in range(1000, 1300, 2):
         pool.see(float(at), a=at - 5, b=at)
@@ -184,7 +184,9 @@ LIES: dict[str, Callable[[int], Reading]] = {
 
 
 @pytest.mark.parametrize("lie", LIES)
-def test_of_two_a_liar_is_not_preferred_and_neither_goes(fleet: Build, lie: str) -> None:
+def test_in_a_pool_of_two_a_false_height_is_not_preferred_and_neither_node_is_ejected(
+    fleet: Build, lie: str
+) -> None:
     pool = fleet(2, max_lag=1)
     for at in range(1000, 1200, 2):
         pool.see(float(at), a=block(at, at), b=LIES[lie](at))
@@ -201,7 +203,9 @@ def test_when_the_one_that_was_ahead_dies_the_other_goes_on(fleet: Build, refuse
     assert pool.statuses() == "up down"
 
 
-def test_of_two_the_one_that_admits_its_lag_goes_and_the_other_is_not_suspected(fleet: Build) -> None:
+def test_in_a_pool_of_two_the_node_that_reports_its_lag_goes_down_and_the_other_stays_up(
+    fleet: Build,
+) -> None:
     pool = fleet(2, max_lag=1)
     pool.see(0.0, a=1000, b=Reading(height=900, claimed_tip=1000))
     assert pool.statuses() == "up down"
@@ -463,7 +467,7 @@ def test_two_on_different_chains_are_both_down_until_an_operator_decides(
     assert pool.statuses() == "up down"
 
 
-def test_of_chains_with_equally_many_nodes_that_of_the_better_tier_is_elected(fleet: Build) -> None:
+def test_a_tie_between_chains_goes_to_that_of_the_better_tier(fleet: Build) -> None:
     pool = fleet(2)
     pool.nodes["a"] = replace(pool.nodes["a"], tier=2)
     pool.see(0.0, a=reading("x"), b=reading("y"))

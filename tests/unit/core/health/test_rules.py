@@ -240,7 +240,7 @@ _READINGS = st.builds(
 
 @given(reading=_READINGS, latency=st.none() | st.floats(min_value=0, max_value=1e6))
 @settings(max_examples=200)
-def test_whatever_a_node_says_the_findings_are_short_printable_and_never_an_exception(
+def test_any_reading_gives_short_printable_findings_and_never_an_exception(
     reading: Reading, latency: float | None
 ) -> None:
     seconds = None if latency is None else Seconds(latency)

@@ -102,7 +102,7 @@ def test_a_reload_names_three_servers_at_most(server: Build, count: int, end: st
     ],
 )
 @pytest.mark.parametrize("backup", [True, False])
-def test_a_server_that_becomes_a_backup_or_is_one_no_more_ends_its_requests_first(
+def test_a_server_is_drained_before_it_becomes_a_backup_or_stops_being_one(
     server: Build, runs: dict[str, Any], changed: list[str], backup: bool
 ) -> None:
     changes = diff(routing(server(backup=not backup, **runs)), routing(server(backup=backup)))

@@ -53,7 +53,7 @@ def test_a_hexadecimal_key_is_found_in_either_case() -> None:
     assert key_forms(keyed("0123456789abcdef")) == ("0123456789abcdef", "0123456789ABCDEF")
 
 
-def test_of_a_very_long_key_the_plain_form_fits_into_the_map() -> None:
+def test_the_plain_form_of_a_very_long_key_fits_into_the_map() -> None:
     key = "aB3/x+" * 400
     (value,) = mask_entries("n", key_forms(keyed(key))).values()
     assert len(value) <= MAX_ENTRY_BYTES

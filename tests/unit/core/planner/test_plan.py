@@ -64,7 +64,7 @@ def test_maxconn_is_the_nodes_else_the_pools(gateway: Build) -> None:
     assert {server.name: server.maxconn for server in gate.wanted().servers.values()} == {"n1": 50, "n2": 3}
 
 
-def test_of_a_policys_bound_and_that_of_a_node_the_lesser_counts(gateway: Build) -> None:
+def test_the_lower_of_the_policys_and_the_nodes_connection_limit_applies(gateway: Build) -> None:
     gate = gateway()
     for name, own in (("n1", None), ("n2", 3), ("n3", 9)):
         gate.node(name, maxconn=own)
@@ -250,7 +250,7 @@ def test_back_to_serve_is_ready_with_all_its_settings(gateway: Build) -> None:
     assert (server.state, server.weight) == (ServerState.READY, 5)
 
 
-def test_urls_lead_where_they_say() -> None:
+def test_urls_are_parsed_into_endpoints() -> None:
     assert (endpoint("http://a.example").port, endpoint("https://a.example/x").port) == (80, 443)
     assert endpoint("http://192.0.2.1:5").literal == "192.0.2.1"
     assert endpoint("http://a.example:5").literal is None

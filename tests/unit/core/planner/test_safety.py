@@ -29,7 +29,9 @@ def lagging(gate: Any, name: str, lag: int) -> None:
     gate.set_health(name, Status.DOWN, f"{lag} behind", lag=lag, rules=("lag",))
 
 
-def test_a_minority_that_is_down_goes_and_the_why_says_the_cause(gateway: Build, words: Build) -> None:
+def test_a_minority_that_is_down_is_ejected_with_the_cause_as_the_reason(
+    gateway: Build, words: Build
+) -> None:
     gate = gateway(5)
     gate.set_health("n2", Status.DOWN)
     plan = gate.step()
@@ -266,7 +268,7 @@ def test_a_record_that_cannot_be_read_does_not_cost_its_node(gateway: Build) -> 
     assert [(held.rule, held.change.server.name) for held in plan.withheld] == [("unreadable record", "n2")]
 
 
-def test_joining_and_healing_say_the_verdict(gateway: Build) -> None:
+def test_joining_and_recovering_have_the_nodes_health_as_the_reason(gateway: Build) -> None:
     gate = gateway()
     gate.node("n1")
     assert gate.step().changes[0].why == "up (new server)"

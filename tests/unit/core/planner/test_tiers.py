@@ -107,7 +107,7 @@ def test_a_node_on_standby_that_fails_and_returns_gets_no_request(gateway: Build
     assert made.state("t2") == "ready"
 
 
-def test_of_several_tiers_on_standby_the_best_one_is_next(gateway: Build) -> None:
+def test_the_best_standby_tier_serves_next(gateway: Build) -> None:
     made = pool(gateway, 1, tiers=(2, 3))
     made.set_running("n1", marked_down=True)
     assert gets_requests(made) == {"t2"}

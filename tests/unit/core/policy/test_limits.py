@@ -44,7 +44,7 @@ def test_a_limit_comes_with_its_number_and_the_key_to_change(
 
 
 @pytest.mark.parametrize("rule", sorted({*RULES, *GATEWAY_RULES, *GATEWAY_RESPONSES, *BANNABLE_RULES}))
-def test_every_rule_that_can_refuse_is_known_and_has_words(rule: str):
+def test_every_rule_that_can_refuse_is_known_and_has_a_description(rule: str):
     limit = limit_of(POLICY, rule, method="getTips", key=None)
     assert limit is not None
     if rule.startswith("header-"):  # which header it is, the refusal alone knows

@@ -90,7 +90,7 @@ def skips(
     return probes.may_skip(node, Instant(now))
 
 
-def test_a_node_of_another_gateway_is_left_to_it_while_its_word_is_fresh() -> None:
+def test_another_gateways_node_is_skipped_while_its_shared_result_is_fresh() -> None:
     assert skips(owned_by("b"))
 
 
@@ -98,7 +98,7 @@ def test_an_own_node_is_never_skipped() -> None:
     assert not skips(owned_by("a"))
 
 
-def test_an_old_word_counts_for_nothing() -> None:
+def test_a_stale_shared_result_is_ignored() -> None:
     assert skips(owned_by("b"), now=98.0 + AGE)
     assert not skips(owned_by("b"), now=98.0 + AGE + 0.01)
 
@@ -128,7 +128,7 @@ def test_the_nodes_of_a_dead_gateway_are_probed() -> None:
     node=st.sampled_from(NODES),
 )
 @settings(max_examples=200)
-def test_whatever_is_skipped_has_a_fresh_good_word_of_another_living_gateway(
+def test_every_skipped_node_has_a_fresh_successful_result_from_another_live_gateway(
     heard: float | None, own: bool | None, skipped: int, living: list[str], node: str
 ) -> None:
     if skips(node, heard=heard, own=own, skipped=skipped, living=living):

@@ -59,7 +59,7 @@ def row(name: str, **changes: Any) -> GatewayRow:
     return GatewayRow(**(facts | changes))
 
 
-def test_a_gateway_without_a_cluster_says_so_and_is_well(command: Command) -> None:
+def test_a_gateway_without_a_cluster_reports_that_and_exits_with_0(command: Command) -> None:
     done = command("gateways")
     assert done.code == 0
     assert "not part of a cluster" in done.out + done.err

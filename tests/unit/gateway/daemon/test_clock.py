@@ -33,7 +33,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     return machine
 
 
-def test_it_is_the_wall_time_and_goes_on_with_it(machine: Machine) -> None:
+def test_the_clock_starts_at_the_wall_time_and_advances_with_it(machine: Machine) -> None:
     steady = SteadyClock()
     assert steady.now() == pytest.approx(1.7e9)
     machine.goes_on(60)

@@ -150,7 +150,7 @@ async def test_metered_providers_are_probed_as_witnesses_only_if_there_is_no_oth
     assert set(asked) == {"a", witness}
 
 
-async def test_a_look_at_many_silent_nodes_compares_each_of_the_others_once(
+async def test_a_check_of_many_silent_nodes_compares_each_of_the_others_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     compared = Counter[str]()

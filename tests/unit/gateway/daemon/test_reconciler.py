@@ -302,7 +302,7 @@ async def test_a_gateway_without_nodes_is_not_ready_before_its_sources_were_read
     assert bed.control.snapshot.ready
 
 
-async def test_without_its_registry_a_gateway_starts_with_what_it_knew_last(
+async def test_without_its_registry_a_gateway_starts_with_its_last_inventory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     bed = Bed()
@@ -321,7 +321,7 @@ async def test_without_its_registry_a_gateway_starts_with_what_it_knew_last(
     assert (snapshot.registry_error, [each.id for each in snapshot.nodes]) == ("Consul is away", ["a"])
 
 
-async def test_a_removed_node_is_forgotten_once_it_serves_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_removed_node_is_deleted_once_it_no_longer_serves(monkeypatch: pytest.MonkeyPatch) -> None:
     bed = Bed()
     stored = await bed.declare(node("a", url="http://192.0.2.1:14265"))
     bed.observe("a", "192.0.2.1", Reading(height=5, claimed_tip=5, peers=3))
@@ -365,7 +365,7 @@ async def test_after_a_restart_nodes_keep_their_previous_status_until_they_are_p
     assert bed.control.snapshot.ready
 
 
-async def test_haproxy_is_shaped_by_what_the_kinds_say_that_are_installed() -> None:
+async def test_haproxys_config_follows_the_installed_kinds() -> None:
     bed = Bed()
     for name, kind in (("main", "iri"), ("web", "http"), ("odd", "nokind")):
         await bed.declare(node(name, kind=kind, pool=name))

@@ -83,7 +83,7 @@ async def test_a_machine_without_a_full_name_greets_with_its_address(
     assert server.mails[0].client == says
 
 
-async def test_it_goes_over_tls_with_a_login_whose_password_is_in_a_file(tmp_path: Path) -> None:
+async def test_mail_is_sent_over_tls_with_a_login_whose_password_is_in_a_file(tmp_path: Path) -> None:
     authority = Authority()
     (tmp_path / "ca.pem").write_text(authority.pem)
     context = authority.context(tmp_path, "localhost")

@@ -89,7 +89,7 @@ def test_instances_removed_one_by_one_are_never_held() -> None:
         assert (shown, held) == (left, Held())
 
 
-def test_where_services_always_go_none_waits_for_the_others_for_ever() -> None:
+def test_under_constant_churn_no_removal_is_held_indefinitely() -> None:
     many = {str(number): number for number in range(1000)}
     shown = dict(many)
     held = Held()
@@ -190,7 +190,7 @@ def test_checks_that_an_agent_has_reset_keep_their_state_until_they_run() -> Non
     assert statuses(shown) == ["critical", "warning", "critical"]
 
 
-def test_one_check_that_fails_without_a_word_counts_at_once() -> None:
+def test_one_check_that_fails_without_output_counts_at_once() -> None:
     before = fleet("passing")
     after = {**before, ("n", "c0"): check("c0", "critical", "")}
     assert statuses(hold_restarted(before, after, Restarts(), Instant(0.0), hold=HOLD)[0])[0] == "critical"
@@ -228,7 +228,7 @@ def test_a_node_that_is_lost_is_lost_at_once() -> None:
 
 
 @pytest.mark.parametrize("kind", ["http", "script"])
-def test_of_an_agent_that_discards_outputs_one_failed_check_counts_at_once_and_all_of_them_after_the_hold(
+def test_if_an_agent_discards_outputs_one_failed_check_counts_at_once_and_all_after_the_hold(
     kind: str,
 ) -> None:
     well = {("n", f"c{number}"): check(f"c{number}", "passing", "", kind=kind) for number in range(3)}
@@ -312,7 +312,7 @@ def test_a_removal_is_held_only_if_it_exceeds_the_share(gone: str, kept: bool) -
 
 
 @pytest.mark.parametrize(("reset", "status"), [(2, "critical"), (3, "passing")])
-def test_more_than_half_of_the_checks_without_a_word_are_a_restart(reset: int, status: str) -> None:
+def test_more_than_half_of_the_checks_without_output_indicate_a_restart(reset: int, status: str) -> None:
     before = fleet("passing", count=4)
     after = before | fleet("critical", "", count=reset)
     shown, _ = hold_restarted(before, after, Restarts(), Instant(0.0), hold=HOLD)

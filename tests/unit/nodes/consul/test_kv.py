@@ -56,7 +56,7 @@ async def test_a_key_is_created_once_changed_by_version_and_deleted_by_version(
         await keys.delete(key, version=second)
 
 
-async def test_of_concurrent_writers_exactly_one_wins(keys: KeyValues, prefix: str) -> None:
+async def test_exactly_one_of_several_concurrent_writers_wins(keys: KeyValues, prefix: str) -> None:
     results = await asyncio.gather(
         *(keys.put(f"{prefix}k", b"%d" % number, version=0) for number in range(6)), return_exceptions=True
     )

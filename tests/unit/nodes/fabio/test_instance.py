@@ -81,7 +81,7 @@ def test_another_check_of_the_consul_node_does_not_count() -> None:
         {"checks": [*own("passing"), Check(id="_service_maintenance:web-1", name="m", status="critical", service_id="web-1")]},
     ],
 )  # fmt: skip
-def test_maintenance_is_an_operators_word_and_no_failure(maintenance: dict[str, Any]) -> None:
+def test_maintenance_is_an_operators_intent_and_not_a_failure(maintenance: dict[str, Any]) -> None:
     found = instance_health(instance("web", **maintenance), FabioSettings())
     assert (found.maintenance, found.failing) == (True, "")
 

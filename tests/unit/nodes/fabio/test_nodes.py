@@ -58,7 +58,7 @@ def test_an_address_of_version_6_and_https() -> None:
     assert (named.url, named.address, named.tls_verify) == ("https://in.example:443", "10.0.0.1", True)
 
 
-def test_tags_that_redirect_have_no_say_in_how_a_service_is_spoken_to() -> None:
+def test_redirect_tags_do_not_affect_a_services_scheme() -> None:
     tags = ("urlprefix-a.com/ proto=https", "urlprefix-b.com/ redirect=301,https://a.com$path")
     found = convert_instances([instance("web", *tags, port=443)], FabioSettings())
     assert (found.nodes[0].url, found.faults) == ("https://127.0.0.1:443", ())
@@ -127,7 +127,7 @@ def test_a_pool_holds_one_kind() -> None:
     assert {(node.kind, node.pool) for node in found.nodes} == {("http", "web"), ("iri", "web.iri")}
 
 
-def test_of_tags_for_one_route_all_count_that_differ_in_weight_or_in_where_they_lead() -> None:
+def test_tags_for_one_route_all_count_if_they_differ_in_weight_or_target() -> None:
     tags = ("urlprefix-/x", "urlprefix-/x weight=0.25", "urlprefix-/x redirect=301,http://b.com/")
     found = convert_instances([instance("web", *tags)], FabioSettings())
     assert [(target.url, target.weight) for target in found.routes[0].targets] == [
@@ -138,7 +138,7 @@ def test_of_tags_for_one_route_all_count_that_differ_in_weight_or_in_where_they_
     assert found.faults == ()
 
 
-def test_of_tags_that_differ_in_other_options_one_wins_as_in_fabio_and_a_fault_says_so() -> None:
+def test_among_tags_that_differ_in_other_options_one_wins_as_in_fabio_and_that_is_a_fault() -> None:
     found = convert_instances(
         [instance("web", "urlprefix-/x", "urlprefix-/x strip=/x register=a", "urlprefix-/x register=b")],
         FabioSettings(),
@@ -214,7 +214,7 @@ def test_unchanged_objects_are_reused_and_changes_are_detected() -> None:
 
 @settings(max_examples=100)
 @given(st.data())
-def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.DataObject) -> None:
+def test_an_incremental_conversion_equals_a_fresh_one(data: st.DataObject) -> None:
     """Services come, go and change in any order; ids collide, pools get nodes of another kind."""
     earlier = ConversionCache()
     pool: dict[tuple[str, str], Instance] = {}

@@ -209,7 +209,7 @@ def test_a_path_that_is_cut_has_a_bound_and_a_redirect_names_path_and_host_once(
         assert "more than once" in bad(f"urlprefix-/ redirect=301,{url}")
 
 
-def test_options_without_a_value_say_nothing_and_odd_ones_are_left_out_with_a_word() -> None:
+def test_options_without_a_value_are_ignored_and_invalid_ones_are_dropped_with_a_warning() -> None:
     assert good("urlprefix-/ proto= strip= prepend= host= tlsskipverify=").options == options.TagOptions()
     odd = good("urlprefix-/ tlsskipverify=maybe register=a.b colour=red")
     assert (odd.options, len(odd.warnings)) == (options.TagOptions(), 3)

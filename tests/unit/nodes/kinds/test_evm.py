@@ -150,7 +150,7 @@ def test_without_the_batch_option_single_calls_are_sent_concurrently() -> None:
     assert evm.read(node, singles()) == READING
 
 
-def test_of_single_calls_only_chain_and_block_are_needed() -> None:
+def test_with_single_calls_only_the_chain_id_and_the_block_are_required() -> None:
     node = a_node(batch=False)
     questions = evm.ask(node, singles()[:1])
     needed = [methods(question.body) for question in questions if not question.optional]
@@ -277,7 +277,7 @@ def test_an_error_is_quoted() -> None:
         evm.read(a_node(), answers)
 
 
-def test_of_a_block_that_is_too_long_the_beginning_is_read() -> None:
+def test_an_oversized_block_is_read_from_its_beginning() -> None:
     block = RESULTS["eth_getBlockByNumber"] | {"transactions": [f"0x{number:064x}" for number in range(2000)]}
     for answers, node in (
         ((batched(eth_getBlockByNumber=block),), a_node()),

@@ -96,7 +96,7 @@ def test_a_node_that_refuses_the_batch_gets_single_calls() -> None:
 
 
 @pytest.mark.parametrize("code", [429, -32005])
-def test_a_node_that_has_no_time_says_nothing_of_its_past(code: int) -> None:
+def test_a_rate_limited_nodes_history_stays_unknown(code: int) -> None:
     busy = {"code": code, "message": "slow down"}
     reading, _, _ = probed(with_state_since(HEAD, busy, {"error": busy}))
     assert (reading.pruned, reading.features) == (None, None)

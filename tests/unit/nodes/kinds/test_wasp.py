@@ -68,7 +68,7 @@ def test_its_own_health_counts_and_its_peers_do_not(batches: bool) -> None:
 
 
 @pytest.mark.parametrize("status", [0, 301, 401, 403, 404, 405, 429, 502, 503])
-def test_a_proxy_that_closes_its_health_says_nothing_against_it(status: int) -> None:
+def test_a_proxy_that_blocks_the_health_route_does_not_make_the_node_unhealthy(status: int) -> None:
     reading, _ = probed(Answer(status=status, body=b"<html>", duration=Seconds(0.01)))
     assert reading.expected
 

@@ -181,7 +181,7 @@ def test_a_healed_node_is_back_on_its_interval() -> None:
     assert all(gap == pytest.approx(2.0, abs=1e-3) for gap in gaps_of(times))
 
 
-def test_a_fault_of_our_own_says_nothing_about_the_node() -> None:
+def test_an_internal_error_does_not_count_against_the_node() -> None:
     schedule = Schedule(ProbeSettings(interval=2.0, jitter=0.0, backoff_after=0.0))
     schedule.update(["a"], T0)
     now = 0.1
@@ -290,7 +290,7 @@ def test_a_metered_node_is_probed_rarely_while_it_is_proven_healthy() -> None:
     assert max(later) < 5
 
 
-def test_a_probe_that_said_nothing_may_be_repeated_soon_which_changes_no_other_time() -> None:
+def test_an_inconclusive_probe_may_be_repeated_soon_without_shifting_the_schedule() -> None:
     schedule = Schedule(ProbeSettings(interval=2.0))
     schedule.intervals = {"node-0": Seconds(60.0)}
     schedule.update(names(1), T0)

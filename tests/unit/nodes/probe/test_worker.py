@@ -531,7 +531,7 @@ async def test_nodes_in_cooldown_or_owned_by_other_gateways_are_not_probed(serve
     assert set(recorded) == set(servers)
 
 
-def test_of_observations_made_elsewhere_the_newest_of_a_known_node_counts() -> None:
+def test_only_the_newest_shared_observation_of_a_known_node_counts() -> None:
     reported: list[Observation] = []
     prober = Prober(QUICK, CLOCK, reported.append)
     prober.update(an_inventory(a_node("http://127.0.0.1:1")))

@@ -249,7 +249,7 @@ async def test_a_node_that_its_source_drains_serves_again_when_the_source_says_s
     assert (back.intent, back.weight) == (Intent.SERVE, 5)
 
 
-async def test_of_a_node_that_two_sources_list_the_first_counts_and_the_others_stay(memory: Memory) -> None:
+async def test_the_first_source_wins_a_duplicate_node_and_the_other_nodes_stay(memory: Memory) -> None:
     x, y = (a_node(name, url=f"http://192.0.2.{number}:1") for name, number in (("x", 7), ("y", 8)))
     again = (replace(x, url="http://192.0.2.9:1"), replace(y, id="z"), replace(FILE, url=f"{FILE.url}/other"))
     inventory = await (
@@ -263,7 +263,7 @@ async def test_of_a_node_that_two_sources_list_the_first_counts_and_the_others_s
     )
 
 
-async def test_of_many_nodes_that_two_sources_list_only_some_are_named(memory: Memory) -> None:
+async def test_only_the_first_few_duplicate_nodes_are_named(memory: Memory) -> None:
     nodes = [a_node(f"n{number}", url=f"http://192.0.2.{number}:1") for number in range(9)]
     inventory = await (await discovered(memory, listing("one", *nodes), listing("two", *nodes))).read()
     assert (len(inventory.faults), inventory.faults[-1]) == (4, "two: 6 more nodes cannot be used")

@@ -70,7 +70,7 @@ def test_a_node_that_cannot_be_used_any_more_stays_as_it_was_and_hides_no_other(
     ]
 
 
-def test_of_many_unusable_nodes_only_some_are_explained() -> None:
+def test_only_the_first_few_unusable_nodes_are_explained() -> None:
     faults = take(SourceList(name="s"), A, *({"id": f"n{number}"} for number in range(9))).faults
     assert (len(faults), faults[-1]) == (4, "s: 6 more nodes cannot be used")
 

@@ -121,7 +121,7 @@ def ready(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder / "etc/nodegate.toml"
 
 
-def test_without_systemd_it_says_what_runs_nodegate_instead(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_systemd_the_error_suggests_nodegate_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.geteuid", lambda: 0)
     monkeypatch.setattr(services, "SYSTEMD", Path("/not/there"))
     with pytest.raises(Unavailable, match="`nodegate up` runs nodegate and its HAProxy without it"):

@@ -69,7 +69,7 @@ def test_a_windows_encoded_file_is_decoded_so_that_its_secrets_are_found(
     assert read_plain(path) == 'token = "tok-4711-secret"\n'
 
 
-def test_of_a_long_log_the_end_is_taken_from_a_whole_line_on(
+def test_the_tail_of_a_long_log_starts_at_a_whole_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(support, "MAX_FILE_BYTES", 100)
@@ -141,7 +141,7 @@ def test_data_that_the_daemon_does_not_return_is_omitted_with_the_reason() -> No
     assert str(first.missing).startswith("no response: ")
 
 
-def test_the_journal_has_the_units_that_said_something(
+def test_the_journal_includes_the_units_that_logged_something(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))

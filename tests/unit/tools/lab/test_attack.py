@@ -87,7 +87,7 @@ async def test_attacks_that_a_bare_node_accepts_are_reported() -> None:
     assert not campaign.harmless
 
 
-async def test_the_stall_is_heard_by_honest_clients_of_a_bare_node() -> None:
+async def test_the_stall_attack_harms_honest_clients_of_a_bare_node() -> None:
     async with quick_lab(stall=5.0) as lab:
         (node,) = await lab.start(1)
         (report,) = (await run(options(node.url, "stall", seconds=1.5))).reports

@@ -170,7 +170,7 @@ def test_logs_are_found_by_range_block_and_address(node: EvmNode) -> None:
     assert call(node, "eth_getLogs", {"address": 5})["code"] == -32602
 
 
-def test_a_node_that_lags_says_from_where_to_where(node: EvmNode) -> None:
+def test_a_lagging_node_reports_its_current_and_highest_block(node: EvmNode) -> None:
     node.set_fault(fault("lag", milestones=9), NOW)
     syncing = call(node, "eth_syncing")
     assert (syncing["currentBlock"], syncing["highestBlock"]) == (hex(HEIGHT - 9), hex(HEIGHT))

@@ -11,7 +11,7 @@ from nodegate.tools.lab.faults import Fault, FaultName, fault, parse_fault
 
 
 @pytest.mark.parametrize("name", list(FaultName))
-def test_every_fault_has_words_and_reads_back(name: FaultName) -> None:
+def test_every_fault_has_a_description_and_round_trips(name: FaultName) -> None:
     assert name.description
     made = fault(name)
     assert made.name is name

@@ -96,7 +96,7 @@ INFO = b'{"command":"getNodeInfo"}'
         ),
     ],
 )
-def test_each_fault_of_a_request_has_its_status_and_words(
+def test_each_invalid_request_has_its_status_and_message(
     asked: Callable[..., Any], body: bytes, release: str, status: int, document: dict[str, str]
 ) -> None:
     assert asked(release).raw(body) == (status, document)

@@ -172,7 +172,7 @@ async def test_the_rate_is_maintained_and_latency_counts_from_when_a_request_was
     assert (report.percentile(0.5) or 0) > 0.15
 
 
-async def test_it_ends_at_its_duration(lab: Lab) -> None:
+async def test_the_load_stops_after_its_duration(lab: Lab) -> None:
     (node,) = await lab.start(1)
     load = await run(LoadOptions(url=node.url, connections=2, duration=Seconds(0.3)))
     assert not load.running

@@ -17,7 +17,7 @@ async def ask(socket: ClientWebSocketResponse, method: str, *params: object) -> 
     return answer.get("result", answer.get("error"))
 
 
-async def test_subscribers_hear_of_each_block_and_its_logs_until_the_node_dies() -> None:
+async def test_subscribers_receive_each_block_and_its_logs_until_the_node_dies() -> None:
     async with Lab(LabOptions(interval=Seconds(0.05), spread=Seconds(0))) as lab, ClientSession() as session:
         (node,) = await lab.start(1, "evm")
         async with session.ws_connect(node.url) as socket:

@@ -26,7 +26,9 @@ async def portal(daemon: DaemonDouble) -> AsyncIterator[httpx.AsyncClient]:
         yield client
 
 
-async def test_without_a_portal_all_say_so(api: httpx.AsyncClient) -> None:
+async def test_without_a_portal_every_registration_route_names_the_missing_setting(
+    api: httpx.AsyncClient,
+) -> None:
     for answer in (
         await api.get("/api/v1/registrations"),
         await api.post("/api/v1/registrations/r1/approve"),
@@ -60,7 +62,9 @@ async def test_a_rejected_node_never_joins_and_its_owner_is_notified(
 
 
 @pytest.mark.parametrize("subject", ["o@EXAMPLE.org", "@example.org", "192.0.2.1", "192.0.2.0/24"])
-async def test_a_ban_ends_what_it_means_and_can_be_lifted(portal: httpx.AsyncClient, subject: str) -> None:
+async def test_a_ban_ends_the_matching_registrations_and_can_be_lifted(
+    portal: httpx.AsyncClient, subject: str
+) -> None:
     made = await portal.post("/registrations/bans", json={"subject": subject, "reason": "noise"})
     assert (made.status_code, made.json()["ended"]) == (201, ["r1"])
     [ban] = (await portal.get("/registrations/bans")).json()["bans"]

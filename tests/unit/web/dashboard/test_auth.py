@@ -542,7 +542,7 @@ async def test_only_what_a_person_does_keeps_a_session(rig: Rig, text: str, kept
     assert later.refused is not kept
 
 
-async def test_a_socket_ends_with_its_session_before_what_it_says_is_heard(rig: Rig) -> None:
+async def test_a_socket_closes_with_its_session_before_its_message_is_handled(rig: Rig) -> None:
     socket = rig.socket(await a_cookie(rig))
     rig.passwords.put(Role.OPERATOR, "a brand new password")
     received: Any = rig.pages.received

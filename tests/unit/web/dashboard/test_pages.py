@@ -101,7 +101,7 @@ def test_only_operators_can_change_something(pages: Pages) -> None:
         assert changing & set(seen["texts"]) <= {"Add a node"}
 
 
-def test_who_is_banned_can_only_be_let_in_again_and_a_key_cannot_be_banned(pages: Pages) -> None:
+def test_a_banned_client_can_only_be_unbanned_and_a_key_cannot_be_banned(pages: Pages) -> None:
     page = pages["operator /clients"]
     assert cells(page, "Clients", "client", "client_under", "told", "open", "act") == [
         ["198.51.100.2", "iri, banned until 2023-11-14 22:23:20", "no such method", "", None],
@@ -112,7 +112,7 @@ def test_who_is_banned_can_only_be_let_in_again_and_a_key_cannot_be_banned(pages
     assert "Open now: WebSockets 2." in page["texts"]
 
 
-def test_a_long_table_begins_with_the_worst_and_shows_what_the_address_asks_for(pages: Pages) -> None:
+def test_a_long_table_begins_with_the_worst_rows_and_follows_the_urls_query(pages: Pages) -> None:
     first, asked, drained = (pages[f"viewer /nodes{query}"] for query in ("", "?nodes=n00", "?status=drain"))
     assert cells(first, "Nodes", "id", "id_under", "height_text", "height_text_under", "height_text_old")[
         0

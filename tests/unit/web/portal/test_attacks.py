@@ -297,7 +297,7 @@ async def test_an_owner_who_pauses_while_being_banned_stays_banned(
     assert after.state is State.BANNED
 
 
-async def test_half_a_character_in_a_nodes_words_stops_neither_page_nor_watch(
+async def test_a_lone_surrogate_from_a_node_breaks_neither_the_page_nor_the_watch(
     rig: Rig, browser: Browser
 ) -> None:
     reading = Reading(app="IRI \ud800", version="1\udfff", height=1)

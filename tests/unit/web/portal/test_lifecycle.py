@@ -93,7 +93,7 @@ async def test_a_ban_is_audited_but_ending_an_unconfirmed_registration_emits_no_
 
 
 @pytest.mark.parametrize("state", [State.APPROVED, State.REJECTED, State.BANNED, State.LEFT, State.REMOVED])
-def test_hostile_words_are_data_and_not_a_pattern(state: State) -> None:
+def test_untrusted_text_is_data_and_not_a_format_string(state: State) -> None:
     registration = Registration(
         id="1",
         email="o@example.org",

@@ -182,7 +182,7 @@ def test_on_an_idle_chain_a_node_may_be_the_first_to_finalize_the_head() -> None
     assert not pool.ever_ejected
 
 
-def test_of_two_nodes_the_one_that_calls_every_head_final_is_disputed() -> None:
+def test_in_a_pool_of_two_the_node_that_calls_every_head_final_is_disputed() -> None:
     pool = Pool(2, tick=1.0)
     pool.fault("false-finality", "n0")
     pool.run(20)

@@ -96,7 +96,7 @@ def test_a_node_that_leaves_is_not_exported_and_one_of_a_redirecting_service_kee
     }
 
 
-def test_weight_and_scheme_of_a_route_become_words_of_its_tag_again() -> None:
+def test_a_routes_weight_and_scheme_become_options_of_its_tag_again() -> None:
     command = 'route add shop /x https://10.0.0.1:80 weight 0.2500 tags "a,b" opts "strip=/x"'
     (found,) = service_definitions(
         [node("shop-1", "shop")],
@@ -109,7 +109,7 @@ def test_weight_and_scheme_of_a_route_become_words_of_its_tag_again() -> None:
     assert (found["weights"], "nodegate-weight" in found["meta"]) == ({"passing": 100, "warning": 1}, False)
 
 
-def test_a_node_comes_back_from_its_service_with_all_that_was_said_of_it() -> None:
+def test_a_node_round_trips_through_its_service_with_all_its_fields() -> None:
     plain = Node(id="n", url="http://192.0.2.1:14265", kind="iri", pool="main", weight=100)
     for node in (
         plain,

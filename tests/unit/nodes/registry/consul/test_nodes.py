@@ -145,7 +145,7 @@ def test_unchanged_nodes_stay_the_same_objects_whatever_their_source() -> None:
 
 @settings(max_examples=100)
 @given(st.data())
-def test_working_on_from_what_was_known_gives_what_a_fresh_look_would(data: st.DataObject) -> None:
+def test_an_incremental_assembly_equals_a_fresh_one(data: st.DataObject) -> None:
     before = AssemblyCache()
     checks = st.sampled_from([(), (PASSING,), (CRITICAL,)])
     metas = st.sampled_from(
@@ -272,7 +272,7 @@ def test_maintenance_of_its_service_drains_a_recorded_node_that_is_to_serve(
     assert (node.intent, node.failing) == (then, "")
 
 
-def test_a_lost_agent_says_nothing_about_the_nodes_that_were_registered_on_it() -> None:
+def test_a_lost_agent_does_not_affect_the_nodes_that_were_registered_on_it() -> None:
     picture = instance("nodegate-own", meta={RECORD_META_KEY: "own"}, checks=(CRITICAL,), node_checks=(LOST,))
     assert assembled([picture], OWN).nodes == (OWN,)
 

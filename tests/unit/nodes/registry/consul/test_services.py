@@ -146,7 +146,7 @@ def test_the_service_is_recognised_as_the_nodes_own() -> None:
         (Status.UNKNOWN, "critical"),
     ],
 )
-def test_verdicts_in_consuls_words(status: Status, word: str) -> None:
+def test_node_health_maps_to_consuls_check_statuses(status: Status, word: str) -> None:
     verdict = NodeHealth(node_id="n1", status=status, since=Instant(0.0), reasons=("too far behind",))
     assert health_status(verdict) == (word, f"{status}: too far behind")
     check = health_check("nodegate-n1", verdict, RegistrySettings(verdict_ttl=30))

@@ -196,7 +196,7 @@ async def test_an_old_copy_that_replaces_the_file_does_not_remove_newer_nodes(
     assert lost(await opener().read()) == ("new",)
 
 
-async def test_intents_of_declared_nodes_are_lost_too_but_not_where_they_say_nothing(
+async def test_intents_of_declared_nodes_count_as_lost_unless_they_are_the_default(
     opener: Opener, path: Path
 ) -> None:
     drained = a_node("drained", source=Source.FILE, intent=Intent.DRAIN)

@@ -491,9 +491,7 @@ async def test_a_permission_error_advises_checking_the_files_owner_and_mode(tmp_
         )
 
 
-async def test_when_the_disk_takes_no_more_nothing_that_was_confirmed_is_lost(
-    path: Path, process: Callable[..., Process]
-) -> None:
+async def test_a_full_disk_loses_no_committed_write(path: Path, process: Callable[..., Process]) -> None:
     said, confirmed, readable, after = process("limited", "100000").lines()
     assert said.startswith(f"Unavailable: registry {path} cannot be ")
     assert "free space" in said
@@ -512,7 +510,7 @@ async def test_a_directory_that_cannot_be_created_is_an_error(tmp_path: Path) ->
 # Life
 
 
-async def test_a_closed_registry_says_so_and_wakes_who_waits(registry: SqliteRegistry) -> None:
+async def test_a_closed_registry_raises_unavailable_and_wakes_its_waiters(registry: SqliteRegistry) -> None:
     index = (await registry.read()).index
     waiting = asyncio.create_task(registry.changed(index))
     await asyncio.sleep(0)

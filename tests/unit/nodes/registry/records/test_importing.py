@@ -222,7 +222,7 @@ def test_the_same_key_given_again_is_not_a_change() -> None:
     ]
 
 
-def test_of_a_node_that_others_declare_a_list_can_change_only_the_intent() -> None:
+def test_an_import_can_change_only_the_intent_of_a_node_that_is_declared_elsewhere() -> None:
     declared = replace(KNOWN, source=Source.FILE)
     assert steps({"id": "a", "url": KNOWN.url, "intent": "drain"}, known=[declared]) == [
         (ImportStatus.UPDATED, "a", ("intent",))

@@ -150,7 +150,7 @@ def test_the_kind_of_a_pool_is_settled_in_a_fixed_order(
     assert {one.kind for one in fitting.nodes} == {wins}
 
 
-def test_the_settings_have_the_last_word_even_when_no_node_obeys() -> None:
+def test_the_configured_kind_wins_even_when_no_node_matches_it() -> None:
     fitting, kinds = enforce_pool_kinds(
         inventory(node("a", pool="shimmer")), CONFIGURED, {"shimmer": "iri"}, KNOWN
     )

@@ -215,7 +215,7 @@ def test_the_report_says_how_an_unanswered_request_ended(
 @pytest.mark.parametrize(
     ("first", "state"), [(True, "the client gave up"), (False, "the node closed the connection")]
 )
-def test_of_two_ends_at_one_moment_the_first_one_counts(first: bool, state: str) -> None:
+def test_the_first_of_two_simultaneous_ends_counts(first: bool, state: str) -> None:
     made = traffic()
     line = made.connection("198.51.100.7")
     line.open(1000)

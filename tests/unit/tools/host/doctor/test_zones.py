@@ -85,7 +85,7 @@ def test_a_service_that_is_not_known_here_makes_ports_unknown() -> None:
 
 @settings(max_examples=200)
 @given(st.text(max_size=400), st.integers(0, 65535))
-def test_whatever_ufw_says_never_raises(text: str, port: int) -> None:
+def test_parsing_any_ufw_output_never_raises(text: str, port: int) -> None:
     ufw = parse_ufw(f"Status: active\nDefault: deny (incoming)\n{text}\n")
     assert ufw is not None
     assert ufw.action_for(packet(port)) in FirewallAction
@@ -93,6 +93,6 @@ def test_whatever_ufw_says_never_raises(text: str, port: int) -> None:
 
 @settings(max_examples=100)
 @given(st.text(max_size=400), st.text(max_size=100))
-def test_whatever_firewalld_says_never_raises(zones: str, active: str) -> None:
+def test_parsing_any_firewalld_output_never_raises(zones: str, active: str) -> None:
     firewall = parse_firewalld({"default": "public", "active": active, "zones": zones})
     assert firewall.action_for(packet(22)) in FirewallAction

@@ -169,7 +169,7 @@ def test_a_sparkline_has_a_bar_for_each_value() -> None:
     ),
     st.integers(min_value=0, max_value=4),
 )
-def test_whatever_a_node_says_the_tracks_keep_their_promises(
+def test_the_tracks_keep_their_invariants_for_any_readings(
     steps: list[tuple[float, dict[str, int]]], keep: int
 ) -> None:
     tracks: Tracks = ()

@@ -159,7 +159,9 @@ def test_a_limit_that_names_no_host_says_which_there_are(tmp_path: Path) -> None
         run.chosen(write(tmp_path), ("a", "b"))
 
 
-def test_without_ansible_it_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_ansible_the_error_shows_how_to_install_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(run.sys, "executable", str(tmp_path / "python"))
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(Unavailable, match=r"pip install 'ansible-core"):

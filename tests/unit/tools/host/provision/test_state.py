@@ -311,7 +311,7 @@ def test_a_mapped_address_is_inside_an_ipv4_network(state: SimpleNamespace) -> N
     assert not state.inside("198.51.100.1", ["192.0.2.0/24", "2001:db8::/32"])
 
 
-def test_the_look_is_one_program_that_says_what_differs(tmp_path: Path) -> None:
+def test_the_state_check_is_one_program_that_reports_the_differences(tmp_path: Path) -> None:
     """As the role runs it, with nothing installed: it only needs the texts."""
     put(tmp_path, "/same", "a\n")
     me = item("a\n", path=f"{tmp_path}/same")

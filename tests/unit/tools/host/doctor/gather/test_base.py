@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import base
 from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, pairs, run, show
+from support.fakehost import FakeHost
 
 
-def test_a_command_says_something_or_why_it_does_not(
+def test_a_command_returns_its_output_or_raises_the_reason(
     fake_host: FakeHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fake_host.prints("good", "a=1\nb = 2 = 3")

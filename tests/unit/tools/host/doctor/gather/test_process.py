@@ -9,11 +9,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import process
 from nodegate.tools.host.doctor.gather.base import Unknown
 from support import until_sync
+from support.fakehost import FakeHost
 
 
 def test_a_named_unit_is_the_node_else_who_listens_else_a_usual_name(fake_host: FakeHost) -> None:
@@ -30,7 +30,7 @@ def test_a_named_unit_is_the_node_else_who_listens_else_a_usual_name(fake_host: 
         process.find({"unit": "hornet", "node_port": port})
 
 
-def test_without_a_node_the_words_say_how_to_name_one(fake_host: FakeHost) -> None:
+def test_without_a_node_the_error_explains_how_to_name_its_unit(fake_host: FakeHost) -> None:
     root = "" if os.geteuid() == 0 else r" \(needs root to see who listens\)"
     with pytest.raises(Unknown, match=f"nobody known listens on port 1{root}; or name its unit"):
         process.find({"node_port": 1})
