@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from guard.answering import Answers
 from guard.engines import Native, Reference
 from guard.policies import shipped
+from guard.response_cache import ResponseCache
 from nodegate.common.documents import parse
 from nodegate.common.model import Heights, Retention
 from nodegate.core.policy.values import MonotonicRules
@@ -115,7 +115,7 @@ def test_the_guard_and_the_relay_agree_on_what_the_persistent_cache_may_hold(
 def test_a_hit_has_the_envelope_of_the_nodes_response_to_that_version(
     version: dict[str, str], envelope: dict[str, object]
 ) -> None:
-    cache = Answers(POLICY)
+    cache = ResponseCache(POLICY)
     cache.see(5)
     request = call("blockhash", [3]) | version
     cache.keep(cache.ask(encoded(request)), encoded({"result": HASH, "id": 1, **envelope}))
@@ -131,7 +131,7 @@ def test_a_hit_has_the_envelope_of_the_nodes_response_to_that_version(
     [{"result": None, "error": {"code": -8}}, {"result": HASH, "error": {"code": -8}}, {"result": HASH}],
 )
 def test_an_error_or_an_incomplete_envelope_is_not_cached(response: dict[str, object]) -> None:
-    cache = Answers(POLICY)
+    cache = ResponseCache(POLICY)
     cache.see(5)
     request = encoded(call("blockhash", [3]))
     cache.keep(cache.ask(request), encoded({"id": 1, **response}))
@@ -139,7 +139,7 @@ def test_an_error_or_an_incomplete_envelope_is_not_cached(response: dict[str, ob
 
 
 def test_a_head_with_another_hash_expires_the_entries_although_both_hashes_begin_with_zeros() -> None:
-    cache = Answers(POLICY)
+    cache = ResponseCache(POLICY)
     cache.see(5)
     cache.probe(5)
     request = encoded(call("blockhash", [5]))

@@ -8,8 +8,8 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from guard.answering import Answers, _Text, _text, faults
 from guard.policies import shipped
+from guard.response_cache import ResponseCache, _Text, _text, faults
 from nodegate.common.model import Seconds, Server, ServerState
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
@@ -52,7 +52,7 @@ def pool_heights(height: int, nodes: dict[str, int]) -> PoolHeights:
     )
 
 
-class Pool(Answers):
+class Pool(ResponseCache):
     def __init__(self) -> None:
         super().__init__(EVM)
 

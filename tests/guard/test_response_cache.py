@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from guard.answering import Answers, Lookup, faults
 from guard.policies import shipped
+from guard.response_cache import Lookup, ResponseCache, faults
 from nodegate.common.documents import parse
 from nodegate.nodes.kinds.policies import load_policy
 
@@ -24,10 +24,10 @@ OWN = b"cache-control: No-Cache\r\n"
 """With this a client gets what a node says."""
 
 
-def new_cache(kind: str = "evm", toml: str = "") -> Answers:
+def new_cache(kind: str = "evm", toml: str = "") -> ResponseCache:
     """Those under the shipped policy with `toml` over it, of a pool whose nodes are at block 5."""
     policy = load_policy(kind, parse(toml, file="policy.toml")).policy if toml else shipped(kind)
-    made = Answers(policy)
+    made = ResponseCache(policy)
     made.see(5)
     return made
 

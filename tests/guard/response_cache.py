@@ -93,7 +93,7 @@ class Lookup(NamedTuple):
         return int(self.line.split(b"|")[7], 16)
 
 
-class Answers:
+class ResponseCache:
     """One pool's cache under a policy, with its own clock (ms)."""
 
     def __init__(self, policy: Policy) -> None:
