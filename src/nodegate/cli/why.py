@@ -21,7 +21,7 @@ def why(
         str,
         Argument(
             metavar="REQUEST-ID",
-            help="Request ID, from the response's X-Request-Id header or from the access log.",
+            help="Request ID, from the response's X-Request-Id header or from the access log, or a W3C trace ID.",
         ),
     ],
     log: Annotated[
@@ -48,6 +48,7 @@ def _facts(found: Explanation) -> dict[str, object]:
     spent = ", ".join(f"{stretch.name} {stretch.ms} ms" for stretch in found.times)
     ended = found.termination
     optional = {
+        "trace": found.trace,
         "rule": found.rule,
         "said": found.reason,
         "limit": found.limit,
@@ -59,8 +60,8 @@ def _facts(found: Explanation) -> dict[str, object]:
     facts: dict[str, object] = {"request": found.id, "asked": found.asked, "outcome": found.outcome}
     facts |= {name: value for name, value in optional.items() if value is not None}
     others = "in its batch" if found.websocket is None else "in its WebSocket"
-    for number, text in enumerate(found.batch):
-        facts[others if number == 0 else " " * (number + 20)] = text
-    for number, text in enumerate(found.advice):
-        facts["what to do" if number == 0 else " " * number] = text
+    lists = {others: found.batch, "in its trace": found.same_trace, "what to do": found.advice}
+    for name, texts in lists.items():
+        for number, text in enumerate(texts):
+            facts[" " * len(facts) if number else name] = text  # further rows have blank, but distinct names
     return facts

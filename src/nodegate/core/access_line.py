@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from datetime import datetime
@@ -104,6 +105,15 @@ def parse_instant(time: str) -> Instant:
         return Instant(moment.timestamp())
     except (ValueError, OverflowError) as error:
         raise Malformed(f"time is {time[:40]!r}, not an ISO 8601 time in UTC") from error
+
+
+def trace_id_of(text: str) -> str | None:
+    """The trace id that an operator has entered, alone or as a whole `traceparent`; None if it is neither."""
+    found = _TRACE.fullmatch(text.strip().lower())
+    return found and found[1]
+
+
+_TRACE = re.compile(r"(?:[0-9a-f]{2}-)?([0-9a-f]{32})(?:-[0-9a-f]{16}-[0-9a-f]{2})?")
 
 
 def line_fields(line: AccessLine) -> dict[str, Any]:

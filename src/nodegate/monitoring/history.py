@@ -3,21 +3,24 @@
 Two resolutions: the last five minutes by the second, the last hour in steps of five seconds. Nodes have one ring
 of steps of 30 seconds each for height and latency. A value that was not known is a gap, never a zero.
 
-Memory: a series takes 8 kB, and there are some sixty at most; a node takes 2.1 kB, so 1,000 nodes take 2.1 MB and
-`MAX_NODES` 21 MB.
+Memory: a series takes 8 kB, and there are some sixty at most, and a dozen more per pool; a node takes 2.1 kB, so 1,000
+nodes take 2.1 MB and `MAX_NODES` 21 MB.
 """
 
 from __future__ import annotations
 
 import math
 from array import array
-from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from nodegate.common.model import Instant, Seconds, Snapshot, Status
+from nodegate.common.model import Instant, Node, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.common.model.lanes import pool_and_lane
 from nodegate.core.views.nodes import status_of
+from nodegate.monitoring.key_activity import KeyActivity
 from nodegate.monitoring.node_traffic import NodeTraffic
+from nodegate.monitoring.telemetry.access_log import LogFollower
 from nodegate.monitoring.telemetry.events import Event
 
 EPOCH = Instant(0.0)
@@ -28,6 +31,8 @@ COARSE = Seconds(5.0)
 NODE_STEP = Seconds(30.0)
 MAX_NODES = 10_000
 """Nodes whose height and latency are kept, the first ones by id."""
+MAX_POOLS = 100
+"""Pools with series of their own, the first ones by name."""
 MAX_SERIES = 200
 """Maximum series besides the nodes'. Operators' declarations bound rules and pools; this guards against mistakes."""
 MAX_EVENTS = 1_000
@@ -37,7 +42,8 @@ REQUESTS = "requests"
 ERRORS = "errors"
 """Of these, per second, those with a failed connection, a broken response, or a retry (or hedge) on another node."""
 REFUSALS = "refusals"
-"""Requests per second that the policy refused; `refusals/RULE` for each rule."""
+"""Requests per second that the policy refused; `refusals/RULE` for each rule. A pool's are estimated from a sample of the
+access log, because HAProxy counts them by policy."""
 SESSIONS = "sessions"
 """Requests in flight at nodes."""
 LATENCY = "latency"
@@ -95,19 +101,13 @@ class Ring:
         )
 
 
-class History:
-    """Charts read `series`, `node_series`, `traffic` and `events`; the daemon writes with the other methods."""
+class Charts:
+    """The named series of the whole gateway, or of one pool."""
 
     def __init__(self) -> None:
         self._series: dict[str, tuple[Ring, Ring]] = {}  # in both resolutions, the fine one first
-        self._nodes: dict[str, dict[str, Ring]] = {}
-        self._node_slot = -1
-        self.traffic = NodeTraffic()
-        self._events: deque[Event] = deque(maxlen=MAX_EVENTS)
         self._counters: dict[str, tuple[Instant, float]] = {}
         self._now = Instant(0.0)
-
-    # Reading
 
     def names(self) -> tuple[str, ...]:
         return tuple(sorted(self._series))
@@ -121,42 +121,23 @@ class History:
         ring = held[0 if since >= self._now - FINE_SPAN else 1]
         return merged(ring.points(since), points)
 
-    def node_series(self, node_id: str, name: str, *, since: Instant, points: int) -> tuple[Point, ...]:
-        """Like `series`, for a node's `height` or `latency` (seconds), in steps of 30 seconds."""
-        ring = self._nodes.get(node_id, {}).get(name)
-        return () if ring is None else merged(ring.points(since), points)
-
     def latest(self, name: str) -> float | None:
         """The newest value of a series, None when there was none in the last ten seconds."""
         points = self.series(name, since=Instant(self._now - 10.0), points=10)
         return points[-1].value if points else None
 
-    def events(self, *, since: Instant = EPOCH) -> tuple[Event, ...]:
-        """Events since then, oldest first: the last `MAX_EVENTS` at most."""
-        return tuple(event for event in self._events if event.at >= since)
-
-    # Writing
-
-    def add_snapshot(self, snapshot: Snapshot, now: Instant) -> None:
-        """Add the current state. Call it once a second."""
+    def add_state(
+        self, snapshot: Snapshot, nodes: Iterable[Node], traffic: Sequence[ServerTraffic], now: Instant
+    ) -> None:
+        """Add the statuses of these nodes, and the `traffic` of their servers."""
         self._now = now
-        running = snapshot.running
-        if running is not None and snapshot.haproxy_error is None:
-            traffic = running.traffic.values()
+        if snapshot.running is not None and snapshot.haproxy_error is None:
             self.add_total(REQUESTS, sum(item.requests for item in traffic), snapshot.at)
             self.add_total(ERRORS, sum(item.errors for item in traffic), snapshot.at)
             self.add_point(SESSIONS, sum(item.sessions for item in traffic), now)
-        counts = Counter(status_of(snapshot, node.id) for node in snapshot.nodes)
+        counts = Counter(status_of(snapshot, node.id) for node in nodes)
         for status in Status:
             self.add_point(f"{NODES}/{status.value}", counts[status], now)
-        for view in snapshot.judgement.pools.values():
-            if view.height is not None:
-                self.add_point(f"{HEIGHT}/{view.pool}", view.height, now)
-        is_new_step = int(now // NODE_STEP) != self._node_slot
-        self.traffic.observe(snapshot, sample=is_new_step)
-        if is_new_step:
-            self._node_slot = int(now // NODE_STEP)
-            self._sample_nodes(snapshot, [node.id for node in snapshot.nodes[:MAX_NODES]], now)
 
     def add_point(self, name: str, value: float, at: Instant) -> None:
         if name not in self._series:
@@ -180,6 +161,14 @@ class History:
         for rule, total in totals.items():
             self.add_total(f"{REFUSALS}/{rule}", total, at)
 
+    def add_refusal_rates(self, rates: Mapping[str, float], at: Instant) -> None:
+        """Like `add_refusals`, with refusals per second. A known rule that `rates` lacks has refused nothing."""
+        prefix = f"{REFUSALS}/"
+        known = {name.removeprefix(prefix) for name in self._series if name.startswith(prefix)}
+        self.add_point(REFUSALS, sum(rates.values()), at)
+        for rule in known | rates.keys():
+            self.add_point(prefix + rule, rates.get(rule, 0.0), at)
+
     def add_latencies(self, seconds: Iterable[float], at: Instant) -> None:
         ranked = sorted(seconds)
         for percent in (50, 90, 99):
@@ -187,11 +176,69 @@ class History:
                 rank = max(0, math.ceil(len(ranked) * percent / 100) - 1)
                 self.add_point(f"{LATENCY}/p{percent}", ranked[rank], at)
 
+
+class History(Charts):
+    """The gateway's series and events, with those of its `pools`, nodes and API `keys`. `log` is how far the access log
+    has been read for the keys. The daemon writes with the `add_` methods."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.pools: dict[str, Charts] = {}
+        self.keys = KeyActivity()
+        self.log = LogFollower()
+        self._nodes: dict[str, dict[str, Ring]] = {}
+        self._node_slot = -1
+        self.traffic = NodeTraffic()
+        self._events: deque[Event] = deque(maxlen=MAX_EVENTS)
+
+    # Reading
+
+    def node_series(self, node_id: str, name: str, *, since: Instant, points: int) -> tuple[Point, ...]:
+        """Like `series`, for a node's `height` or `latency` (seconds), in steps of 30 seconds."""
+        ring = self._nodes.get(node_id, {}).get(name)
+        return () if ring is None else merged(ring.points(since), points)
+
+    def events(self, *, since: Instant = EPOCH) -> tuple[Event, ...]:
+        """Events since then, oldest first: the last `MAX_EVENTS` at most."""
+        return tuple(event for event in self._events if event.at >= since)
+
+    # Writing
+
+    def add_snapshot(self, snapshot: Snapshot, now: Instant) -> None:
+        """Add the current state. Call it once a second."""
+        traffic = {} if snapshot.running is None else snapshot.running.traffic
+        self.add_state(snapshot, snapshot.nodes, list(traffic.values()), now)
+        self._add_pools(snapshot, traffic, now)
+        for view in snapshot.health.pools.values():
+            if view.height is not None:
+                self.add_point(f"{HEIGHT}/{view.pool}", view.height, now)
+        is_new_step = int(now // NODE_STEP) != self._node_slot
+        self.traffic.observe(snapshot, sample=is_new_step)
+        if is_new_step:
+            self._node_slot = int(now // NODE_STEP)
+            self._sample_nodes(snapshot, [node.id for node in snapshot.nodes[:MAX_NODES]], now)
+
     def add_events(self, events: Iterable[Event]) -> None:
         self._events.extend(events)
 
+    def _add_pools(
+        self, snapshot: Snapshot, traffic: Mapping[tuple[str, str], ServerTraffic], now: Instant
+    ) -> None:
+        nodes: defaultdict[str, list[Node]] = defaultdict(list)
+        for node in snapshot.nodes:
+            nodes[node.pool].append(node)
+        by_backend: defaultdict[str, list[ServerTraffic]] = defaultdict(list)
+        for (backend, _), item in traffic.items():
+            by_backend[backend].append(item)
+        by_pool: defaultdict[str, list[ServerTraffic]] = defaultdict(list)
+        for backend, items in by_backend.items():
+            by_pool[pool_and_lane(backend)[0]] += items
+        self.pools = {pool: self.pools.get(pool) or Charts() for pool in sorted(nodes)[:MAX_POOLS]}
+        for pool, charts in self.pools.items():
+            charts.add_state(snapshot, nodes[pool], by_pool[pool], now)
+
     def _sample_nodes(self, snapshot: Snapshot, ids: list[str], now: Instant) -> None:
-        health_by_node = snapshot.judgement.verdicts
+        health_by_node = snapshot.health.nodes
         self._nodes = {
             node_id: self._nodes.get(node_id)
             or {HEIGHT: Ring(NODE_STEP, HOUR), LATENCY: Ring(NODE_STEP, HOUR, code="f")}

@@ -9,7 +9,7 @@ import pytest
 from nodegate.cli.why import _facts
 from nodegate.core.views.why import Explanation, Stretch, Termination
 
-NOTHING = dict.fromkeys(Explanation.model_fields) | {"times": (), "batch": (), "advice": ()}
+NOTHING = dict.fromkeys(Explanation.model_fields) | {"times": (), "batch": (), "same_trace": (), "advice": ()}
 WAIT = (Stretch(name="queue", ms=2), Stretch(name="node", ms=5))
 
 
@@ -34,6 +34,7 @@ def extra_fields(**known: Any) -> dict[str, object]:
         ({"node": "a", "alias": "b"}, {"node": "a, to clients b"}),
         ({"batch": ("one",)}, {"in its batch": "one"}),
         ({"batch": ("one",), "websocket": "x"}, {"in its WebSocket": "one"}),
+        ({"trace": "ab", "same_trace": ("one",)}, {"trace": "ab", "in its trace": "one"}),
         ({"advice": ("wait",)}, {"what to do": "wait"}),
         ({"termination": Termination.model_construct(code="SH", text="it closed")}, {"ended": "it closed (SH)"}),
     ],

@@ -11,8 +11,6 @@ from nodegate.common.model import Instant
 from nodegate.common.model.api_keys import CallTotals
 from nodegate.core.api_keys import KeyRecord, KeySettings, Limits, State
 from nodegate.core.views.formats import iso
-from nodegate.core.views.key_usage import DIMENSIONS as DIMENSIONS  # noqa: PLC0414
-from nodegate.core.views.key_usage import usage_csv as usage_csv  # noqa: PLC0414
 
 
 class _View(BaseModel):

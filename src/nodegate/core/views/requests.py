@@ -27,6 +27,8 @@ class RequestRow(View):
     id: str
     client: str
     key: str | None = Field(description="name of its API key")
+    trace: str | None = Field(None, description="trace id of its `traceparent` header")
+    pool: str | None = None
     kind: str | None
     asked: str = Field(description="the method, or HTTP method and path")
     verdict: str = Field(description="served, refused or failed")
@@ -85,16 +87,15 @@ def method_or_path(line: AccessLine) -> str:
 
 
 def request_filter(subject: str) -> tuple[str, Callable[[AccessLine], bool]]:
-    """A log filter for a client, node, method or rule: a substring to preselect lines, and the exact predicate."""
+    """A log filter for a client, key, node, method, rule or trace: a substring to preselect lines, and the exact predicate."""
     if subject.startswith(KEY_PREFIX):
         return json.dumps(subject.removeprefix(KEY_PREFIX)), lambda line: account_of(line) == subject
     account = normalise_client(subject)
     if account != subject or is_address(subject):
         start = subject.partition(":")[0].lower()
         return f'"{start}', lambda line: normalise_client(line.client) == account
-    return json.dumps(
-        subject, ensure_ascii=False
-    ), lambda line: subject in {line.node, line.method, line.rule}
+    text = json.dumps(subject, ensure_ascii=False)
+    return text, lambda line: subject in {line.key, line.node, line.method, line.rule, line.trace}
 
 
 MINUTE = Seconds(60.0)

@@ -5,9 +5,10 @@ For termination codes, see "Session state at disconnection" in HAProxy's configu
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
+from itertools import islice
 
 from pydantic import Field
 
@@ -98,6 +99,10 @@ class Explanation(View):
     batch: tuple[str, ...] = Field(
         (), description="outcomes of the other calls in its batch, or of the latest ones in its WebSocket"
     )
+    trace: str | None = Field(None, description="trace id of its `traceparent` header")
+    same_trace: tuple[str, ...] = Field(
+        (), description="if a trace id was given: the id and outcome of its other requests, newest first"
+    )
     advice: tuple[str, ...] = Field((), description="what to do, if anything")
     line: Mapping[str, str | int | float | None] = Field(description="the line of the access log")
 
@@ -109,12 +114,16 @@ def termination(code: str) -> Termination:
     second = letters[1]
     by = ENDED_BY.get(first, f"the letter {first!r} is not known")
     stage = STAGE.get(second, f"the letter {second!r} is not known")
-    apart = stage if first == "-" else by if second == "-" else f"{by}, {stage}"
+    apart = f"{by}, {stage}"
+    if first == "-":
+        apart = stage
+    elif second == "-":
+        apart = by
     return Termination(code=code, text=COMBINED.get(letters, apart))
 
 
 def main_line(lines: tuple[AccessLine, ...]) -> tuple[AccessLine, tuple[AccessLine, ...]]:
-    """Split a batch's lines (newest first) into the one to explain and the others, oldest first. The one to explain
+    """Split the lines of a batch or trace (newest first) into the one to explain and the others, oldest first. The one to explain
     is the first refused, else the first failed, else the newest."""
     oldest_first = lines[::-1]
     unsuccessful = [line for word in ("refused", "failed") for line in oldest_first if line.verdict == word]
@@ -130,15 +139,17 @@ def explain(
     others: tuple[AccessLine, ...] = (),
 ) -> Explanation:
     """Explain a line. `limit` describes the rule that ended the request, `remedy` is what an operator could do about
-    it, and `others` are the other lines of its batch."""
+    it, and `others` are the other lines of its batch or trace."""
+    batch = tuple(other for other in others if other.id == line.id)
     values = {
         "asked": describe_request(line),
         "outcome": _outcome(line),
         "limit": None if limit == line.reason else limit,  # do not repeat the reason
         "times": _times(line),
         "termination": None if line.termination is None else termination(line.termination),
-        "websocket": next((each.websocket for each in (line, *others) if each.websocket is not None), None),
-        "batch": _others(others),
+        "websocket": next((each.websocket for each in (line, *batch) if each.websocket is not None), None),
+        "batch": _others(batch),
+        "same_trace": _other_requests(other for other in others if other.id != line.id),
         "advice": _advice(line, remedy),
         "line": line_fields(line),
     }
@@ -155,6 +166,18 @@ def _others(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
         text + (f" ({number} times)" if number > 1 else "")
         for text, number in Counter(outcomes).most_common(MAX_OTHER_OUTCOMES)
     )
+
+
+def _other_requests(lines: Iterable[AccessLine]) -> tuple[str, ...]:
+    """The id and outcome of the newest requests among `lines`, which are oldest first."""
+    by_id: defaultdict[str, list[AccessLine]] = defaultdict(list)
+    for line in reversed(list(lines)):
+        by_id[line.id].append(line)
+    shown = [main_line(tuple(each))[0] for each in islice(by_id.values(), MAX_OTHER_OUTCOMES)]
+    texts = [f"{line.id} {method_or_path(line)}: {_outcome(line)}" for line in shown]
+    if len(by_id) > len(shown):
+        texts.append(f"and {len(by_id) - len(shown):,} more")
+    return tuple(texts)
 
 
 def describe_request(line: AccessLine) -> str:
@@ -225,7 +248,7 @@ UPGRADED = 101
 """The status of a request that opened a WebSocket."""
 
 MAX_OTHER_OUTCOMES = 10
-"""Distinct outcomes shown for the calls of a WebSocket."""
+"""Distinct outcomes shown for the calls of a WebSocket, and requests shown for a trace."""
 
 SLOW_MS = 1000
 """A phase that takes this long gets advice."""

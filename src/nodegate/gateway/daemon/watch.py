@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -20,6 +20,7 @@ from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.certificate import certificate_expiry
+from nodegate.monitoring.key_activity import digest
 
 CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""
@@ -39,6 +40,7 @@ class Watch:
 
     def __post_init__(self) -> None:
         self._tail = None if self.access_log is None else LogTail(self.access_log)
+        self._sampled_at = self.context.clock.now()
 
     async def run(self) -> None:
         """Update the charts every second and the facts every few seconds, until cancelled."""
@@ -60,10 +62,11 @@ class Watch:
             else await asyncio.to_thread(self._tail.sample, self._jsonrpc_1_pools())
         )
         if sample is not None:
-            context.history.add_latencies(sample.latencies, now)
+            self._chart_sample(sample, now)
             context.alerting.outcomes.add(sample.ended, sample.failed, now)
             if self.dominant is not None:
                 self.dominant.observe(sample.clients)
+        await self._record_keys()
         if context.snapshot().running is None:
             return
         try:
@@ -77,6 +80,24 @@ class Watch:
             totals[rule.rule] += rule.refused
         context.history.add_refusals(totals, now)
         context.alerting.update_facts(replace(context.alerting.facts, bans=tables.bans))
+
+    def _chart_sample(self, sample: Sample, now: Instant) -> None:
+        history = self.context.history
+        history.add_latencies(sample.latencies, now)
+        per_second = sample.weight / max(CHART_INTERVAL, now - self._sampled_at)
+        self._sampled_at = now
+        for pool, charts in history.pools.items():
+            charts.add_latencies(sample.pool_latencies[pool], now)
+            rates = {rule: count * per_second for rule, count in sample.refused[pool].items()}
+            charts.add_refusal_rates(rates, now)
+
+    async def _record_keys(self) -> None:
+        if self.access_log is None:
+            return
+        history = self.context.history
+        directory = self.access_log.parent
+        found = await asyncio.to_thread(lambda: digest(history.log.read(directory)))
+        history.keys.add(found, self.context.clock.now())
 
     def _jsonrpc_1_pools(self) -> set[str]:
         in_use = self.policies.in_use()
@@ -122,6 +143,11 @@ class Sample:
     failed: Counter[str] = field(default_factory=Counter)
     clients: list[str] = field(default_factory=list)
     """The client of each request, except for health checks."""
+    pool_latencies: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+    refused: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
+    """By pool and rule."""
+    weight: float = 1.0
+    """How many requests each sampled one stands for."""
 
     def add(self, line: AccessLine, jsonrpc_1_pools: Container[str]) -> None:
         """Nodes in `jsonrpc_1_pools` return status 500 for any error, including a client's mistake."""
@@ -129,6 +155,9 @@ class Sample:
             self.clients.append(line.client)
         if line.verdict == "served" and line.total_ms is not None:
             self.latencies.append(line.total_ms / 1000)
+            self.pool_latencies[line.pool or ""].append(line.total_ms / 1000)
+        if line.verdict == "refused" and line.rule is not None:
+            self.refused[line.pool or ""][line.rule] += 1
         aborted = (line.termination or "").startswith("C")  # a client abort is not a node failure
         if line.pool is not None and line.verdict != "refused" and not aborted:
             self.ended[line.pool] += 1
@@ -149,8 +178,10 @@ class LogTail:
         try:
             with self._path.open("rb") as file:
                 size = file.seek(0, 2)
-                begin = size if self._offset is None else self._offset
-                begin = max(0 if size < begin else begin, size - MAX_SAMPLE_BYTES)
+                unread = size if self._offset is None else self._offset
+                if size < unread:  # it was rotated
+                    unread = 0
+                begin = max(unread, size - MAX_SAMPLE_BYTES)
                 file.seek(begin)
                 data = file.read(size - begin)
         except OSError:
@@ -158,7 +189,7 @@ class LogTail:
             return None
         whole, newline, partial = data.rpartition(b"\n")
         self._offset = size - len(partial) if newline else begin
-        found = Sample()
+        found = Sample(weight=max(1.0, (size - unread) / MAX_SAMPLE_BYTES))
         for line in whole.split(b"\n"):
             with suppress(Malformed):  # such as a partial first line
                 found.add(parse_line(line), jsonrpc_1_pools)

@@ -1,4 +1,4 @@
-"""Reading the access log: one request by its id, newest first, and all lines in order.
+"""Reading the access log: requests by their id or trace id, the newest lines, all lines in order, and new lines.
 
 HAProxy appends to `access.log`; a full one is copied to `access.log.1` and so on, then truncated. So files are read with
 `pread`, never mapped: truncating a mapped file kills its reader."""
@@ -9,10 +9,12 @@ import json
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, NotFound, Unavailable
-from nodegate.core.access_line import AccessLine, parse_line
+from nodegate.core.access_line import AccessLine, parse_line, trace_id_of
 
 NAME = "access.log"
 MAX_ROTATED_FILES = 9
@@ -25,6 +27,8 @@ _SUCCESS = re.compile(rb'"verdict": ?"served".*?"status": ?[123]')
 """Matches the line of a successful request. Client input has its quotes escaped, so it cannot match."""
 MAX_LINE_BYTES = 262_144
 """Maximum line length; the gateway writes no longer ones."""
+MAX_TRACE_LINES = 1000
+"""Lines that are read for one trace. All calls of a WebSocket belong to the trace of its handshake."""
 
 
 def log_files(directory: Path) -> tuple[Path, ...]:
@@ -33,19 +37,30 @@ def log_files(directory: Path) -> tuple[Path, ...]:
     return tuple(path for path in (directory / name for name in names) if path.is_file())
 
 
-def find_lines(directory: Path, request_id: str) -> tuple[AccessLine, ...]:
-    """The lines of that request, newest first: several for a split batch.
+def find_lines(directory: Path, wanted: str) -> tuple[AccessLine, ...]:
+    """The lines of the request with that id, newest first: several for a split batch. If there is none, the newest lines
+    of the trace that `wanted` names. In that order, because clients choose trace ids.
 
     Raises NotFound, saying how far back the log goes; Unavailable if the log is missing or unreadable."""
     files = _existing(directory)
-    needle = json.dumps(request_id, ensure_ascii=False).encode("utf-8", "replace")
+    for lines in _lines_with(files, wanted):
+        if found := tuple(line for line in lines if line.id == wanted):
+            return found  # a batch's lines are close together
+    if trace := trace_id_of(wanted):
+        traced = (line for lines in _lines_with(files, trace) for line in lines if line.trace == trace)
+        if found := tuple(islice(traced, MAX_TRACE_LINES)):
+            return found
+    raise NotFound(
+        f"the access log does not know request {wanted!r}; it goes back to {oldest(files) or 'nowhere: it is empty'}"
+    )
+
+
+def _lines_with(files: tuple[Path, ...], value: str) -> Iterator[Iterator[AccessLine]]:
+    """The lines in which a field has this value, newest first, a chunk at a time."""
+    needle = json.dumps(value, ensure_ascii=False).encode("utf-8", "replace")
     for path in files:
         for chunk in _chunks_with(path, needle):
-            if found := tuple(line for line in map(_line_or_none, chunk) if line and line.id == request_id):
-                return found  # a batch's lines are close together
-    raise NotFound(
-        f"the access log does not know request {request_id!r}; it goes back to {oldest(files) or 'nowhere: it is empty'}"
-    )
+            yield filter(None, map(_line_or_none, chunk))
 
 
 def newest(
@@ -133,3 +148,41 @@ def _backwards(data: bytes, needle: bytes, first: int) -> Iterator[bytes]:
         stop = data.find(b"\n", found)
         yield data[begin : stop if stop >= 0 else len(data)]
         end = begin
+
+
+class LogFollower:
+    """Reads every line of the access log once, from its oldest file on, and across rotations."""
+
+    MAX_CHUNKS = 16
+    """Chunks per call: some 35,000 requests."""
+
+    _HEAD_BYTES = 80
+    """The start of a file, with the time and id of a request, identifies it. Its name changes, and inodes are reused."""
+
+    def __init__(self) -> None:
+        self._offsets: dict[bytes, int] = {}
+
+    def read(self, directory: Path) -> Iterator[bytes]:
+        """The next chunks of whole lines. A file that is being renamed is read by the next call. Blocks."""
+        chunks = (chunk for path in reversed(log_files(directory)) for chunk in self._unread(path))
+        return islice(chunks, self.MAX_CHUNKS)
+
+    def _unread(self, path: Path) -> Iterator[bytes]:
+        with suppress(OSError), path.open("rb", buffering=0) as file:
+            head = file.read(self._HEAD_BYTES)
+            if len(head) < self._HEAD_BYTES:
+                return
+            self._offsets.setdefault(head, 0)
+            if len(self._offsets) > 2 * MAX_ROTATED_FILES:
+                del self._offsets[next(iter(self._offsets))]
+            while True:
+                data = os.pread(file.fileno(), CHUNK_BYTES, self._offsets[head])
+                is_last = len(data) < CHUNK_BYTES
+                length = data.rfind(b"\n") + 1
+                if not length and not is_last:
+                    length = CHUNK_BYTES  # no line is that long
+                if length:
+                    self._offsets[head] += length
+                    yield data[:length]
+                if is_last:
+                    return

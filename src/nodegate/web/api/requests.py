@@ -13,13 +13,15 @@ from fastapi import APIRouter, Query
 
 from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.common.model import Instant
-from nodegate.context import Firewall
-from nodegate.core.access_line import AccessLine
+from nodegate.context import Firewall, GatewayContext
+from nodegate.core.access_line import AccessLine, trace_id_of
 from nodegate.core.policy.active import ActivePolicy
 from nodegate.core.policy.limits import limit_of
+from nodegate.core.views.api_keys import KeyRow
+from nodegate.core.views.key_remedies import key_remedy
 from nodegate.core.views.nodes import alias_of
 from nodegate.core.views.policy import BanRow
-from nodegate.core.views.requests import RequestsDocument, request_filter, request_row
+from nodegate.core.views.requests import RequestsDocument, account_of, request_filter, request_row
 from nodegate.core.views.why import Explanation, explain, main_line
 from nodegate.haproxy.runtime.tables import client_network
 from nodegate.monitoring.telemetry.access_log import MAX_SEARCH_BYTES, find_lines, newest
@@ -41,7 +43,7 @@ async def list_requests(
         str | None,
         Query(
             max_length=MAX_ID_LENGTH,
-            description="only those of this client, `key:NAME`, node, method or rule",
+            description="only those of this client, key, node, method, rule or trace id",
         ),
     ] = None,
     all: Annotated[bool, Query(description="include successful requests")] = False,
@@ -60,7 +62,7 @@ async def latest_requests(
     since: Instant = Instant(0.0),  # noqa: B008 -- a number
     until: Instant = Instant(inf),  # noqa: B008 -- a number
 ) -> RequestsDocument:
-    """The newest requests of a client, node, method or rule (None: all) from `since` to `until`. Raises Unavailable."""
+    """The newest requests of a client, key, node, method or rule (None: all) from `since` to `until`. Raises Unavailable."""
 
     def read() -> RequestsDocument:
         text, is_its = request_filter(of) if of else ('"time"', bool)
@@ -75,25 +77,59 @@ async def latest_requests(
 
 @router.get("/{id}", summary="Explain how a request was handled", responses=_responses(404, 503))
 async def show_request(context: Context, id: str) -> Explanation:
-    """The client, method, deciding rule, node and timings. The id is in the response's `X-Request-Id` header. A 404
-    response says how far back the log goes."""
+    """The client, method, deciding rule, node and timings. The id is in the response's `X-Request-Id` header. For
+    a W3C trace id, this explains the trace's first unsuccessful request, or else its newest. A 404 response says how far
+    back the log goes."""
     if len(id) > MAX_ID_LENGTH:
         raise NotFound(f"no request id has more than {MAX_ID_LENGTH} characters")
-    line, others = main_line(await asyncio.to_thread(find_lines, context.directory, id))
-    ban = await _ban_of(line, context.firewall) if line.rule == "banned" else None
-    found = explanation(line, _policy_of(line, context.policies.in_use()), others, ban)
+    line, others = main_line(await _find_lines(context, id))
+    policy = _policy_of(line, context.policies.in_use())
+    ban = await _ban_of(line, context.firewall)
+    found = explanation(line, policy, others, ban, await _stored_key_of(line, context))
     alias = None if found.node is None else alias_of(context.snapshot(), found.node)
     return found.model_copy(update={"alias": alias})
 
 
-async def _ban_of(line: AccessLine, firewall: Firewall) -> BanRow | None:
-    """The ban of the line's client; None if it has expired or HAProxy is unavailable."""
+async def _find_lines(context: GatewayContext, wanted: str) -> tuple[AccessLine, ...]:
+    """Like `find_lines`, but also in the records of API keys, which outlast the log."""
     try:
-        client = client_network(line.client)
-        bans = (await firewall.refusals()).bans
+        return await asyncio.to_thread(find_lines, context.directory, wanted)
+    except NotFound:
+        trace = trace_id_of(wanted)
+        by_id = (line for line in context.history.keys.lines_with(wanted) if line.id == wanted)
+        lines = await asyncio.to_thread(list, by_id)
+        if not lines and trace is not None:
+            by_trace = (line for line in context.history.keys.lines_with(trace) if line.trace == trace)
+            lines = await asyncio.to_thread(list, by_trace)
+        if not lines:
+            raise
+        return tuple(sorted(lines, key=lambda line: -line.at))
+
+
+async def _stored_key_of(line: AccessLine, context: GatewayContext) -> KeyRow | None:
+    """The key of a refused request; None if it is a policy's, or cannot be read."""
+    if line.key is None or line.rule is None or context.api_keys is None:
+        return None
+    try:
+        key = await context.api_keys.row(line.key)
+    except (NotFound, Unavailable):
+        return None
+    return key if key.source == "store" else None
+
+
+async def _ban_of(line: AccessLine, firewall: Firewall) -> BanRow | None:
+    """The ban that refused the request, of its key or its address; None if it has expired or HAProxy is unavailable."""
+    if line.rule != "banned":
+        return None
+    try:
+        address = client_network(line.client)
+        bans = [ban_row(ban) for ban in (await firewall.refusals()).bans]
     except (Malformed, Unavailable):
         return None
-    return next((ban_row(ban) for ban in bans if ban.client == client), None)
+    account = account_of(line)
+    # Of the bans of its address, only an operator's applies to a key.
+    clients = (account, f"{account}/{address}", address)
+    return next((ban for client in clients for ban in bans if ban.client == client), None)
 
 
 def _policy_of(line: AccessLine, in_use: Sequence[ActivePolicy]) -> ActivePolicy | None:
@@ -109,24 +145,42 @@ def explanation(
     found: ActivePolicy | None,
     others: tuple[AccessLine, ...] = (),
     ban: BanRow | None = None,
+    key: KeyRow | None = None,
 ) -> Explanation:
-    """Explain the line, with the limit that the policy `found` (None: unknown) sets for the refusing rule. `others` are
-    the other lines of its batch, `ban` is the client's."""
-    text = remedy = None
+    """Explain the line, with the limit that the policy `found` (None: unknown) or its stored `key` sets for the refusing
+    rule. `others` are the other lines of its batch or trace, `ban` is the client's."""
+    text, remedy = _limit_and_remedy(line, found, ban, key)
+    return explain(line, limit=text, remedy=remedy, others=others)
+
+
+def _limit_and_remedy(
+    line: AccessLine, found: ActivePolicy | None, ban: BanRow | None, key: KeyRow | None
+) -> tuple[str | None, str | None]:
     if ban is not None and not ban.automatic:
         text = f"{ban.client} is banned by the {ban.by} until {ban.until}"
-        remedy = f"`nodegate clients unban {ban.client}` ends it"
-    elif line.rule == "key-required" and line.kind is None:
-        remedy = "gateway.key_required in nodegate.toml sets it; give the pool a policy, or list it in gateway.keyless_pools"
-    elif line.rule == "key-required" and found is not None and line.pool in found.key_required_pools:
-        remedy = "gateway.key_required in nodegate.toml sets it; gateway.keyless_pools lists its exceptions"
-    elif line.rule is not None and found is not None:
-        limit = limit_of(found.loaded.policy, line.rule, method=line.method, key=line.key)
-        where = (
-            f"the policy of the pool {line.pool} sets it; nodegate.toml names the file to change"
-            if found.own
-            else f"the policy of {found.kind} sets it; `nodegate policy apply` changes it"
+        return text, f"`nodegate clients unban {ban.client}` ends it"
+    if key is not None and (own := key_remedy(line, key)):
+        return own
+    if line.rule == "key-unknown":
+        return (
+            None,
+            "the secret is mistyped, or was replaced by a rotation; `nodegate keys list` shows how each one ends",
         )
-        text = None if limit is None else limit.text
-        remedy = f"{limit.key} in {where}" if limit is not None and limit.key else None
-    return explain(line, limit=text, remedy=remedy, others=others)
+    if line.rule == "key-required" and line.kind is None:
+        return None, f"{_KEY_REQUIRED}; give the pool a policy, or list it in gateway.keyless_pools"
+    if line.rule is None or found is None:
+        return None, None
+    if line.rule == "key-required" and line.pool in found.key_required_pools:
+        return None, f"{_KEY_REQUIRED}; gateway.keyless_pools lists its exceptions"
+    limit = limit_of(found.loaded.policy, line.rule, method=line.method, key=line.key)
+    if limit is None:
+        return None, None
+    if not limit.key:
+        return limit.text, None
+    where = f"the policy of {found.kind} sets it; `nodegate policy apply` changes it"
+    if found.own:
+        where = f"the policy of the pool {line.pool} sets it; nodegate.toml names the file to change"
+    return limit.text, f"{limit.key} in {where}"
+
+
+_KEY_REQUIRED = "gateway.key_required in nodegate.toml sets it"

@@ -12,7 +12,7 @@ from fastapi import APIRouter, Header, Query, Request
 from pydantic import BaseModel
 from starlette.responses import JSONResponse, Response
 
-from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.common.model import Instant, Intent, Status
 from nodegate.context import GatewayContext
 from nodegate.core.policy.limits import GATEWAY_RULES
@@ -175,10 +175,11 @@ async def figures_of(context: GatewayContext) -> Figures:
     "/api/v1/history",
     tags=["gateway"],
     summary="The last hour",
-    responses=documented({404: "there is no such node"})(404),
+    responses=documented({404: "there is no such node or pool"})(404),
 )
 async def history(
     context: Context,
+    *,
     series: Annotated[
         list[str] | None,
         Query(max_length=200, description="names, or patterns such as refusals/*; repeatable"),
@@ -186,6 +187,7 @@ async def history(
     node: Annotated[
         str | None, Query(max_length=128, description="also height and latency of this node")
     ] = None,
+    pool: Annotated[str | None, Query(max_length=128, description="the series of this pool alone")] = None,
     since: Annotated[
         float | None, Query(ge=0, description="seconds since the epoch; left out: an hour ago")
     ] = None,
@@ -196,9 +198,12 @@ async def history(
     seconds. Use Prometheus for a longer history."""
     past = context.history
     begin = Instant(max(0.0, context.clock.now() - HOUR) if since is None else since)
-    names = past.names()
+    charts = past if pool is None else past.pools.get(pool)
+    if charts is None:
+        raise NotFound(f"there is no history of the pool {pool!r}")
+    names = charts.names()
     chosen = [name for name in names if any(fnmatchcase(name, pattern) for pattern in series or ())]
-    rows = [_series(name, None, past.series(name, since=begin, points=points)) for name in chosen]
+    rows = [_series(name, None, charts.series(name, since=begin, points=points)) for name in chosen]
     if node is not None:
         require_node(context.snapshot().nodes, node)
         rows += [

@@ -9,7 +9,7 @@ from nodegate.common.model import Instant, Snapshot
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.gateway.daemon.watch import MAX_SAMPLE_BYTES, LogTail, Watch
 from nodegate.monitoring.alerting.facts import AlertFacts
-from support.daemon_double import T0, DaemonDouble, running
+from support.daemon_double import T0, DaemonDouble, a_verdict, an_iri, running
 
 
 def line(total_ms: int, verdict: str = "served", **more: object) -> str:
@@ -132,6 +132,27 @@ async def test_alerting_gets_the_bans_while_haproxy_is_reachable(tmp_path: Path)
     await watch.update_facts()
     assert alerts.facts.gateways == {"b": False}
     assert set(alerts.facts.policies) == {"iri"}
+
+
+async def test_each_pool_has_charts_of_its_own(tmp_path: Path) -> None:
+    daemon = DaemonDouble()
+    daemon.alerting = Alerts()
+    for pool in ("a", "b"):
+        daemon.add(an_iri(pool, pool=pool), a_verdict(pool))
+    log = tmp_path / "access.log"
+    log.touch()
+    context = daemon.context()
+    watch = Watch(context, daemon.policies, log)
+    await watch.update_charts()
+    log.write_text(line(100, pool="a") + line(7, pool="b") + line(1, "refused", pool="b", rule="rate") * 6)
+    daemon.clock.forward(2)
+    await watch.update_charts()
+    latest = {
+        pool: [charts.latest(name) for name in ("nodes/up", "latency/p50", "refusals", "refusals/rate")]
+        for pool, charts in context.history.pools.items()
+    }
+    assert latest == {"a": [1, 0.1, 0, None], "b": [1, 0.007, 3, 3]}
+    assert context.history.latest("nodes/up") == 2
 
 
 def row(name: str, *, this: bool = False, alive: bool = True) -> GatewayRow:
