@@ -63,6 +63,7 @@ PATHS = {
     "node": "/ui/nodes/iri-1",
     "clients": "/ui/clients",
     "keys": "/ui/keys",
+    "key": "/ui/keys/acme",
     "policy": "/ui/policy",
     "plan": "/ui/plan",
     "events": "/ui/events",
@@ -200,6 +201,7 @@ async def new_stage(browser: Browser) -> AsyncIterator[Stage]:
         places = {node.id: node.url for node in nodes}
         for name, url in {**places, "evil": evil, "dead": stack.enter_context(refusing())}.items():
             await gateway.api("POST", "/api/v1/nodes", {"id": name, "url": url, "kind": "iri"})
+        await gateway.api("POST", "/api/v1/keys", {"name": "acme", "calls_per_day": 1000, "per_10s": 500})
         for role, password in ((Role.OPERATOR, OPERATOR), (Role.VIEWER, VIEWER)):
             await asyncio.to_thread(Passwords(gateway.state).put, role, password)
         await gateway.until_serving(*ids(nodes), "evil")
@@ -230,6 +232,8 @@ async def test_every_page_is_complete_in_both_themes_and_on_a_phone_and_contacts
             await page.set_viewport_size({"width": PHONE[0], "height": PHONE[1]})
             wide = await page.evaluate("document.documentElement.scrollWidth")
             assert wide <= PHONE[0], f"{name} is {wide} px wide"
+            for current in await page.locator(".menu [aria-current]").all():
+                await expect(current).to_be_in_viewport(ratio=0.9)
             await window.screenshot(f"dashboard-{name}-light-390")
             assert await window.axe() == [], name
             await page.set_viewport_size({"width": DESK[0], "height": DESK[1]})
@@ -546,7 +550,7 @@ class Keyboard:
 
     async def find(self, text: str) -> None:
         """Type into the field for everything, slower than the page is updated."""
-        await self.go("Search request, client, node, method")
+        await self.go("Search request, key, client, node")
         state = self.page.locator(".state")
         await self.page.keyboard.type(text[:3])
         await state.evaluate(
@@ -647,7 +651,7 @@ async def test_a_clients_errors_lead_to_their_cause_and_a_policy_that_ends_them_
 
         await field.fill(HOSTILE)
         await page.keyboard.press("Enter")
-        await expect(page.get_by_text("No node, method or client matches")).to_be_visible()
+        await expect(page.get_by_text("No key, node, method or client matches")).to_be_visible()
         assert await page.evaluate("window.pwned") is None
 
 

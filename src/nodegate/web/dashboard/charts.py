@@ -14,7 +14,7 @@ from nicegui.element import Element
 
 from nodegate.common.model import Instant
 from nodegate.monitoring.history import COARSE, Point
-from nodegate.web.dashboard.formats import HEIGHT, spark, window
+from nodegate.web.dashboard.formats import HEIGHT, Zone, spark, window
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import LiveData
 
@@ -31,6 +31,8 @@ FIXED_COLOURS = {
     "down": "#dc5057",
     "unknown": GREY,
     "errors": "#dc5057",
+    "failed": "#dc5057",
+    "refused": "#d9971e",
     "pool": GREY,
     "this node": COLOURS[0],
 }
@@ -46,34 +48,59 @@ class Plot(Element, component=Path("assets") / "plot.js"):
         self.props.update({"options": _options(), "label": label, "legend": False})
         self.classes("chart")
 
+    def show(self, options: dict[str, Any]) -> None:
+        """Only several lines have a legend."""
+        self.props.update(options=options, legend=len(options["series"]) > 1)
+        self.update()
+
 
 def points_between(since: Instant, until: Instant, limit: int = POINTS) -> int:
     """The number of points for a line. Each covers at least five seconds: the rates of single seconds are mostly noise."""
     return min(limit, int((until - since) // COARSE))
 
 
-def chart(frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: bool = False) -> None:
-    """Draw a chart of the last hour; values are multiplied by `unit`. Only several lines have a legend. A node's chart
-    need not start at zero."""
+def chart(
+    frame: Frame, title: str, lines: Lines, *, unit: float = 1, of_node: bool = False
+) -> Callable[[LiveData], None]:
+    """Draw a chart of the last hour; values are multiplied by `unit`. A node's chart need not start at zero. Returns a
+    function that redraws it at once."""
     plot = Plot(f"{title}, last hour")
-    zone = frame.zone
 
     def show(data: LiveData) -> None:
         since = window(data.snapshot.started_at, data.at)
-        options = _options()
-        found = lines(since)
+        options = _time_options(frame.zone, lines(since), since, data.at, unit)
         if of_node:
             options["yAxis"] |= {"min": None, "scale": True}
-        options["xAxis"] |= {"min": zone.chart_millis(since), "max": zone.chart_millis(data.at)}
-        for (label, points), colour in zip(found.items(), cycle(COLOURS), strict=False):
-            drawn = [[zone.chart_millis(point.at), round(point.value * unit, 3)] for point in points]
-            options["series"].append(_line(label, drawn, FIXED_COLOURS.get(label, colour)))
-        if not of_node:
+        else:
             options["series"][0]["areaStyle"] = {"opacity": 0.1}
-        plot.props.update(options=options, legend=len(found) > 1)
-        plot.update()
+        plot.show(options)
 
     frame.on_update(show, every=3 * UPDATES_PER_REDRAW if of_node else UPDATES_PER_REDRAW)
+    return show
+
+
+def step_chart(frame: Frame, title: str) -> Callable[[Mapping[str, Sequence[Point]], Instant, Instant], None]:
+    """Add a chart whose points are so few that each is marked. Returns the function that draws it, for a time range."""
+    plot = Plot(title)
+
+    def draw(lines: Mapping[str, Sequence[Point]], since: Instant, until: Instant) -> None:
+        options = _time_options(frame.zone, lines, since, until, 1)
+        for line in options["series"]:
+            line.update(showSymbol=True, symbol="circle", symbolSize=4)
+        plot.show(options)
+
+    return draw
+
+
+def _time_options(
+    zone: Zone, lines: Mapping[str, Sequence[Point]], since: Instant, until: Instant, unit: float
+) -> dict[str, Any]:
+    options = _options()
+    options["xAxis"] |= {"min": zone.chart_millis(since), "max": zone.chart_millis(until)}
+    for (label, points), colour in zip(lines.items(), cycle(COLOURS), strict=False):
+        drawn = [[zone.chart_millis(point.at), round(point.value * unit, 3)] for point in points]
+        options["series"].append(_line(label, drawn, FIXED_COLOURS.get(label, colour)))
+    return options
 
 
 def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
@@ -90,8 +117,7 @@ def daily_chart(label: str) -> Callable[[date, date, Mapping[date, int]], None]:
             _line(label, [], COLOURS[0])
             | {"type": "bar", "data": [values.get(day, 0) for day in days] if values else []}
         ]
-        plot.props["options"] = options
-        plot.update()
+        plot.show(options)
 
     return draw
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from urllib.parse import quote, urlencode
 
@@ -15,6 +16,10 @@ ROOT = "/ui"
 
 def node_page(node_id: str) -> str:
     return f"{ROOT}/nodes/{quote(node_id, safe='')}"
+
+
+def key_page(name: str) -> str:
+    return f"{ROOT}/keys/{quote(name, safe='')}"
 
 
 def search_page(text: str) -> str:
@@ -43,7 +48,7 @@ def subject_page(subject: str, signal: str = "") -> str:
     if about == "node":
         return node_page(name)
     if about == "key":
-        return f"{ROOT}/keys?{urlencode({'key': name})}"
+        return key_page(name)
     if about == "client":
         return search_page(name)
     return f"{ROOT}/cluster" if about == "peer" else ""
@@ -88,6 +93,34 @@ def show_status(element: ui.label, text: str, name: str = "") -> ui.label:
 def error_line() -> ui.label:
     """A line for the page's errors; screen readers announce it immediately."""
     return ui.label("").classes("faults").props('role="alert"')
+
+
+def page_choice(
+    name: str, options: Mapping[str, str], label: str, on_change: Callable[[], object]
+) -> Callable[[], str]:
+    """A dropdown for a whole page, kept in the URL's parameter `name`; returns a getter. The first option is the default."""
+    first, *_ = options
+    requested = ui.context.client.request.query_params.get(name, first)
+
+    def changed() -> object:
+        change = f"set({json.dumps(name)}, {json.dumps(select.value)})"
+        if select.value == first:
+            change = f"delete({json.dumps(name)})"
+        ui.run_javascript(
+            f"const url = new URL(location.href); url.searchParams.{change}; "
+            "history.replaceState(history.state, '', url);"
+        )
+        return on_change()
+
+    value = requested if requested in options else first
+    select = ui.select(dict(options), value=value, label=label, on_change=changed)
+    select.props("outlined dense options-dense").classes("choice")
+    return lambda: str(select.value)
+
+
+def pool_options(pools: Iterable[str]) -> dict[str, str]:
+    """The options of a dropdown for a pool; "" stands for all."""
+    return {"": "All pools", **{pool: pool for pool in pools}}
 
 
 def enable(element: Element, on: bool) -> None:

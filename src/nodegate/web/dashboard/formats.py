@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from nodegate.common.model import Instant, Intent, Status
 from nodegate.core.access_line import parse_instant
+from nodegate.core.api_keys import QUOTA_WARNING
 from nodegate.core.views.formats import span
 from nodegate.monitoring.history import Point
 
@@ -44,6 +45,13 @@ def ms(seconds: float | None) -> str:
     if seconds < 1:
         return f"{seconds * 1000:,.1f} ms"
     return f"{seconds:,.2f} s"
+
+
+def quota_tone(share: float) -> str:
+    """The CSS class for the bar of a quota, of which this share is used."""
+    if share >= 1:
+        return "full"
+    return "high" if share >= QUOTA_WARNING else ""
 
 
 def number(value: int | None) -> str:

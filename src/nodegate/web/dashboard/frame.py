@@ -169,7 +169,7 @@ class Frame:
     def build(self, title: str, here: str) -> None:
         with self.client.layout:
             top = ui.element("header").classes("top")
-            menu = ui.element("nav").classes("menu").props('aria-label="Pages"')
+            menu = Menu().classes("menu").props('aria-label="Pages"')
             self.message = Message()
         top.move(target_index=0)
         menu.move(target_index=1)
@@ -195,7 +195,7 @@ class Frame:
             field = ui.element("input").props(
                 'name="q" type="search" maxlength="300" autocomplete="off" spellcheck="false"'
             )
-            field.props["aria-label"] = field.props["placeholder"] = "Search request, client, node, method"
+            field.props["aria-label"] = field.props["placeholder"] = "Search request, key, client, node"
             # "^" makes it an attribute: Vue would reset the property at each update, overwriting the user's input.
             field.props["^value"] = ui.context.client.request.query_params.get("q", "")
         tag("span", "operator" if self.may_write else "read-only").classes("soft role")
@@ -281,6 +281,10 @@ def style() -> str:
 THEMES = {"auto": "Auto", "light": "Light", "dark": "Dark"}
 _STATES = {"ok": ("Healthy", "up"), "starting": ("Starting", "unknown"), "impaired": ("Impaired", "warning")}
 _OWN_ZONE = "() => emit(Intl.DateTimeFormat().resolvedOptions().timeZone, -new Date().getTimezoneOffset())"
+
+
+class Menu(Element, component=Path("assets") / "menu.js"):
+    """The navigation, which scrolls to the current page where it does not fit."""
 
 
 class StateLabel(Element, component=Path("assets") / "state.js"):

@@ -24,7 +24,7 @@ MINUTE = 60.0
 PAGE_SIZE = 25
 """Rows of one page of a table."""
 
-Cell = Literal["text", "number", "count", "time", "link", "status", "reasons", "button", "code"]
+Cell = Literal["text", "number", "count", "time", "link", "status", "reasons", "button", "code", "quotas"]
 Read = str | Callable[[Any], Any]
 """A field name of a row (a document or a mapping), or a function of the row."""
 
@@ -34,7 +34,8 @@ class Column:
     """`name` appears in the URL of a sorted table. `text` is the displayed value (None: the field `name`). `key` is the
     sort key (None: not sortable). `under` is a caption below the value; with `ages` it is the value's age. `href` is
     the link target, `line` a sparkline with its label, `meter` a share to draw as a bar, and `warn` highlights the
-    value. `extra` columns are hidden first on a narrow screen."""
+    value. A cell of the type `quotas` has a list of bars, each with a `text`, a `width` and a CSS class `tone`.
+    `extra` columns are hidden first on a narrow screen."""
 
     name: str
     label: str

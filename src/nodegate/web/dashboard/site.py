@@ -19,7 +19,7 @@ from nodegate.web.dashboard.auth import SESSION
 from nodegate.web.dashboard.files import Files, ScriptNonces, preload
 from nodegate.web.dashboard.frame import PAGES, Build, open_page
 from nodegate.web.dashboard.hub import Hub
-from nodegate.web.dashboard.pages import node
+from nodegate.web.dashboard.pages import key, node
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 
 log = logging.getLogger("nodegate.dashboard")
@@ -41,6 +41,7 @@ async def running(hub: Hub, prefix: str) -> AsyncIterator[ASGIApp]:
         name = path.strip("/") or "overview"
         _add(hub, path, title, import_module(f"nodegate.web.dashboard.pages.{name}").build)
     _add(hub, "/nodes/{node_id}", "", node.build)
+    _add(hub, "/keys/{name}", "", key.build)
     app.add_middleware(ScriptNonces)
     app.config.socket_io_js_transports = ["websocket"]
     nicegui.run.process_pool_start_method = "spawn"
@@ -91,5 +92,5 @@ async def _preload(hub: Hub, files: ASGIApp, prefix: str) -> None:
 def _add(hub: Hub, path: str, title: str, build: Build) -> None:
     @ui.page(path, title=f"{title} · nodegate", response_timeout=BUILD_TIMEOUT)
     async def show(client: Client, request: Request) -> None:
-        name = title or request.path_params["node_id"]
+        name = title or next(iter(request.path_params.values()))  # of a node or a key
         await open_page(hub, client, request, name, path.partition("/{")[0], build)

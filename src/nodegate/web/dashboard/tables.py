@@ -132,7 +132,8 @@ def group_errors(requests: Iterable[RequestRow]) -> list[dict[str, Any]]:
     """Group a client's identical errors into one row: the newest, with their `count`. `requests` are newest first."""
     groups: dict[tuple[str | None, ...], list[RequestRow]] = {}
     for row in requests:
-        key = (row.key or row.client, row.asked, row.verdict, row.rule, row.reason, row.node, str(row.status))
+        outcome = (row.verdict, row.rule, row.reason, row.node, str(row.status))
+        key = (row.key or row.client, row.pool, row.asked, *outcome)
         groups.setdefault(key, []).append(row)
     return [
         {**dict(rows[0]), "client": rows[0].key or rows[0].client, "count": len(rows)}

@@ -23,6 +23,10 @@ export default {
             <code v-else-if="col.cell === 'code'">{{ row[col.name] }}</code>
             <button v-else-if="col.cell === 'button' && row.act" type="button" tabindex="0" class="small"
               :aria-label="row.act_label" @click="$emit('act', row.id, row.act)">{{ row.act }}</button>
+            <template v-else-if="col.cell === 'quotas'">
+              <div v-for="bar in row[col.name]" class="quota">{{ bar.text }}<span :class="['meter', bar.tone]"><span
+                :style="{ width: bar.width }"></span></span></div>
+            </template>
             <span v-else-if="row[col.name + '_meter']" class="metered"><span class="meter"><span
               :style="{ width: row[col.name + '_meter'] }"></span></span><span>{{ row[col.name] }}</span></span>
             <span v-else-if="col.cell !== 'button'">{{ row[col.name] }}</span>

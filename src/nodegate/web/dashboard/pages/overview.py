@@ -17,7 +17,18 @@ from nodegate.monitoring.telemetry.events import Event, Severity
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.charts import chart, points_between, sparkline
 from nodegate.web.dashboard.dialogs import ask_confirmation
-from nodegate.web.dashboard.elements import ROOT, button, card, link, note, status_label, subject_page, tag
+from nodegate.web.dashboard.elements import (
+    ROOT,
+    button,
+    card,
+    link,
+    note,
+    page_choice,
+    pool_options,
+    status_label,
+    subject_page,
+    tag,
+)
 from nodegate.web.dashboard.formats import Zone, ms, percent, rate
 from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import LiveData
@@ -44,8 +55,7 @@ async def build(frame: Frame) -> None:
             _cache_figure(frame)
         pool_cards(frame)
         subscriptions = note()
-        with ui.element("div").classes("cards"):
-            _charts(frame)
+        _charts(frame)
         _events(frame)
         note("Charts cover the last hour and are reset by a restart. Use Prometheus for a longer history.")
 
@@ -188,29 +198,45 @@ def _cache_figure(frame: Frame) -> None:
 
 
 def _charts(frame: Frame) -> None:
+    """The charts of the whole gateway, or of the chosen pool."""
     history = frame.context.history
+    redraws: list[Callable[[LiveData], None]] = []
+
+    def chosen() -> past.Charts:
+        if not pool():
+            return history
+        return history.pools.get(pool()) or past.Charts()  # the pool may be gone
+
+    async def redraw() -> None:
+        data = await frame.hub.latest()
+        for show in redraws:
+            show(data)
 
     def draw(title: str, names: Callable[[Instant], Mapping[str, str]], *, unit: float = 1) -> None:
         def lines(since: Instant) -> dict[str, Sequence[past.Point]]:
             points = points_between(since, frame.context.clock.now())
             return {
-                label: history.series(name, since=since, points=points)
+                label: chosen().series(name, since=since, points=points)
                 for label, name in names(since).items()
             }
 
         with card(title):
-            chart(frame, title, lines, unit=unit)
+            redraws.append(chart(frame, title, lines, unit=unit))
 
+    with ui.element("div").classes("tools") as tools:
+        pool = page_choice("pool", pool_options(history.pools), "Charts of", redraw)
+    tools.set_visibility(len(history.pools) > 1)
     traffic = {"requests": past.REQUESTS, "errors": past.ERRORS}
     latency = {f"p{percent}": f"{past.LATENCY}/p{percent}" for percent in (50, 90, 99)}
     nodes = {word: f"{past.NODES}/{word}" for word in STATUSES}
-    draw("Requests and errors per second", lambda since: traffic)
-    draw("Latency (ms)", lambda since: latency, unit=1000)
-    draw("Refused requests per second, by rule", lambda since: _rules(history, since))
-    draw("Nodes by status", lambda since: nodes)
+    with ui.element("div").classes("cards"):
+        draw("Requests and errors per second", lambda since: traffic)
+        draw("Latency (ms)", lambda since: latency, unit=1000)
+        draw("Refused requests per second, by rule", lambda since: _rules(chosen(), since))
+        draw("Nodes by status", lambda since: nodes)
 
 
-def _rules(history: past.History, since: Instant) -> dict[str, str]:
+def _rules(history: past.Charts, since: Instant) -> dict[str, str]:
     """The series of all refusals, and of the rules that refused most since then."""
     sums = {}
     for name in history.names():

@@ -1,4 +1,4 @@
-"""Search for a request, client, node or method. An empty query shows the latest errors."""
+"""Search for a request, trace, API key, client, node or method. An empty query shows the latest errors."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ from functools import partial
 from nicegui import ui
 
 from nodegate.common.errors import NodegateError
+from nodegate.core.access import Right
 from nodegate.core.policy.difference import is_open
 from nodegate.core.views.nodes import node_detail
 from nodegate.core.views.policy import ClientRow
-from nodegate.core.views.requests import normalise_client
+from nodegate.core.views.requests import KEY_PREFIX, normalise_client
 from nodegate.core.views.why import Explanation
 from nodegate.haproxy.runtime.tables import Tables
 from nodegate.web.api.clients import MAX_TOP, Open, Recent, clients_document
+from nodegate.web.api.keys import keys_of
 from nodegate.web.api.requests import show_request
 from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.dialogs import ask_change
@@ -23,6 +25,7 @@ from nodegate.web.dashboard.elements import (
     button,
     card,
     facts,
+    key_page,
     link,
     node_page,
     note,
@@ -35,8 +38,8 @@ from nodegate.web.dashboard.frame import Frame
 from nodegate.web.dashboard.hub import LiveData
 from nodegate.web.dashboard.tables import allow_link, errors_card
 
-MAX_NODES = 20
-"""Maximum number of nodes listed."""
+MAX_LISTED = 20
+"""Maximum number of nodes or keys listed."""
 
 
 async def build(frame: Frame) -> None:
@@ -47,8 +50,9 @@ async def build(frame: Frame) -> None:
         nodes = _nodes(frame, data, query)
         methods = _methods(frame, query)
         clients = _clients(frame, data, query)
-        known = bool(nodes) or methods or clients
-        if not known and await _request(frame, query, alone=nodes is None):
+        keys = await _keys(frame, query)
+        known = bool(nodes) or bool(keys) or methods or clients
+        if not known and await _request(frame, query, alone=nodes is None and keys is None):
             return
     errors_card(
         frame,
@@ -65,7 +69,7 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
     except NodegateError as error:
         if alone:
             with card("Nothing found"):
-                tag("p", f"No node, method or client matches {query!r}.")
+                tag("p", f"No key, node, method or client matches {query!r}.")
                 note(f"{error}.")
         return False
     line = found.line
@@ -81,13 +85,21 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
         facts({name: frame.zone.text(text) for name, text in _explained(found).items() if text})
         with ui.element("p"):
             link(f"All errors of {client}", search_page(client))
+            if key := line.get("key"):
+                tag("span", " · ")
+                link(f"Key {key}", key_page(str(key)))
             if found.node is not None:
                 tag("span", " · ")
                 link(f"Node {found.node}", node_page(found.node))
-    if found.batch:
-        with card("Other calls in the same batch or WebSocket"), ui.element("ul"):
-            for text in found.batch:
-                tag("li", text)
+    others = {
+        "Other calls in the same batch or WebSocket": found.batch,
+        "Other requests in the same trace": found.same_trace,
+    }
+    for title, texts in others.items():
+        if texts:
+            with card(title), ui.element("ul"):
+                for text in texts:
+                    tag("li", text).classes("sentence")
     return True
 
 
@@ -102,6 +114,7 @@ def _explained(found: Explanation) -> dict[str, str]:
         "Attempts": str(found.retries + 1) if found.retries else "",
         "Termination": "" if found.termination is None else found.termination.text,
         "Request ID": found.id,
+        "Trace ID": found.trace or "",
     }
 
 
@@ -119,16 +132,43 @@ def _nodes(frame: Frame, data: LiveData, query: str) -> bool | None:
     if not found:
         return None
     with card("Nodes"), ui.element("ul").classes("found"):
-        for row in found[:MAX_NODES]:
+        for row in found[:MAX_LISTED]:
             with ui.element("li").classes("row-of"):
                 link(row["id"], node_page(row["id"]))
                 status_label(state(row))
                 ui.label("; ".join(row["reasons"])).classes("soft")
                 if frame.may_write and exact is not None:
                     button("Change", partial(ask_change, frame, row), label=f"Change {row['id']}")
-        if len(found) > MAX_NODES:
-            tag("li", f"and {len(found) - MAX_NODES:,} more").classes("soft")
+        if len(found) > MAX_LISTED:
+            tag("li", f"and {len(found) - MAX_LISTED:,} more").classes("soft")
     return exact is not None
+
+
+async def _keys(frame: Frame, query: str) -> bool | None:
+    """Show matching API keys. Returns True for an exact name, False for partial matches, None for none."""
+    try:
+        rows = await (await keys_of(frame.context)).rows()
+    except NodegateError:
+        return None
+    name = query.removeprefix(KEY_PREFIX)
+    with_notes = frame.role.may(Right.OWNERS)  # a note may identify a customer
+    text = name.casefold()
+    found = [
+        row for row in rows if text in row.name.casefold() or (with_notes and text in row.note.casefold())
+    ]
+    if not found:
+        return None
+    found.sort(key=lambda row: row.name != name)
+    with card("API keys"), ui.element("ul").classes("found"):
+        for row in found[:MAX_LISTED]:
+            with ui.element("li").classes("row-of"):
+                link(row.name, key_page(row.name))
+                status_label(row.status)
+                if with_notes:
+                    ui.label(row.note).classes("soft")
+        if len(found) > MAX_LISTED:
+            tag("li", f"and {len(found) - MAX_LISTED:,} more").classes("soft")
+    return found[0].name == name
 
 
 def _methods(frame: Frame, query: str) -> bool:

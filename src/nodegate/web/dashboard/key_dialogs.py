@@ -1,0 +1,166 @@
+"""The dialogs that add, change, rotate and revoke an API key."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from datetime import date
+from functools import partial
+from typing import Any
+
+from nicegui import ui
+from pydantic import ValidationError
+
+from nodegate.context import ApiKeys, GatewayContext
+from nodegate.core.views.api_keys import IssuedKey, KeyRow
+from nodegate.web.api.keys import KeyChanges, NewKey, keys_of
+from nodegate.web.dashboard.actions import ActionResult
+from nodegate.web.dashboard.dialogs import ask_confirmation, may_open_dialog, open_dialog
+from nodegate.web.dashboard.elements import button, enable, note, tag
+from nodegate.web.dashboard.frame import Frame
+
+_NUMBERS = {
+    "calls_per_day": "Calls per day",
+    "calls_per_month": "Calls per month",
+    "units_per_day": "Units per day",
+    "units_per_month": "Units per month",
+    "per_10s": "Units per 10 s",
+    "per_1m": "Units per minute",
+    "address_per_10s": "Each address, per 10 s",
+    "address_per_1m": "Each address, per minute",
+    "quorum": "Nodes that must agree",
+}
+_LISTS = {"pools": "Pools", "methods": "Methods, such as eth_*", "origins": "Origins"}
+_LABELS = {
+    "name": "Name",
+    "note": "Note",
+    "plan": "Plan",
+    **_NUMBERS,
+    **_LISTS,
+    "expires_at": "Expires, in UTC",
+}
+
+
+def parse_form(texts: dict[str, str], *, is_new: bool) -> KeyChanges | str:
+    """The settings in the form's fields, or a sentence about the first invalid one."""
+    values: dict[str, Any] = {name: text.strip() for name, text in texts.items()}
+    for name in _NUMBERS:
+        text = values[name]
+        values[name] = int(text) if text.isdecimal() and len(text) < 19 else text or None
+    values |= {name: values[name].replace(",", " ").split() for name in _LISTS}
+    values |= {
+        "plan": values["plan"] or None,
+        "quorum": values["quorum"] or 1,
+        "expires_at": f"{values['expires_at']}Z" if values["expires_at"] else None,
+    }
+    try:
+        if not is_new:
+            return KeyChanges(**values)
+        # An empty field must not override the plan.
+        return NewKey(
+            **{name: value for name, value in values.items() if texts[name].strip() or name == "name"}
+        )
+    except ValidationError as error:
+        first = error.errors()[0]
+        return f"{_LABELS[str(first['loc'][0])]}: {first['msg'].removeprefix('Value error, ')}."
+
+
+def _effect(parsed: KeyChanges | str) -> str:
+    """The sentence below the form."""
+    if isinstance(parsed, str):
+        return parsed
+    if parsed.plan:
+        return f"Limits that you enter or change here override the plan {parsed.plan}."
+    return "An empty field means no restriction."
+
+
+def _text_of(value: object) -> str:
+    if isinstance(value, date):
+        return f"{value:%Y-%m-%dT%H:%M}"
+    if isinstance(value, tuple):
+        return ", ".join(value)
+    return str(value or "")
+
+
+async def ask_settings(frame: Frame, row: KeyRow | None) -> None:
+    """Show the dialog for a new key, or for an existing one, and do what the operator chooses."""
+    if not may_open_dialog(frame):
+        return
+    before = {name: _text_of(getattr(row, name, "")) for name in _LABELS if row is None or name != "name"}
+
+    def texts() -> dict[str, str]:
+        return {name: str(field.value or "") for name, field in fields.items()}
+
+    def check() -> None:
+        parsed = parse_form(texts(), is_new=row is None)
+        effect.set_text(_effect(parsed))
+        enable(save, not isinstance(parsed, str))
+
+    with open_dialog(frame, "Add a key" if row is None else f"Change {row.name}") as dialog:
+        with ui.element("div").classes("fields"):
+            fields = {
+                name: ui.input(_LABELS[name], value=text, on_change=check).props("outlined dense")
+                for name, text in before.items()
+            }
+        for name in fields.keys() - {"plan", *_NUMBERS}:
+            fields[name].classes("wide")
+        fields["expires_at"].props("type=datetime-local stack-label")
+        effect = tag("p").classes("effect").props('role="status"')
+        with ui.element("div").classes("ends"):
+            button("Cancel", partial(dialog.submit, None))
+            if row is not None:
+                button("New secret", partial(dialog.submit, "rotate"))
+                if row.state != "revoked":
+                    button("Revoke", partial(dialog.submit, "revoke"))
+            save = button("Add" if row is None else "Save", partial(dialog.submit, "save"), main=True)
+        check()
+    choice = await dialog
+    settings = parse_form(texts(), is_new=row is None)
+    if choice == "save" and isinstance(settings, NewKey):
+        await _issue(frame, lambda keys: keys.add(settings.name, settings.settings()))
+    elif choice == "save" and row is not None and not isinstance(settings, str):
+        # Only what was edited, so that another operator's change of a different field stays.
+        changes = {name: getattr(settings, name) for name, text in texts().items() if text != before[name]}
+        await frame.run(
+            _change, lambda keys: keys.update(row.name, changes), f"{row.name} is changed", row.name
+        )
+    elif choice in {"rotate", "revoke"} and row is not None:
+        await _end_secret(frame, row, replace=choice == "rotate")
+
+
+async def _end_secret(frame: Frame, row: KeyRow, *, replace: bool) -> None:
+    """Rotate or revoke a key, after confirmation."""
+    if replace:
+        text = "The old secret stops working at once. `nodegate keys rotate --grace` can let it work for a while."
+        if await ask_confirmation(frame, f"Give {row.name} a new secret", text, "New secret"):
+            await _issue(frame, lambda keys: keys.rotate(row.name, 0), replaces=row.name)
+    else:
+        text = "Its requests are refused at once, and its WebSockets are closed. Its usage is kept."
+        if await ask_confirmation(frame, f"Revoke {row.name}", text, "Revoke"):
+            await frame.run(_change, lambda keys: keys.revoke(row.name), f"{row.name} is revoked", row.name)
+
+
+async def _change(
+    context: GatewayContext, change: Callable[[ApiKeys], Awaitable[object]], text: str, name: str | None
+) -> ActionResult:
+    """Make a change. `name` is the key whose change the other gateways must confirm; None for a new key."""
+    await change(await keys_of(context))
+    return ActionResult(text=text, warning=name and await context.unconfirmed(f"key/{name}"))
+
+
+async def _issue(
+    frame: Frame, change: Callable[[ApiKeys], Awaitable[IssuedKey]], *, replaces: str | None = None
+) -> None:
+    """Make a change that creates a secret, and show the secret until the operator closes the dialog."""
+    issued: list[IssuedKey] = []
+
+    async def keep(keys: ApiKeys) -> None:
+        issued.append(await change(keys))
+
+    if not await frame.run(_change, keep, "The key has a new secret", replaces):
+        return
+    with open_dialog(frame, f"The secret of {issued[0].key.name}") as dialog:
+        ui.input("Secret", value=issued[0].secret).props("outlined dense readonly")
+        note("Copy it now: it is not stored. Clients append it to the gateway's URL.")
+        with ui.element("div").classes("ends"):
+            button("Done", partial(dialog.submit, None), main=True)
+    await dialog
