@@ -36,14 +36,22 @@ def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyN
     if key.state(now) != "active":
         return
     for quota in quotas_of(key.settings, totals):
-        if quota.share >= QUOTA_WARNING:
-            yield _quota_notice("key-quota-warning", key, quota, now)
-        if quota.share >= 1:
+        if quota.share < QUOTA_WARNING:
+            continue
+        yield _quota_notice("key-quota-warning", key, quota, now)
+        if _is_used_up(quota, totals):
             yield _quota_notice("key-quota-exhausted", key, quota, now)
     if expires := key.enforced.expires:
         lead = next((seconds for seconds in EXPIRY_WARNINGS if expires - now <= seconds), None)
         if lead is not None:
             yield _expiry_notice(key, lead, now)
+
+
+def _is_used_up(quota: Quota, totals: CallTotals) -> bool:
+    """True if the rest is too small for the key's average call. A call that does not fit is refused, so a quota in units
+    may never be used in full."""
+    calls = totals.day if quota.period == "day" else totals.month
+    return (quota.limit - quota.used) * calls < quota.used
 
 
 def _quota_notice(kind: NoticeKind, key: KeyRecord, quota: Quota, now: float) -> KeyNotice:

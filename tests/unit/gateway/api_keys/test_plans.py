@@ -261,6 +261,15 @@ async def test_each_threshold_of_a_quota_has_one_event_per_period(cluster: Clust
     assert await notices_at(CallTotals(1, 1, 800, 800)) == [("key-quota-warning", "month")]
 
 
+async def test_a_quota_in_units_is_exhausted_when_the_average_call_no_longer_fits(cluster: Cluster) -> None:
+    a = await cluster.start("a")
+    await a.add_key(units_per_day=1010)
+    for calls, kind in ((49, "key-quota-warning"), (50, "key-quota-exhausted")):
+        cluster.totals["acme"] = CallTotals(calls, calls, 20 * calls, 20 * calls)
+        await a.notices.send_due()
+        assert cluster.notices() == [(kind, "day")]
+
+
 async def test_of_gateways_that_notice_a_threshold_at_once_only_one_emits_the_event(cluster: Cluster) -> None:
     await (await cluster.start("a")).add_key(calls_per_day=10)
     gateways = [await cluster.start(name) for name in "bcd"]
