@@ -258,7 +258,7 @@ async def test_each_threshold_of_a_quota_has_one_event_per_period(cluster: Clust
     await first.set_key(calls_per_day=20)
     assert await notices_at(CallTotals(16, 26, 90, 890)) == [("key-quota-warning", "day")]
     cluster.clock.time += timedelta(days=31)
-    assert await notices_at(CallTotals(1, 1, 800, 800)) == [("key-quota-warning", "month")]
+    assert await notices_at(CallTotals(1, 50, 16, 800)) == [("key-quota-warning", "month")]
 
 
 async def test_a_quota_in_units_is_exhausted_when_the_average_call_no_longer_fits(cluster: Cluster) -> None:

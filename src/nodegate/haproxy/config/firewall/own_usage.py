@@ -6,7 +6,7 @@ where they cost admitted requests nothing, and they are reached whatever the key
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
+from nodegate.haproxy.config.firewall.counters import TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, unless_found
@@ -36,7 +36,6 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
     socket = f"unix@{gateway.paths.usage_socket}"
     return (
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", policy.refused_units, "if", *here),
-        words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", policy.refused_units, "if", *here),
         words("http-request", "set-header", KEY_NAME_HEADER, f"%[{from_guard('api_key')}]", "if", *here),
         words("http-request", "allow", "if", *here),
         words("timeout", "server", "15s"),
