@@ -1,4 +1,4 @@
-"""One request in words."""
+"""The explanation of one request."""
 
 from __future__ import annotations
 
