@@ -107,7 +107,9 @@ def install(files: Sequence[Path], paths: GatewayPaths) -> Instant | None:
     except UnusableFile as error:
         raise error.of(" + ".join(map(str, files))) from error
     reader = _gateway_owner(paths)
-    parts = (_PRIVATE_KEY.sub("", text), "".join(_PRIVATE_KEY.findall(text))) if len(targets) > 1 else (text,)
+    parts = [text]
+    if len(targets) > 1:
+        parts = [_PRIVATE_KEY.sub("", text), "".join(_PRIVATE_KEY.findall(text))]
     # The key first: the gateway waits for ACME only while the certificate's file is missing.
     for target, part in reversed(list(zip(targets, parts, strict=True))):
         if reader is None and target.exists():

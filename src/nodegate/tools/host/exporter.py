@@ -23,7 +23,8 @@ def registry_of(collector: Collector) -> CollectorRegistry:
 def serving(collector: Collector, address: str, *, fault: str = "cannot serve metrics on") -> Iterator[str]:
     """Serve metrics on `HOST:PORT` (`*`: all addresses) and yield the URL. Raises Unavailable, prefixed by `fault`."""
     host, port = split_host_port(address)
-    host = "::" if host == "*" and socket.has_dualstack_ipv6() else host
+    if host == "*" and socket.has_dualstack_ipv6():
+        host = "::"
     try:
         server, _ = start_http_server(port, host, registry=registry_of(collector))
     except OSError as error:

@@ -69,16 +69,24 @@ def closed_to(user: str, path: Path) -> Path | None:
     accessible or missing. A user that does not exist yet has the permissions of "other"."""
     try:
         known = pwd.getpwnam(user)
-        own, groups = known.pw_uid, set(os.getgrouplist(user, known.pw_gid))
+        own = known.pw_uid
+        groups = set(os.getgrouplist(user, known.pw_gid))
     except KeyError:
-        own, groups = -1, set()
+        own = -1
+        groups = set()
     for candidate in (path.absolute(), path.resolve()):
         for part in (*reversed(candidate.parents), candidate):
             try:
-                facts, extended = part.stat(), os.listxattr(part)
+                facts = part.stat()
+                extended = os.listxattr(part)
             except OSError:
                 return None
-            shift = 6 if facts.st_uid == own else 3 if facts.st_gid in groups else 0
+            if facts.st_uid == own:
+                shift = 6
+            elif facts.st_gid in groups:
+                shift = 3
+            else:
+                shift = 0
             needed = 0o1 if part.is_dir() else 0o5
             if facts.st_mode >> shift & needed != needed and "system.posix_acl_access" not in extended:
                 return part
@@ -100,7 +108,9 @@ def install(
     copied, and Unavailable, with the last log lines, if a service does not stay up. An address in use is a Conflict, too.
     """
     if os.geteuid() != 0:
-        argv = ["sudo", str(own_program()), "install", *([str(given)] if given else [])]
+        argv = ["sudo", str(own_program()), "install"]
+        if given:
+            argv.append(str(given))
         raise Refused(f"this needs root: {shlex.join(argv)}")
     disown_bytecode(Path(sys.prefix))
     if not SYSTEMD.is_dir():
@@ -151,7 +161,9 @@ def disown_bytecode(environment: Path) -> None:
 def check_addresses(settings: Settings, state: Path) -> None:
     """Raise Conflict if an address is used by another program than the services on `state`."""
     paths = Paths(directory=state / "haproxy")
-    binds = parse_binds(read_private(paths.config) or "") if _accepts(paths.runtime_socket) else ()
+    binds: tuple[str, ...] = ()
+    if _accepts(paths.runtime_socket):
+        binds = parse_binds(read_private(paths.config) or "")
     own = {split_host_port(address)[1] for address in binds}
     gateway = settings.gateway
     addresses = {
@@ -235,8 +247,12 @@ def _runnable_program(report: Callable[[str], None]) -> Path:
         return program
     # The copy keeps using this Python, and uv puts those that it downloads into the home directory.
     if sys.prefix == sys.base_prefix or str(python).startswith(HIDDEN) or closed_to(USER, python):
+        if sys.prefix == sys.base_prefix:
+            executable = program
+        else:
+            executable = python
         raise Unsafe(
-            f"services may not run {program if sys.prefix == sys.base_prefix else python}: install nodegate with the "
+            f"services may not run {executable}: install nodegate with the "
             "system's Python (uv tool install --reinstall --python /usr/bin/python3 …), and try again"
         )
     destination = Path(GATEWAY)
@@ -339,7 +355,8 @@ def _start(changed: set[str], responds: Callable[[], bool]) -> None:
     )
     since = f"{time.time():.6f}"
     services, settled = ((SCRIPTS / name).read_text() for name in ("services.sh", "settled.sh"))
-    _run("sh", "-c", services, "services", "restart" if TRAFFIC in changed else "start", TRAFFIC)
+    action = "restart" if TRAFFIC in changed else "start"
+    _run("sh", "-c", services, "services", action, TRAFFIC)
     _run("sh", "-c", services, "services", "restart", CONTROL)
     check = ("sh", "-c", settled, "settled", since, TRAFFIC, CONTROL)
     _run(*check)

@@ -219,7 +219,9 @@ def write_bundle(path: Path, files: Iterable[tuple[str, bytes]], *, at: Instant,
         with os.fdopen(handle, "wb") as file, tarfile.open(fileobj=file, mode="w:gz") as archive:
             for name, body in files:
                 info = tarfile.TarInfo(f"{folder}/{name}")
-                info.size, info.mtime, info.mode = len(body), int(at), 0o600
+                info.size = len(body)
+                info.mtime = int(at)
+                info.mode = 0o600
                 archive.addfile(info, io.BytesIO(body))
     except OSError as error:
         path.unlink(missing_ok=True)  # a truncated bundle would pass for a whole one

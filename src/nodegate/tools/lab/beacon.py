@@ -150,7 +150,8 @@ class BeaconNode(ChainNode):
     def _contract(self, call: _Call) -> Reply:
         del call
         wrong = self.has_fault(FaultName.WRONG_CHAIN)
-        return _data(chain_id=str(OTHER_CHAIN_ID if wrong else CHAIN_ID), address=ZERO_ADDRESS)
+        reported_id = OTHER_CHAIN_ID if wrong else CHAIN_ID
+        return _data(chain_id=str(reported_id), address=ZERO_ADDRESS)
 
     def _event_stream(self, call: _Call) -> Reply | Forwarded | Streamed:
         if self.events is not None:
@@ -202,7 +203,10 @@ class BeaconNode(ChainNode):
     def _slot_of(self, name: str, now: Instant) -> int:
         """The slot of a block or state given by name, slot or block root. Raises Rejected."""
         head = self.height(now)
-        finalized = head if self.has_fault(FaultName.FALSE_FINALITY) else self._finalized_slot(now)
+        if self.has_fault(FaultName.FALSE_FINALITY):
+            finalized = head
+        else:
+            finalized = self._finalized_slot(now)
         slots = {"genesis": 0, "head": head, "finalized": finalized}
         if name in slots:
             return self._last_block(slots[name], now)

@@ -111,7 +111,9 @@ class BitcoinNode(ChainNode):
     def first_block(self, now: Instant) -> int:
         """The oldest block that is not pruned. A pruned node keeps all headers."""
         kept = self.fault_blocks(FaultName.PRUNED)
-        return max(0, self.height(now) - kept) if kept else 0
+        if not kept:
+            return 0
+        return max(0, self.height(now) - kept)
 
 
 def _digest(text: str) -> str:
@@ -251,7 +253,9 @@ def _transaction(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
         raise rpc_rejection(
             -5, "No such mempool or blockchain transaction. Use gettransaction for wallet transactions."
         )
-    return found if arguments.get("verbose") else found["hex"]
+    if arguments.get("verbose"):
+        return found
+    return found["hex"]
 
 
 def _send(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:

@@ -120,12 +120,16 @@ class ChainNode(ABC):
         usual = self.chain.hash_at(height, Instant(now - self.delay))
         if not self.has_fault(FaultName.FORK) or height < self.chain.height(self._since) - 1:
             return usual
-        return _hash(f"fork/{usual}") if usual.startswith("0x") else usual[::-1]  # IRI's hashes are trytes
+        if usual.startswith("0x"):
+            return _hash(f"fork/{usual}")
+        return usual[::-1]  # IRI's hashes are trytes
 
     def first_state(self, now: Instant) -> int:
         """The oldest block whose state the node has."""
         kept = self.fault_blocks(FaultName.PRUNED_STATE)
-        return max(0, self.height(now) - kept) if kept else 0
+        if not kept:
+            return 0
+        return max(0, self.height(now) - kept)
 
     def time_of(self, height: int, now: Instant) -> int:
         """A block's Unix timestamp. A lying node reports the current time, as a careful liar would."""
@@ -144,4 +148,5 @@ class ChainNode(ABC):
         return _HEADERS
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name} fault={self.fault.name if self.fault else None}>"
+        fault_name = self.fault.name if self.fault else None
+        return f"<{type(self).__name__} {self.name} fault={fault_name}>"

@@ -55,18 +55,23 @@ class CometNode(ChainNode):
 
     def earliest(self, now: Instant) -> int:
         kept = self.fault_blocks(FaultName.PRUNED)
-        return max(1, self.height(now) - kept + 1) if kept else 1
+        if kept:
+            return max(1, self.height(now) - kept + 1)
+        return 1
 
     def block_hash(self, height: int, now: Instant) -> str:
         return self.hash_of(height, now).removeprefix("0x").upper()
 
     def header(self, height: int, now: Instant) -> dict[str, Any]:
+        previous_hash = ""
+        if height > 1:
+            previous_hash = self.block_hash(height - 1, now)
         return {
             "version": {"block": "11"},
             "chain_id": self.chain_id,
             "height": str(height),
             "time": datetime.fromtimestamp(self.time_of(height, now), UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
-            "last_block_id": {"hash": self.block_hash(height - 1, now) if height > 1 else ""},
+            "last_block_id": {"hash": previous_hash},
         }
 
     def block(self, height: int, now: Instant) -> dict[str, Any]:
@@ -81,7 +86,9 @@ class CometNode(ChainNode):
                 return "unreadable", Reply(status=400, document=b"Bad Request\n")
             return "websocket", Upgraded()
         if path:
-            return (path, self._url_call(request, now)) if path in METHODS else ("unknown", _NOT_FOUND)
+            if path in METHODS:
+                return (path, self._url_call(request, now))
+            return ("unknown", _NOT_FOUND)
         try:
             data = json.loads(request.body)
         except (ValueError, RecursionError):
@@ -89,12 +96,17 @@ class CometNode(ChainNode):
             return "unreadable", Reply(status=500, document=failure)
         if isinstance(data, list):
             return "batch", self._batch(data, now)
-        name = str(data.get("method")) if isinstance(data, dict) else ""
+        name = ""
+        if isinstance(data, dict):
+            name = str(data.get("method"))
         return name if name in METHODS else "unknown", self._batch([data], now)
 
     def _url_call(self, request: Request, now: Instant) -> Reply:
         """Whatever the HTTP method, a form in the body counts like the query."""
-        target = request.target if "?" in request.target else f"{request.target}?"
+        if "?" in request.target:
+            target = request.target
+        else:
+            target = f"{request.target}?"
         if request.headers.get("content-type") == "application/x-www-form-urlencoded":
             target += "&" + request.body.decode(errors="replace")
         try:
@@ -112,7 +124,9 @@ class CometNode(ChainNode):
             return Reply(document=rpc_error_response(None, -32600, "Invalid Request"))
         answered = [call for call in calls if isinstance(call, dict) and call.get("id") is not None]
         responses = [self.call(call, now) for call in answered]
-        return Reply(document=responses[0] if len(responses) == 1 else responses or None)
+        if len(responses) == 1:
+            return Reply(document=responses[0])
+        return Reply(document=responses or None)
 
     def call(self, call: Mapping[str, Any], now: Instant) -> dict[str, Any]:
         """The response to one call."""
@@ -168,7 +182,9 @@ def _decode_value(value: Any, encoding: Encoding) -> Any:
         return int(value)
     if encoding is Encoding.BASE64:
         return b64decode(value, validate=True)
-    return bytes.fromhex(value) if encoding is Encoding.HEX else value
+    if encoding is Encoding.HEX:
+        return bytes.fromhex(value)
+    return value
 
 
 def _height(node: CometNode, arguments: Arguments, now: Instant) -> int:

@@ -120,7 +120,10 @@ class CometSession:
 
 def _query_of(call: dict[str, Any]) -> str:
     params = call.get("params") or {}
-    query = params[0] if isinstance(params, list) else isinstance(params, dict) and params.get("query")
+    if isinstance(params, list):
+        query = params[0]
+    else:
+        query = isinstance(params, dict) and params.get("query")
     if not isinstance(query, str) or _QUERY.fullmatch(query) is None:
         raise internal_error("failed to parse query: syntax error")
     return query

@@ -130,7 +130,9 @@ class EvmNode(ChainNode):
         return "/health", Reply()
 
     def _counter_name(self, data: object) -> str:
-        method = data.get("method") if isinstance(data, dict) else None
+        method = None
+        if isinstance(data, dict):
+            method = data.get("method")
         if isinstance(method, str) and method in METHODS:
             return method
         return "unknown"
@@ -280,10 +282,14 @@ def _block(node: EvmNode, height: int, now: Instant, *, full: bool = False) -> R
     transactions: list[Any] = [f"0x{number:064x}" for number in numbers]
     if full:
         transactions = [_transaction(log) for log in logs_of(height, node.hash_of(height, now))]
+    if height:
+        parent_hash = node.hash_of(height - 1, now)
+    else:
+        parent_hash = "0x" + "0" * 64
     return {
         "number": hex(height),
         "hash": node.hash_of(height, now),
-        "parentHash": node.hash_of(height - 1, now) if height else "0x" + "0" * 64,
+        "parentHash": parent_hash,
         "nonce": "0x0000000000000000",
         "sha3Uncles": _NO_UNCLES,
         "logsBloom": BLOOM,

@@ -22,7 +22,9 @@ class FaultName(StrEnum):
 
     def __new__(cls, name: str, description: str = "", *takes: str) -> Self:
         fault = str.__new__(cls, name)
-        fault._value_, fault.description, fault.parameters = name, description, frozenset(takes)
+        fault._value_ = name
+        fault.description = description
+        fault.parameters = frozenset(takes)
         return fault
 
     SLOW = "slow", "delays every response", "seconds"

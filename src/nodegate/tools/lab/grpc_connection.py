@@ -97,7 +97,8 @@ class GrpcConnection(BaseConnection):
             and not body[0]
             and int.from_bytes(body[1:GRPC_PREFIX_BYTES]) == len(message)
         )
-        name, call = simulated.begin(path, message if complete else b"", node.now())
+        received = message if complete else b""
+        name, call = simulated.begin(path, received, node.now())
         node.requests[name] += 1
         await node.fault_delay()
         if node.simulated.has_fault(FaultName.ERROR, FaultName.GARBAGE, FaultName.HALF):
@@ -126,7 +127,9 @@ class GrpcConnection(BaseConnection):
 
     async def _send_faulty(self, stream: int, fault: Fault | None) -> None:
         broken = fault is not None and fault.name is FaultName.ERROR
-        status = str(fault.status) if fault is not None and broken else "200"
+        status = "200"
+        if fault is not None and broken:
+            status = str(fault.status)
         self._http2.send_headers(stream, [(":status", status), _CONTENT_TYPE], end_stream=broken)
         if broken:
             self._flush()

@@ -84,12 +84,8 @@ def _to_standard_json(text: str) -> str:
         is_name = open_[-1:] == ["{"] and previous in {"{", ","}
         if token["mark"]:
             word = _MARKS.get(word, word)
-            if (
-                open_[-1:] == ["["]
-                and previous in {"[", ","}
-                and word in {",", "]"}
-                and previous + word != "[]"
-            ):
+            expects_element = open_[-1:] == ["["] and previous in {"[", ","}
+            if expects_element and word in {",", "]"} and previous + word != "[]":
                 parts.append("null")  # an omitted element
             if word in {"{", "["}:
                 open_.append(word)
@@ -109,4 +105,6 @@ def _literal(token: re.Match[str], *, is_name: bool) -> str:
     if token["quoted"]:
         return f'"{_TO_ESCAPE.sub(lambda found: _ESCAPED.get(found[0], found[0]), token[0][1:-1])}"'
     is_string = is_name or _LITERAL.fullmatch(token[0]) is None
-    return json.dumps(token[0]) if is_string else token[0].lower()
+    if is_string:
+        return json.dumps(token[0])
+    return token[0].lower()

@@ -112,7 +112,9 @@ class HornetNode(LoopbackServer):
         return web.Response(status=204)
 
     def _respond(self, document: object) -> web.Response:
-        return web.json_response({"data": document} if self._generation == 1 else document)
+        if self._generation == 1:
+            return web.json_response({"data": document})
+        return web.json_response(document)
 
     def _document(self, peer: Peer) -> dict[str, Any]:
         unit = _UNIT[self._generation]

@@ -42,10 +42,14 @@ async def read_request(reader: asyncio.StreamReader, send_continue: Callable[[],
         text = (await read_until(reader, b"\r\n\r\n")).lstrip(b"\r\n")
     request = _parse_head(text.decode("latin-1"))
     is_chunked = "transfer-encoding" in request.headers
-    length = 0 if is_chunked else parse_length(request.headers.get("content-length", "0"))
+    length = 0
+    if not is_chunked:
+        length = parse_length(request.headers.get("content-length", "0"))
     if request.headers.get("expect", "").lower() == "100-continue":
         send_continue()
-    return replace(request, body=await (read_chunks(reader) if is_chunked else reader.readexactly(length)))
+    if is_chunked:
+        return replace(request, body=await read_chunks(reader))
+    return replace(request, body=await reader.readexactly(length))
 
 
 async def read_until(reader: asyncio.StreamReader, end: bytes) -> bytes:
@@ -91,7 +95,10 @@ def _parse_head(text: str) -> Request:
     if (coding := headers.get("transfer-encoding", "chunked").lower()) != "chunked":
         raise Malformed(f"a transfer coding other than chunked: {coding}")
     connection = headers.get("connection", "").lower()
-    keep_alive = "close" not in connection if parts[2] == "HTTP/1.1" else "keep-alive" in connection
+    if parts[2] == "HTTP/1.1":
+        keep_alive = "close" not in connection
+    else:
+        keep_alive = "keep-alive" in connection
     return Request(method=parts[0], target=parts[1], headers=headers, body=b"", keep_alive=keep_alive)
 
 
@@ -142,7 +149,10 @@ def head(status: int, headers: Mapping[str, str], length: int, *, keep_alive: bo
     lines = [f"HTTP/1.1 {status} {_REASONS.get(status, 'Unknown')}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
     lines.append(f"Content-Length: {length}")
-    lines.append("Connection: keep-alive" if keep_alive else "Connection: close")
+    if keep_alive:
+        lines.append("Connection: keep-alive")
+    else:
+        lines.append("Connection: close")
     return ("\r\n".join(lines) + "\r\n\r\n").encode("latin-1")
 
 

@@ -155,7 +155,11 @@ class IriNode(ChainNode):
 
     def neighbor_height(self, uri: str, now: Instant) -> int:
         """Milestones received from a neighbour since it was added."""
-        newest = self.tangle.height(min(now, self._since) if uri in self._silent else now)
+        if uri in self._silent:
+            until = min(now, self._since)
+        else:
+            until = now
+        newest = self.tangle.height(until)
         return max(0, newest - self.joined.get(uri, 0))
 
     def dispatch(self, request: Request, now: Instant) -> tuple[str, Reply | Work]:
@@ -173,7 +177,9 @@ class IriNode(ChainNode):
             return counter_name, error(f"Command [{command}] is unknown")
         try:
             work = self._commands[command](self, params)
-            return counter_name, replace(work, serialised=True) if command in SERIALISED else work
+            if command in SERIALISED:
+                return counter_name, replace(work, serialised=True)
+            return counter_name, work
         except Rejected as rejected:
             return counter_name, rejected.reply
 
@@ -215,11 +221,15 @@ def error(text: str, *, status: int = 400) -> Reply:
 
 def exception(text: str | None) -> Reply:
     """IRI's response to a Java exception; the field is omitted if there is no message."""
-    return Reply(status=500, document={"exception": text} if text is not None else {})
+    if text is None:
+        return Reply(status=500, document={})
+    return Reply(status=500, document={"exception": text})
 
 
 def invalid(node: IriNode, text: str) -> Rejected:
-    return Rejected((error if node.profile.release.legacy else exception)(text))
+    if node.profile.release.legacy:
+        return Rejected(error(text))
+    return Rejected(exception(text))
 
 
 def require_synced(node: IriNode, now: Instant) -> None:

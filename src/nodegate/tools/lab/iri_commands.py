@@ -69,7 +69,9 @@ def _get_node_api_configuration(node: IriNode, params: Params, now: Instant) -> 
 
 def _neighbor(node: IriNode, uri: str, now: Instant) -> Document:
     scheme, _, address = uri.partition("://")
-    seen = node.neighbor_height(uri, now) if _resolves(uri) else 0
+    seen = 0
+    if _resolves(uri):
+        seen = node.neighbor_height(uri, now)
     share = 2 + crc32(uri.encode()) % 7  # vary the traffic between neighbours
     return {
         "address": address if _resolves(uri) else "",
@@ -140,7 +142,9 @@ def _find_transactions(node: IriNode, params: Params) -> Work:
 def _find(node: IriNode, name: str, values: list[str]) -> set[str]:
     found = node.tangle.find(_FIND_FIELDS[name], values)
     # A tag without matches is looked up among the obsolete tags.
-    return found or (node.tangle.find("obsolete tag", values) if name == "tags" else found)
+    if not found and name == "tags":
+        return node.tangle.find("obsolete tag", values)
+    return found
 
 
 def _tags(node: IriNode, params: Params) -> list[str]:
@@ -164,7 +168,9 @@ def _get_trytes(node: IriNode, params: Params) -> Work:
 def _get_balances(node: IriNode, params: Params, now: Instant) -> Document:
     tangle = node.tangle
     addresses = strings(node, params, "addresses", 81)
-    tips = strings(node, params, "tips", 81) if "tips" in params else []
+    tips = []
+    if "tips" in params:
+        tips = strings(node, params, "tips", 81)
     if node.profile.release.legacy and not 0 < iri.integer(node, params, "threshold") <= 100:
         raise Rejected(error("Illegal 'threshold'"))
     for tip in tips:
@@ -190,11 +196,16 @@ def _get_inclusion_states(node: IriNode, params: Params, now: Instant) -> Docume
     legacy = node.profile.release.legacy
     confirmed = node.tangle.confirmed
     names = strings(node, params, "transactions", 81)
-    tips = strings(node, params, "tips", 81) if legacy else []
+    tips = []
+    if legacy:
+        tips = strings(node, params, "tips", 81)
     require_synced(node, now)
     if any(node.tangle.get(tip) is None for tip in tips):
         raise Rejected(error("One of the tips is absent"))
-    limit = max((confirmed.get(tip, 0) for tip in tips), default=0) if legacy else node.height(now)
+    if legacy:
+        limit = max((confirmed.get(tip, 0) for tip in tips), default=0)
+    else:
+        limit = node.height(now)
     pending = node.tangle.pending(tips)
     return {"states": [name in pending or 0 < confirmed.get(name, 0) <= limit for name in names]}
 
@@ -220,11 +231,15 @@ def _check_consistency(node: IriNode, params: Params, now: Instant) -> Document:
 
 
 def _get_transactions_to_approve(node: IriNode, params: Params) -> Work:
-    reference = trytes(node, params, "reference", 81) if "reference" in params else None
+    reference = None
+    if "reference" in params:
+        reference = trytes(node, params, "reference", 81)
     depth = iri.integer(node, params, "depth")
 
     def is_old(now: Instant) -> bool:
-        age = node.tangle.age_of(reference) if reference is not None else None
+        age = None
+        if reference is not None:
+            age = node.tangle.age_of(reference)
         return age is not None and 0 < age < node.height(now) - min(depth, iri.MAX_DEPTH)
 
     def hold(now: Instant) -> Seconds:
@@ -251,7 +266,10 @@ def _select_tips(node: IriNode, reference: str | None, now: Instant) -> Reply:
     """Select two transactions to approve, oldest tips first so that none is orphaned."""
     tangle = node.tangle
     solid = node.tangle.hash_of(node.height(now))
-    trunk = solid if tangle.get(solid) is not None else tangle.hash_of(tangle.height(now))
+    if tangle.get(solid) is not None:
+        trunk = solid
+    else:
+        trunk = tangle.hash_of(tangle.height(now))
     tips = (tip for tip in tangle.tips if tip != trunk and tangle.is_solid(tip))
     branch = next((tip for tip in tips if tangle.is_consistent([tip, trunk])), trunk)
     if reference is not None and tangle.get(reference) is not None:

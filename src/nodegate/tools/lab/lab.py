@@ -112,7 +112,9 @@ class Lab:
     def tangle(self) -> Tangle | None:
         """The ledger shared by the IRI nodes; None until one is started."""
         found = self._networks.get(Tangle)
-        return found if isinstance(found, Tangle) else None
+        if not isinstance(found, Tangle):
+            return None
+        return found
 
     @property
     def nodes(self) -> tuple[NodeServer, ...]:
@@ -144,8 +146,12 @@ class Lab:
         started: list[NodeServer] = []
         try:
             for index in range(count):
-                port = base_port + index if base_port and not addresses else base_port
-                habit = habits[index % len(habits)] if habits else ""
+                port = base_port
+                if base_port and not addresses:
+                    port = base_port + index
+                habit = ""
+                if habits:
+                    habit = habits[index % len(habits)]
                 started.append(await self.add(kind, port=port, addresses=addresses, habit=habit))
         except BaseException:
             for node in started:
@@ -172,12 +178,18 @@ class Lab:
         if name in self._nodes:
             raise Conflict(f"this lab already has a node {name!r}")
         simulated = self._create_node(kind, name, HABITS.get(habit, NONE))
-        host = next(self._addresses) if addresses else LOOPBACK
+        host = LOOPBACK
+        if addresses:
+            host = next(self._addresses)
         node = NodeServer(host=host, simulated=simulated, now=self.now, workers=self.options.workers)
         node.path = HABITS.get(habit, NONE).path
         factory = GrpcConnection if kind == "rebased-grpc" else Connection
         listener = Listener(lambda: factory(node), host=host)
-        await listener.start(self._common_port or port if addresses else port)
+        if addresses:
+            listen_port = self._common_port or port
+        else:
+            listen_port = port
+        await listener.start(listen_port)
         node.port = listener.port
         if addresses:
             self._common_port = node.port
@@ -292,7 +304,9 @@ def remote_limited(options: LabOptions) -> frozenset[str]:
     if options.trust_loopback:
         return frozenset()
     limited = RELEASES[options.release].remote_limited
-    return limited - iri.POW_COMMANDS if options.pow else limited
+    if options.pow:
+        return limited - iri.POW_COMMANDS
+    return limited
 
 
 def _address(index: int) -> str:
@@ -312,4 +326,7 @@ async def _shut_down(node: NodeServer) -> None:
 
 def _format_names(names: Iterable[str]) -> str:
     listed = list(names)
-    return ", ".join(listed[:5]) + (f" and {len(listed) - 5} more" if len(listed) > 5 else "") or "none"
+    shown = ", ".join(listed[:5])
+    if len(listed) > 5:
+        return f"{shown} and {len(listed) - 5} more"
+    return shown or "none"

@@ -90,7 +90,9 @@ class LoadReport:
     @property
     def per_second(self) -> float:
         """Successful responses per second."""
-        return self.ok / self.seconds if self.seconds > 0 else 0.0
+        if self.seconds > 0:
+            return self.ok / self.seconds
+        return 0.0
 
     @property
     def p99(self) -> Seconds | None:
@@ -107,7 +109,9 @@ class LoadReport:
     def milliseconds(self, share: float, digits: int = 3) -> float | None:
         """`percentile` in milliseconds, rounded."""
         value = self.percentile(share)
-        return None if value is None else round(value * 1000, digits)
+        if value is None:
+            return None
+        return round(value * 1000, digits)
 
     def document(self) -> dict[str, Any]:
         """JSON form, with latencies in milliseconds."""
@@ -216,7 +220,10 @@ class Load:
     def report(self) -> LoadReport:
         """The results so far."""
         until = self._ended or time.monotonic()
-        return replace(deepcopy(self._counts), seconds=Seconds(until - self._began if self._began else 0.0))
+        elapsed = 0.0
+        if self._began:
+            elapsed = until - self._began
+        return replace(deepcopy(self._counts), seconds=Seconds(elapsed))
 
     def restart_counts(self) -> LoadReport:
         """Report and reset the counters, to measure one phase at a time."""
@@ -266,7 +273,9 @@ class Load:
         with suppress(TimeoutError):
             async with asyncio.timeout(max(0.0, due - time.monotonic())):
                 await self._stopping.wait()
-        return None if self._stopping.is_set() else due
+        if self._stopping.is_set():
+            return None
+        return due
 
     async def _exchange(self, connection: ClientConnection, index: int, due: float) -> bool:
         """Send and count one request. Returns False if it failed."""
@@ -330,12 +339,19 @@ def target_of(
     parts = urlsplit(url)
     if parts.scheme not in schemes or not parts.hostname:
         raise Refused(f"{url!r} is not a URL such as http://127.0.0.1:14267")
+    query = ""
+    if parts.query:
+        query = f"?{parts.query}"
+    if parts.scheme == "https":
+        context = tls or ssl.create_default_context()
+    else:
+        context = None
     return Target(
         host=loopback(parts.hostname),
         port=url_port(parts),
-        path=(parts.path or "/") + (f"?{parts.query}" if parts.query else ""),
+        path=(parts.path or "/") + query,
         name=parts.netloc,
-        tls=(tls or ssl.create_default_context()) if parts.scheme == "https" else None,
+        tls=context,
     )
 
 
@@ -362,7 +378,8 @@ def heads(options: LoadOptions, target: Target) -> list[tuple[bytes, bytes]]:
     """Head and body of each request that is sent in turn."""
     given = {name.lower() for name in options.headers}
     lines = [f"{options.method} {target.path} HTTP/1.1"]
-    lines += [] if "host" in given else [f"Host: {target.name}"]
+    if "host" not in given:
+        lines.append(f"Host: {target.name}")
     lines += [f"{name}: {value}" for name, value in options.headers.items()]
     if any(char in line for line in lines for char in "\r\n\0"):
         raise Refused("headers: a line break in a header")

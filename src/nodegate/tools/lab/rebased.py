@@ -61,7 +61,9 @@ class RebasedNode(ChainNode):
     def lowest(self, now: Instant) -> int:
         """The oldest checkpoint that the node still has, apart from the very first one."""
         kept = self.fault_blocks(FaultName.PRUNED)
-        return max(0, self.height(now) - kept + 1) if kept else 0
+        if not kept:
+            return 0
+        return max(0, self.height(now) - kept + 1)
 
     @property
     def network(self) -> str:
@@ -108,11 +110,10 @@ class RebasedNode(ChainNode):
         if wanted and not (wanted.isascii() and wanted.isdigit()):
             return Reply(status=400, document=b"Failed to deserialize query string")
         old = bool(wanted) and now - self.time_of(self.height(now), now) > int(wanted)
-        return Reply(
-            status=503 if old else 200,
-            document=b"down" if old else b"up",
-            headers={"Content-Type": "text/plain; charset=utf-8"},
-        )
+        headers = {"Content-Type": "text/plain; charset=utf-8"}
+        if old:
+            return Reply(status=503, document=b"down", headers=headers)
+        return Reply(status=200, document=b"up", headers=headers)
 
 
 Method = Callable[[RebasedNode, list[Any], Instant], Any]
@@ -121,7 +122,10 @@ Method = Callable[[RebasedNode, list[Any], Instant], Any]
 
 def _param(params: Params, index: int, kind: type[Value], default: Value | None = None) -> Value:
     """A positional parameter, or `default` if omitted. Raises Rejected if it has the wrong type."""
-    value = params[index] if index < len(params) and params[index] is not None else default
+    if index < len(params) and params[index] is not None:
+        value = params[index]
+    else:
+        value = default
     if not isinstance(value, kind) or (kind is int and isinstance(value, bool)):
         raise _invalid(f"parameter {index} is missing or has the wrong type")
     return value
@@ -184,14 +188,27 @@ def _get_checkpoint(node: RebasedNode, params: Params, now: Instant) -> Any:
 def _get_checkpoints(node: RebasedNode, params: Params, now: Instant) -> Any:
     cursor = str(_param(params, 0, object, ""))
     limit = _param(params, 1, int, MAX_CHECKPOINTS)
-    step, end = (-1, -1) if _param(params, 2, bool, default=False) else (1, node.height(now) + 1)
+    if _param(params, 2, bool, default=False):
+        step = -1
+        end = -1
+    else:
+        step = 1
+        end = node.height(now) + 1
     if cursor and _NUMBER.fullmatch(cursor) is None:
         raise _invalid("the cursor is not a number")
-    first = int(cursor) + step if cursor else 0 if step > 0 else node.height(now)
+    if cursor:
+        first = int(cursor) + step
+    elif step > 0:
+        first = 0
+    else:
+        first = node.height(now)
     numbers = range(first, end, step)[: min(max(limit, 1), MAX_CHECKPOINTS)]
+    next_cursor = cursor or None
+    if numbers:
+        next_cursor = str(numbers[-1])
     return {
         "data": [_checkpoint(node, _available(node, number, now), now) for number in numbers],
-        "nextCursor": str(numbers[-1]) if numbers else cursor or None,
+        "nextCursor": next_cursor,
         "hasNextPage": bool(numbers) and numbers[-1] + step != end,
     }
 
@@ -212,11 +229,16 @@ def _page(coins: list[Coin], params: Params, first: int, show: Callable[[Coin], 
     cursor = _param(params, first, str, "")
     limit = _param(params, first + 1, int, MAX_PAGE)
     names = [coin.id for coin in coins]
-    begin = names.index(cursor) + 1 if cursor in names else 0
+    begin = 0
+    if cursor in names:
+        begin = names.index(cursor) + 1
     shown = coins[begin : begin + min(max(limit, 1), MAX_PAGE)]
+    next_cursor = cursor or None
+    if shown:
+        next_cursor = shown[-1].id
     return {
         "data": [show(coin) for coin in shown],
-        "nextCursor": shown[-1].id if shown else cursor or None,
+        "nextCursor": next_cursor,
         "hasNextPage": begin + len(shown) < len(coins),
     }
 
@@ -265,7 +287,9 @@ def _multi_get(
 
 
 def _known(node: RebasedNode, digest: Any, now: Instant) -> Executed | None:
-    executed = node.ledger.executed.get(digest) if isinstance(digest, str) else None
+    executed = None
+    if isinstance(digest, str):
+        executed = node.ledger.executed.get(digest)
     if executed is not None and node.knows(executed, now) and executed.checkpoint >= node.lowest(now):
         return executed
     return None

@@ -42,7 +42,8 @@ def object_document(coin: Coin, options: Mapping[str, Any]) -> Document:
     }
     document = {"objectId": coin.id, "version": str(coin.version), "digest": coin.ref.digest}
     for option, fields in shown.items():
-        document |= fields if options.get(option) is True else {}
+        if options.get(option) is True:
+            document |= fields
     return {"data": document}
 
 
@@ -67,7 +68,10 @@ def transaction_document(executed: Executed, options: Mapping[str, Any], epoch: 
 
 def effects(transaction: Transaction, outcome: Effects, epoch: int) -> Document:
     created, mutated, deleted = _changed(outcome)
-    status = {"status": "success"} if outcome.error is None else {"status": "failure", "error": outcome.error}
+    if outcome.error is None:
+        status = {"status": "success"}
+    else:
+        status = {"status": "failure", "error": outcome.error}
     return {
         "messageVersion": "v1",
         "status": status,

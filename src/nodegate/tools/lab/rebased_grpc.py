@@ -52,7 +52,10 @@ class RebasedGrpcNode(RebasedNode):
     def begin(self, path: str, message: bytes, now: Instant) -> tuple[str, Call]:
         """Return the method name (from a bounded set) and the call."""
         method = METHODS.get(path.removeprefix(PACKAGE), _unimplemented)
-        name = "unknown" if method is _unimplemented else path.rpartition("/")[2]
+        if method is _unimplemented:
+            name = "unknown"
+        else:
+            name = path.rpartition("/")[2]
         return name, method(self, message, now)
 
     def metadata(self, now: Instant) -> Mapping[str, str]:
@@ -104,11 +107,9 @@ def _checkpoint(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
     if not node.lowest(now) <= wanted <= node.height(now):
         return Status(NOT_FOUND, f"checkpoint {wanted} not found")
     # Only a read mask asks for the summary, with the digest.
-    summary = (
-        field(2, field(1, field(1, bytes.fromhex(node.hash_of(wanted, now)[2:]))))
-        if 4 in fields(message)
-        else b""
-    )
+    summary = b""
+    if 4 in fields(message):
+        summary = field(2, field(1, field(1, bytes.fromhex(node.hash_of(wanted, now)[2:]))))
     yield _checkpoint_messages(wanted, summary)
     return OK
 
@@ -132,20 +133,22 @@ def _results(node: RebasedGrpcNode, checkpoints: Sequence[int], now: Instant) ->
     available = range(node.lowest(now), node.height(now) + 1)
     missing = field(2, number(1, NOT_FOUND) + field(2, b"not found"))
     pruned = field(2, number(1, FAILED_PRECONDITION) + field(2, b"the objects are pruned"))
-    results = (
-        missing
-        if each not in available
-        else pruned
-        if each < node.first_state(now)
-        else field(1, number(2, each))
-        for each in checkpoints
-    )
-    yield (b"".join(field(1, each) for each in results),)
+
+    def result(checkpoint: int) -> bytes:
+        if checkpoint not in available:
+            return missing
+        if checkpoint < node.first_state(now):
+            return pruned
+        return field(1, number(2, checkpoint))
+
+    yield (b"".join(field(1, result(each)) for each in checkpoints),)
     return OK
 
 
 def _submessage(message: int | bytes, field_number: int) -> bytes:
-    found = fields(message).get(field_number) if isinstance(message, bytes) else None
+    found = None
+    if isinstance(message, bytes):
+        found = fields(message).get(field_number)
     if not isinstance(found, bytes):
         raise Malformed("a message was expected")
     return found
@@ -172,7 +175,8 @@ def _stream(node: RebasedGrpcNode, message: bytes, now: Instant) -> Call:
         next_checkpoint = max(next_checkpoint, until)
         if not messages and now - last_sent >= interval:
             messages = (field(4, number(1, node.height(now))),)
-        last_sent = now if messages else last_sent
+        if messages:
+            last_sent = now
         now = yield messages
     return OK
 

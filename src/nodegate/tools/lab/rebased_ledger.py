@@ -185,7 +185,10 @@ def execute(transaction: Transaction, coins: Mapping[str, Coin]) -> Effects:
     before = dict(coins)
     if not transaction.payment:
         before[_MOCK_GAS_COIN.id] = replace(_MOCK_GAS_COIN, owner=transaction.sender)
-    gas_coin = transaction.payment[0].id if transaction.payment else _MOCK_GAS_COIN.id
+    if transaction.payment:
+        gas_coin = transaction.payment[0].id
+    else:
+        gas_coin = _MOCK_GAS_COIN.id
     work = _Execution(transaction, before, gas_coin)
     error = None
     computation = _COMPUTATION_UNITS * transaction.price
@@ -195,7 +198,8 @@ def execute(transaction: Transaction, coins: Mapping[str, Coin]) -> Effects:
         if computation + work.storage - rebate > transaction.budget:
             raise Refused("InsufficientGas")
     except Refused as refused:
-        work, error = _Execution(transaction, before, gas_coin), str(refused)
+        work = _Execution(transaction, before, gas_coin)
+        error = str(refused)
         computation = min(computation, transaction.budget)
     work.balances[gas_coin] += transaction.budget - (computation + work.storage - rebate)
     version = 1 + max(coin.version for coin in before.values())
@@ -310,8 +314,12 @@ class _Execution:
 
     def _pure(self, argument: Any, size: int) -> bytes:
         """Resolve an argument to a pure input. Raises Refused if it has the wrong size."""
-        position = argument.get("Input") if isinstance(argument, dict) else None
-        found = None if position is None else next(iter(self._transaction.inputs[position:]), None)
+        position = None
+        if isinstance(argument, dict):
+            position = argument.get("Input")
+        found = None
+        if position is not None:
+            found = next(iter(self._transaction.inputs[position:]), None)
         if not isinstance(found, bytes) or len(found) != size:
             raise Refused("CommandArgumentError { arg_idx: 1, kind: InvalidBCSBytes }")
         return found

@@ -185,7 +185,9 @@ def _argument(reader: Reader) -> Document | str:
     if kind == "GasCoin":
         return kind
     index = reader.number(2)
-    return {kind: (index, reader.number(2)) if kind == "NestedResult" else index}
+    if kind == "NestedResult":
+        return {kind: (index, reader.number(2))}
+    return {kind: index}
 
 
 def _command(reader: Reader) -> Document:

@@ -67,7 +67,9 @@ class RemoteLab:
         try:
             url = self.control + path
             async with aiohttp.request(method, url, json=document, timeout=timeout) as response:
-                body = await response.json() if response.status != 204 else {}
+                body = {}
+                if response.status != 204:
+                    body = await response.json()
                 status = response.status
         except (aiohttp.ContentTypeError, ValueError) as error:
             raise Malformed(f"{self.control} is not a lab's control port: {error}") from error
@@ -84,7 +86,10 @@ class RemoteLab:
 
 def _failure(status: int, body: dict[str, Any]) -> NodegateError:
     details = body.get("error")
-    message = str(details.get("message")) if isinstance(details, dict) else str(body)
+    if isinstance(details, dict):
+        message = str(details.get("message"))
+    else:
+        message = str(body)
     kinds: dict[int, type[NodegateError]] = {404: NotFound, 409: Conflict, 503: Unavailable}
     return kinds.get(status, Refused)(message)
 

@@ -38,7 +38,9 @@ def error_of(fault: Fault | None, method: str) -> tuple[int, str] | None:
     if fault is None or method not in _FAILING:
         return None
     errors = {FaultName.MISSING_DATA: MISSING_DATA, FaultName.INTERNAL_ERROR: INTERNAL_ERRORS}.get(fault.name)
-    return None if errors is None else errors[fault.software]
+    if errors is None:
+        return None
+    return errors[fault.software]
 
 
 def is_refused(fault: Fault | None, request: object) -> bool:

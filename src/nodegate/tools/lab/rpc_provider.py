@@ -57,7 +57,9 @@ class Terms:
 
     @property
     def path(self) -> str:
-        return "/v3" if self.header else f"/v3/{self.key}"
+        if self.header:
+            return "/v3"
+        return f"/v3/{self.key}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -175,7 +177,10 @@ class LabProvider(LoopbackServer):
             message = f"batch of {len(calls)} calls exceeds limit of {terms.max_batch}"
             return self._refuse(Refusal(reason="batch", message=message, status=400))
         if refusal := self.budget.spend(terms, len(calls), self._clock()):
-            return self._refuse(refusal, calls[0].get("id") if data is calls[0] else None)
+            request_id = None
+            if data is calls[0]:
+                request_id = calls[0].get("id")
+            return self._refuse(refusal, request_id)
         self.calls.update(call["method"] for call in calls)
         return await self._serve(data, calls)
 
@@ -186,7 +191,9 @@ class LabProvider(LoopbackServer):
         errors = [refusal.document(call.get("id")) for call, refusal in refusals if refusal]
         allowed = [call for call, refusal in refusals if not refusal]
         if not allowed:
-            return web.json_response(errors if isinstance(data, list) else errors[0])
+            if isinstance(data, list):
+                return web.json_response(errors)
+            return web.json_response(errors[0])
         try:
             async with aiohttp.request("POST", self._node, json=allowed if errors else data) as response:
                 if errors:
@@ -229,7 +236,9 @@ class LabProvider(LoopbackServer):
 
     def _refuse(self, refusal: Refusal, call_id: object = None) -> web.Response:
         self.refused[refusal.reason] += 1
-        wait = {} if refusal.retry_after is None else {"Retry-After": str(refusal.retry_after)}
+        wait = {}
+        if refusal.retry_after is not None:
+            wait = {"Retry-After": str(refusal.retry_after)}
         return web.json_response(refusal.document(call_id), status=refusal.status, headers=wait)
 
 

@@ -66,7 +66,9 @@ class NodeServer:
 
     def set_fault(self, fault: Fault | None) -> None:
         """Set or clear the fault, and wake the requests that are waiting for a change."""
-        began = fault.seconds if fault is not None and fault.name is FaultName.FROZEN else 0.0
+        began = 0.0
+        if fault is not None and fault.name is FaultName.FROZEN:
+            began = fault.seconds
         self.simulated.set_fault(fault, Instant(self.now() - began))
         self._changed.set()
         self._changed = asyncio.Event()
@@ -76,11 +78,14 @@ class NodeServer:
             connection.reset()
 
     def document(self) -> dict[str, Any]:
+        fault_document = None
+        if self.fault is not None:
+            fault_document = self.fault.document()
         return {
             "id": self.id,
             "url": self.url,
             "kind": self.kind,
-            "fault": None if self.fault is None else self.fault.document(),
+            "fault": fault_document,
             "height": self.simulated.height(self.now()),
             "requests": dict(self.requests),
             "open": self.open,
@@ -159,7 +164,8 @@ class NodeServer:
         )
         if request.method == "HEAD":
             return head
-        return head + body[: len(body) // 2 if self.simulated.has_fault(FaultName.HALF) else None]
+        end = len(body) // 2 if self.simulated.has_fault(FaultName.HALF) else None
+        return head + body[:end]
 
     @property
     def closes(self) -> bool:

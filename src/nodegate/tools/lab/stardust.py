@@ -110,7 +110,10 @@ class StardustNode(ChainNode):
 
     def pruning_index(self, now: Instant) -> int:
         kept = self.fault_blocks(FaultName.PRUNED)
-        return max(self.chain.first - 1, self.pruned, self.height(now) - kept if kept else 0)
+        oldest_kept = 0
+        if kept:
+            oldest_kept = self.height(now) - kept
+        return max(self.chain.first - 1, self.pruned, oldest_kept)
 
     def synced(self, now: Instant) -> bool:
         """True if the node serves tips and accepts blocks."""
@@ -134,14 +137,18 @@ class StardustNode(ChainNode):
                 return plugin, Forwarded(url)
         if _PUBLIC_URI.search(uri) is None and not self._is_own_token(request):
             exposed = _PROTECTED_URI.search(uri) is not None
-            return name, error(401, "missing or malformed jwt") if exposed else error(403, "Forbidden")
+            if exposed:
+                return name, error(401, "missing or malformed jwt")
+            return name, error(403, "Forbidden")
         for route, match in found:
             if route.method == request.method:
                 try:
                     return name, route.handler(self, request, match, now)
                 except Rejected as rejected:
                     return name, rejected.reply
-        return name, error(405, "Method Not Allowed") if found else error(404, "Not Found")
+        if found:
+            return name, error(405, "Method Not Allowed")
+        return name, error(404, "Not Found")
 
     def _is_own_token(self, request: Request) -> bool:
         sent = request.headers.get("authorization", "")
@@ -179,6 +186,7 @@ def _routes(node: StardustNode, request: Request, match: re.Match[str], now: Ins
 
 
 def _info(node: StardustNode, request: Request, match: re.Match[str], now: Instant) -> Reply:
+    network = OTHER_NETWORK if node.has_fault(FaultName.WRONG_CHAIN) else NETWORK
     return Reply(
         document={
             "name": "HORNET",
@@ -192,7 +200,7 @@ def _info(node: StardustNode, request: Request, match: re.Match[str], now: Insta
             "supportedProtocolVersions": [2],
             "protocol": {
                 "version": 2,
-                "networkName": OTHER_NETWORK if node.has_fault(FaultName.WRONG_CHAIN) else NETWORK,
+                "networkName": network,
                 "bech32Hrp": "tst",
                 "minPowScore": POW_SCORE,
                 "belowMaxDepth": 15,

@@ -66,7 +66,9 @@ def decode(raw: bytes) -> Block:
     _check_protocol(reader.number(1))
     parents = tuple(reader.take(_ID_BYTES) for _ in range(reader.number(1)))
     length = reader.number(4)
-    payload = _payload(Reader(reader.take(length))) if length else None
+    payload = None
+    if length:
+        payload = _payload(Reader(reader.take(length)))
     block = Block(parents=parents, payload=payload, nonce=reader.number(8))
     reader.end()
     return _validate(block)

@@ -105,7 +105,10 @@ def curl(trytes: str) -> str:
     for start in range(begin, len(trytes), HASH_TRYTES):
         block = trytes[start : start + HASH_TRYTES]
         size = len(block) * 3
-        kept = keep if size == _RATE else _FULL ^ ((1 << size) - 1)
+        if size == _RATE:
+            kept = keep
+        else:
+            kept = _FULL ^ ((1 << size) - 1)
         # `low` holds "not +1" and `high` "not -1"; bit 0 is the first trit.
         low = (low & kept) | int(block.translate(_NOT_PLUS_TABLE)[::-1], 2)
         high = (high & kept) | int(block.translate(_NOT_MINUS_TABLE)[::-1], 2)
@@ -195,11 +198,12 @@ def parse(trytes: str) -> Transaction:
 def attached(trytes: str, *, trunk: str, branch: str, milliseconds: int, nonce: str) -> str:
     """Fill in the fields that attachToTangle sets. The nonce is fake: a lab does no proof of work."""
     tag = field(trytes, "tag")
+    effective_tag = tag if tag.strip("9") else field(trytes, "obsolete_tag")
     return with_fields(
         trytes,
         trunk=trunk,
         branch=branch,
-        tag=tag if tag.strip("9") else field(trytes, "obsolete_tag"),
+        tag=effective_tag,
         attached_at=number(milliseconds, 9),
         attached_after="9" * 9,
         attached_before=number(_MAX_TIMESTAMP, 9),

@@ -80,7 +80,9 @@ class _Session:
         method = call.get("method") if isinstance(call, dict) else None
         if method in {"eth_subscribe", "eth_unsubscribe"}:
             self._node.requests[method] += 1
-            return json.dumps(self._subscribe(call) if method == "eth_subscribe" else self._unsubscribe(call))
+            if method == "eth_subscribe":
+                return json.dumps(self._subscribe(call))
+            return json.dumps(self._unsubscribe(call))
         body = text.encode() if isinstance(text, str) else text
         request = Request(method="POST", target=self._target, headers={}, body=body, keep_alive=True)
         response = await self._node.handle(request)

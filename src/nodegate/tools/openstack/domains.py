@@ -55,12 +55,16 @@ def parse_machine(xml: str, name: str, network: str, bridges: Mapping[str, str |
         for interface in domain.iterfind("devices/interface")
         if (mac := interface.find("mac")) is not None and network in _networks(interface, bridges)
     ]
+    if cpus is None:
+        cpu_count = 1
+    else:
+        cpu_count = int(cpus.get("current") or cpus.text or 1)
     return Machine(
         name=name,
         uuid=domain.findtext("uuid", ""),
         running=domain.get("id") is not None,
         arch=(kind is not None and kind.get("arch")) or "x86_64",
-        cpus=1 if cpus is None else int(cpus.get("current") or cpus.text or 1),
+        cpus=cpu_count,
         memory_mib=int(domain.findtext("memory", "0")) // 1024,  # libvirt always reports KiB
         disk_gib=None,
         macs=tuple(dict.fromkeys(macs)),
@@ -209,5 +213,7 @@ def _virsh(uri: str, commands: Sequence[str]) -> list[str]:
     if done.returncode != 0:
         why = done.stderr.strip().rpartition("\n")[2].removeprefix("error: ")
         denied = re.search("permission denied|authentication", why, re.IGNORECASE)
-        raise (Refused if denied else Unavailable)(f"{uri}: {why}")
+        if denied:
+            raise Refused(f"{uri}: {why}")
+        raise Unavailable(f"{uri}: {why}")
     return [text.strip() for text in done.stdout.split(_END)[:-1]]

@@ -29,7 +29,9 @@ class Rule:
         if self.pattern.search(name) is None:
             return None
         renamed = self.pattern.sub(self.replacement, name, count=0 if self.replace_all else 1)
-        return renamed.replace("-", "") if self.drop_dashes else renamed
+        if self.drop_dashes:
+            return renamed.replace("-", "")
+        return renamed
 
 
 def parse_rule(text: str) -> Rule:
@@ -45,7 +47,8 @@ def parse_rule(text: str) -> Rule:
     if unknown := set(flags) - set(_FLAGS):
         raise _bad(text, f"unknown flag {''.join(sorted(unknown))!r}; known: {', '.join(_FLAGS)}")
     try:
-        compiled = re.compile(pattern.replace(f"\\{text[1]}", text[1]), re.IGNORECASE if "i" in flags else 0)
+        regex_flags = re.IGNORECASE if "i" in flags else 0
+        compiled = re.compile(pattern.replace(f"\\{text[1]}", text[1]), regex_flags)
         rule = Rule(
             pattern=compiled, replacement=replacement, replace_all="g" in flags, drop_dashes="d" in flags
         )
@@ -123,7 +126,9 @@ def entries_of(
             problems.append(problem)
             continue
         own = server.name.lower()
-        names = (name, own) if own != name and is_host_name(own) and own not in uses else (name,)
+        names: tuple[str, ...] = (name,)
+        if own != name and is_host_name(own) and own not in uses:
+            names = (name, own)
         found = sorted({ip_address(text) for text in server.addresses}, key=lambda each: (each.version, each))
         entries.extend(Entry(address=str(address), names=names) for address in found)
     return Entries(entries=tuple(entries), problems=tuple(problems))
@@ -131,7 +136,9 @@ def entries_of(
 
 def _problem(server: CloudServer, name: str, network: str, uses: Counter[str]) -> str | None:
     if not is_host_name(name):
-        renamed = "" if name == server.name.lower() else f" (from {server.name!r})"
+        renamed = ""
+        if name != server.name.lower():
+            renamed = f" (from {server.name!r})"
         return f"{name!r}{renamed} cannot be a host name: choose another with --rename; left out"
     if uses[name] > 1:
         return f"{server.name}: {uses[name]} servers would be called {name!r}: distinguish them with --rename; left out"
@@ -165,7 +172,9 @@ def without_collisions(text: str, found: Entries, tag: str) -> Entries:
 
 def block(entries: Sequence[Entry], tag: str) -> str:
     """The marked block with a trailing newline; empty if there are no entries."""
-    lines = [f"{BEGIN} {tag}", *map(str, entries), f"{END} {tag}", ""] if entries else []
+    lines = []
+    if entries:
+        lines = [f"{BEGIN} {tag}", *map(str, entries), f"{END} {tag}", ""]
     return "\n".join(lines)
 
 
@@ -202,7 +211,9 @@ def _names_of(text: str) -> dict[tuple[str, int], str]:
     for line in text.split("\n"):
         words = line.partition("#")[0].split()
         try:
-            address = ip_address(words[0]) if words else None
+            address = None
+            if words:
+                address = ip_address(words[0])
         except ValueError:
             continue
         if address is not None:

@@ -193,7 +193,9 @@ def _is_builtin_rule(rule: Any, group_id: str) -> bool:
     if any(limit is not None for limit in limits) or rule.get("remote_address_group_id"):
         return False
     remote = rule["remote_group_id"]
-    return bool(remote is None if rule["direction"] == "egress" else remote == group_id)
+    if rule["direction"] == "egress":
+        return remote is None
+    return bool(remote == group_id)
 
 
 RBAC_TARGETS = {
@@ -206,12 +208,15 @@ def _rbac(rbac: Any) -> Iterator[Resource]:
     # Neutron's marker of an external network: it cannot be deleted first, and is deleted with the network.
     if rbac.action != "access_as_external":
         target = RBAC_TARGETS.get(rbac.object_type)
+        part_of = None
+        if target is not None:
+            part_of = (target.value, rbac.object_id)
         yield _resource(
             Kind.RBAC,
             rbac,
             name=f"{rbac.action} on {rbac.object_type}",
             cascades=True,
-            part_of=(target.value, rbac.object_id) if target is not None else None,
+            part_of=part_of,
         )
 
 

@@ -46,7 +46,9 @@ def replace_as_root(path: Path, text: str, *, expected: str) -> None:
     )
     if done.returncode:
         message = done.stderr.decode(errors="replace").strip() or f"sudo exited with {done.returncode}"
-        raise (Conflict if done.returncode == Conflict.exit_code else Refused)(message)
+        if done.returncode == Conflict.exit_code:
+            raise Conflict(message)
+        raise Refused(message)
 
 
 def main(arguments: list[str]) -> int:

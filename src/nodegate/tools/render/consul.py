@@ -48,12 +48,11 @@ def render_consul(host: ConsulHost) -> tuple[Rendered, ...]:
         ("HTTP API and DNS on the loopback only; other members use gossip and RPC.", _listeners(host)),
         ("Deny by default. Cached ACL results stay valid while no server is reachable.", _ACL),
         ("API calls must not run commands on this host.", _NO_REMOTE),
-        *(
-            [("All traffic to other hosts is encrypted, and both ends are authenticated.", _tls(host))]
-            if host.tls
-            else []
-        ),
     ]
+    if host.tls:
+        sections.append(
+            ("All traffic to other hosts is encrypted, and both ends are authenticated.", _tls(host))
+        )
     text = "\n".join(f"# {why}\n{_hcl(values)}" for why, values in sections)
     key = f"# The gossip key, the same on every host. Keep it secret.\n{_hcl({'encrypt': host.key})}"
     return (
@@ -79,7 +78,10 @@ _NO_REMOTE = {
 
 
 def _identity(host: ConsulHost) -> dict[str, Any]:
-    server = {"server": True, "bootstrap_expect": host.servers} if host.servers else {"server": False}
+    if host.servers:
+        server = {"server": True, "bootstrap_expect": host.servers}
+    else:
+        server = {"server": False}
     return {
         "node_name": host.node,
         "datacenter": host.datacenter,

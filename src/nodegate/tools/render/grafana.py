@@ -161,7 +161,9 @@ def _datasource() -> dict[str, Any]:
 
 
 def _instances(panels: Sequence[Panel]) -> dict[str, Any]:
-    metric = "nodegate_ready" if panels is GATEWAY else "haproxy_process_current_connections"
+    metric = "haproxy_process_current_connections"
+    if panels is GATEWAY:
+        metric = "nodegate_ready"
     query = f"label_values({metric}, instance)"
     return {
         "name": "instance",
@@ -185,7 +187,9 @@ def _layout(panels: Sequence[Panel]) -> list[dict[str, Any]]:
     placed = []
     x = y = row = 0
     for number, panel in enumerate(panels, start=1):
-        height = _HEIGHT // 2 if panel.kind == "stat" else _HEIGHT
+        height = _HEIGHT
+        if panel.kind == "stat":
+            height = _HEIGHT // 2
         if x + panel.width > _WIDTH:
             x = 0
             y = y + row
@@ -202,19 +206,19 @@ def _panel(number: int, panel: Panel) -> dict[str, Any]:
         for index, (expr, legend) in enumerate(panel.targets)
     ]
     stat = panel.kind == "stat"
-    custom = (
-        {}
-        if stat
-        else {
+    if stat:
+        custom = {}
+    else:
+        custom = {
             "drawStyle": "line",
             "fillOpacity": 20 if panel.stacked else 5,
             "lineWidth": 1,
             "showPoints": "never",
             "stacking": {"mode": "normal" if panel.stacked else "none", "group": "A"},
         }
-    )
-    options: dict[str, Any] = (
-        {
+    options: dict[str, Any]
+    if stat:
+        options = {
             "reduceOptions": {"calcs": ["lastNotNull"], "fields": "", "values": False},
             "colorMode": "value",
             "graphMode": "none",
@@ -225,12 +229,11 @@ def _panel(number: int, panel: Panel) -> dict[str, Any]:
             "showPercentChange": False,
             "percentChangeColorMode": "standard",
         }
-        if stat
-        else {
+    else:
+        options = {
             "legend": {"displayMode": "list", "placement": "bottom", "showLegend": True, "calcs": []},
             "tooltip": {"mode": "multi", "sort": "desc"},
         }
-    )
     return {
         "id": number,
         "type": panel.kind,

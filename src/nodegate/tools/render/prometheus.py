@@ -236,11 +236,11 @@ def render_prometheus(scrape: Scrape) -> tuple[Rendered, ...]:
     if scrape.alertmanagers:
         targets = [{"targets": list(scrape.alertmanagers)}]
         whole["alerting"] = {"alertmanagers": [{"static_configs": targets}]}
-    rules = [
-        *RULES,
-        *(HOST_RULES if scrape.host else ()),
-        *(NEIGHBOUR_RULES if scrape.neighbours else ()),
-    ]
+    rules = list(RULES)
+    if scrape.host:
+        rules += HOST_RULES
+    if scrape.neighbours:
+        rules += NEIGHBOUR_RULES
     files = (
         ("prometheus.yml", f"{DIRECTORY}/prometheus.yml", whole),
         ("scrape/nodegate.yml", f"{DIRECTORY}/scrape/nodegate.yml", {"scrape_configs": _jobs(scrape)}),
@@ -300,7 +300,9 @@ def _static(targets: Sequence[str]) -> list[dict[str, Any]]:
     plain = [target for target in targets if not target.startswith(TLS)]
     secure = [target.removeprefix(TLS) for target in targets if target.startswith(TLS)]
     found: list[dict[str, Any]] = [{"targets": plain}] if plain else []
-    return [*found, *([{"targets": secure, "labels": {"__scheme__": "https"}}] if secure else [])]
+    if secure:
+        found.append({"targets": secure, "labels": {"__scheme__": "https"}})
+    return found
 
 
 def _groups(rules: Sequence[PromRule]) -> dict[str, Any]:

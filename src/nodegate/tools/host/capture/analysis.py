@@ -6,7 +6,7 @@ import heapq
 from collections import Counter, deque
 from collections.abc import Iterable
 
-from nodegate.tools.host.capture.exchange import Conversation
+from nodegate.tools.host.capture.exchange import Conversation, Side
 from nodegate.tools.host.capture.packets import SYN, Fragmented, Segment, segment_of
 from nodegate.tools.host.capture.pcapfile import Frame
 from nodegate.tools.host.capture.tally import CaptureStats
@@ -68,7 +68,8 @@ class Analysis:
         connection = self.open.get(key)
         if connection is None or (flags & SYN and client and self._is_new(connection, seq)):
             connection = self._start(key, connection)
-        connection.packet("client" if client else "server", seq, ack, flags, size, data, time)
+        side: Side = "client" if client else "server"
+        connection.packet(side, seq, ack, flags, size, data, time)
         if connection.closed is not None:
             self._close(key, connection)
 

@@ -107,9 +107,11 @@ def _cause(group: UnansweredGroup, stalled: bool, commands: Collection[str]) -> 
         return BEHIND
     if group.command == "attachToTangle":
         return PROOF_OF_WORK
-    return _by_policy(group.command, commands) or (
-        CLOSED if group.closed_by_node == group.count else UNANSWERED
-    )
+    if cause := _by_policy(group.command, commands):
+        return cause
+    if group.closed_by_node == group.count:
+        return CLOSED
+    return UNANSWERED
 
 
 def _finding(group: UnansweredGroup, cause: Cause) -> CaptureFinding:
@@ -141,7 +143,10 @@ def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
     name = _method(policy, command)
     if name is None and (command == OTHERS or (" " in command) != (policy.form == "rest")):
         return None  # a path or the overflow bucket, not a method name
-    method = policy.unlisted if name is None else policy.methods[name]
+    if name is None:
+        method = policy.unlisted
+    else:
+        method = policy.methods[name]
     closed = ("closed-method", "a method that should not be public", "close it; {see}")
     if name is None and policy.default == "deny":
         rule = "method-unknown" if policy.form != "rest" else "path-unknown"
@@ -154,7 +159,10 @@ def _by_policy(command: str, commands: Iterable[str]) -> Cause | None:
     elif method.class_ in _COSTLY:
         own = method.concurrency is not None
         rule = "queue"
-        key = f"methods.{name}.concurrency" if own else f"classes.{method.class_}.concurrency"
+        if own:
+            key = f"methods.{name}.concurrency"
+        else:
+            key = f"classes.{method.class_}.concurrency"
         cause, summary, advice = _COSTLY[method.class_]
     else:
         return None
@@ -186,4 +194,8 @@ def _method(policy: Policy, command: str) -> str | None:
     target = path.replace("{id}", "0").encode()
     headers = tuple((name, value.encode()) for name, value in conventions_of(policy.kind).headers.items())
     decision = validate_request(policy, GuardRequest(method=method, target=target, headers=headers))
-    return decision.method or (decision.facts.method if decision.facts is not None else None)
+    if decision.method:
+        return decision.method
+    if decision.facts is None:
+        return None
+    return decision.facts.method

@@ -28,7 +28,10 @@ def commands_of(method: str, target: bytes, body: bytes) -> tuple[str, ...]:
     and path, with numbers and hashes replaced by `{id}`.
     """
     if body and b'"' in body:
-        names = _flat(body) if body.count(b"{") == 1 else _deep(body)
+        if body.count(b"{") == 1:
+            names = _flat(body)
+        else:
+            names = _deep(body)
         if names:
             return names
     return (f"{method} {_path(target)}",)
@@ -51,7 +54,9 @@ def excerpt(body: bytes) -> str:
 def _flat(body: bytes) -> tuple[str, ...]:
     """Fast path: without nested objects, the first name is the only one."""
     found = _NAMED.search(body)
-    return () if found is None else (_clean(found[2]),)
+    if found is None:
+        return ()
+    return (_clean(found[2]),)
 
 
 def _deep(body: bytes) -> tuple[str, ...]:

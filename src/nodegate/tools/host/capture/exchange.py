@@ -44,12 +44,15 @@ class Conversation:
         is_client = side == "client"
         first = bool(flags & SYN)
         if first:
-            self.started = seq if is_client else self.started
+            if is_client:
+                self.started = seq
             seq += 1
         own = self._stream(side, seq, synchronised=first)
         acked = 0
         if flags & ACK:
-            synchronised = self.started is not None if is_client else first
+            synchronised = first
+            if is_client:
+                synchronised = self.started is not None
             other = self._stream("server" if is_client else "client", ack, synchronised=synchronised)
             acked = other.unwrap(ack)
             other.acknowledged(acked, now)
@@ -93,7 +96,9 @@ class Conversation:
         if not self.fins:
             return "it waits", now
         side, when = next(iter(self.fins.items()))  # who ended it first
-        return "the client gave up" if side == "client" else CLOSED_BY_NODE, when
+        if side == "client":
+            return "the client gave up", when
+        return CLOSED_BY_NODE, when
 
     def _stream(self, side: Side, start: int, *, synchronised: bool) -> Stream:
         if side not in self._streams:

@@ -98,7 +98,9 @@ class Parser(ABC):
         if self._lost or self._deaf:
             return
         self._give_up()
-        length = LENGTH.search(self._head_chunk) if self._inside and self._after_head else None
+        length = None
+        if self._inside and self._after_head:
+            length = LENGTH.search(self._head_chunk)
         if length is None or count > min(MAX_FILL, int(length[1]) - self._body):
             self._interrupted()
             return
@@ -177,7 +179,10 @@ class RequestParser(Parser):
         kept = self._kept
         body = kept[0] if len(kept) == 1 else b"".join(kept)
         apart = self._head_chunk is not self._chunk
-        mark = self._ack if apart and EXPECT.search(self._head_chunk) else self._mark
+        if apart and EXPECT.search(self._head_chunk):
+            mark = self._ack
+        else:
+            mark = self._mark
         self.complete(self._method, self._target, body[:MAX_BODY], self._body, mark, self._time)
         self._kept = []
 
@@ -234,7 +239,10 @@ class ResponseParser(Parser):
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
-        self._place = self._start if self._first else self._end - 1
+        if self._first:
+            self._place = self._start
+        else:
+            self._place = self._end - 1
         self._first = False
 
     def on_headers_complete(self) -> None:

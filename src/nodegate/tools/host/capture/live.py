@@ -125,7 +125,10 @@ class InterfaceSource(_Source):
         with _open(self._interface, self._ports) as sock:  # only now is Ctrl-C handled cleanly
             sock.setblocking(False)
             while self._end is None or time.monotonic() < self._end:
-                left = wait if self._end is None else max(0.0, min(wait, self._end - time.monotonic()))
+                if self._end is None:
+                    left = wait
+                else:
+                    left = max(0.0, min(wait, self._end - time.monotonic()))
                 yield self._batch(sock) if select.select([sock], [], [], left)[0] else []
                 self._count_drops(sock)
             for _ in range(MAX_DRAIN_BATCHES):
@@ -189,7 +192,10 @@ def _open(interface: str, ports: Sequence[int]) -> socket.socket:
         with suppress(PermissionError):
             sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, SOCKET_BUFFER_BYTES)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
-        sock.bind(("" if interface == "any" else interface, ETH_P_ALL))
+        device = ""
+        if interface != "any":
+            device = interface
+        sock.bind((device, ETH_P_ALL))
     except OSError as error:
         sock.close()
         if error.errno == errno.ENODEV:

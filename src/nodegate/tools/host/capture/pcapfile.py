@@ -52,14 +52,18 @@ class CaptureReader:
         """Return the newly completed frames. Raises Malformed if the data is not a capture."""
         if self.damage is not None:
             return []
-        data = self._rest + data if self._rest else data
+        if self._rest:
+            data = self._rest + data
         if self._format is None:
             if not any(magic.startswith(data[:4]) for magic in (*MAGICS, SECTION)):
                 raise Malformed(_not_a_capture(data))
             if len(data) < 24:
                 self._rest = data
                 return []
-            self._format = _Pcapng() if data[:4] == SECTION else _Pcap(*MAGICS[data[:4]])
+            if data[:4] == SECTION:
+                self._format = _Pcapng()
+            else:
+                self._format = _Pcap(*MAGICS[data[:4]])
         frames = []
         used = 0
         try:
@@ -76,7 +80,9 @@ class CaptureReader:
     def finish(self) -> None:
         """Signal end of input. Sets `damage` if the capture is truncated; raises Malformed if it has no header."""
         if self._format is None:
-            raise Malformed(_not_a_capture(self._rest) if self._rest else "the capture is empty")
+            if self._rest:
+                raise Malformed(_not_a_capture(self._rest))
+            raise Malformed("the capture is empty")
         if self.damage is None and self._rest:
             self.damage = f"ends in the middle of a packet, after byte {self.read:,}"
 
@@ -189,7 +195,10 @@ class _Pcapng:
         for code, value in self._options(body[8:]):
             if code == IF_TSRESOL and value:
                 power = value[0] & 0x7F
-                unit = 2.0**-power if value[0] & 0x80 else 10.0**-power
+                if value[0] & 0x80:
+                    unit = 2.0**-power
+                else:
+                    unit = 10.0**-power
             elif code == IF_TSOFFSET and len(value) == 8:
                 offset = Struct(self._order + "q").unpack(value)[0]
         self._interfaces.append((link, unit, offset, snap_length))

@@ -151,8 +151,11 @@ def _row(command: str, tally: Tally) -> Row:
 def _single(item: Ended) -> RequestRow:
     request = item.request
     names = dict.fromkeys(request.commands)
+    command = ", ".join(list(names)[:5])
+    if len(names) > 5:
+        command += ", …"
     return RequestRow(
-        command=", ".join(list(names)[:5]) + (", …" if len(names) > 5 else ""),
+        command=command,
         client=format_address(request.client),
         at=request.began,
         seconds=item.seconds,
@@ -168,6 +171,7 @@ def _notes(analysis: Analysis, dropped: int, damage: str | None) -> tuple[str, .
     busiest = ", ".join(f"{port} ({count:,})" for port, count in analysis.other_ports.most_common(3))
     ports = " or ".join(map(str, sorted(analysis.ports)))
     links = ", ".join(f"{link} ({count:,} packets)" for link, count in analysis.unknown_links.most_common(3))
+    hint = f"; the busiest ports are {busiest}" if busiest else ""
     notes = (
         (damage is not None, f"the capture {damage}; what comes after that is not counted"),
         (dropped > 0, f"{dropped:,} packets were lost while capturing: the counts are too low"),
@@ -179,8 +183,7 @@ def _notes(analysis: Analysis, dropped: int, damage: str | None) -> tuple[str, .
         (bool(links), f"packets of unknown link types were skipped: {links}"),
         (
             analysis.packets > 0 and not analysis.segments,
-            f"none of {analysis.packets:,} packets is of TCP port {ports}"
-            + (f"; the busiest ports are {busiest}" if busiest else ""),
+            f"none of {analysis.packets:,} packets is of TCP port {ports}{hint}",
         ),
         (
             analysis.segments > 0 and not stats.requests,

@@ -107,7 +107,9 @@ class Stream:
         known = self.held.get(start)
         if known is not None and known[1] >= size:
             return
-        self.held_bytes += len(data) - (0 if known is None else len(known[0]))
+        if known is not None:
+            self.held_bytes -= len(known[0])
+        self.held_bytes += len(data)
         self.held[start] = (data, size, ack, time)
 
     def _drain(self) -> None:

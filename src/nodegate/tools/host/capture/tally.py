@@ -121,7 +121,8 @@ class CaptureStats:
         found = copy(self)
         found.commands = {name: copy(tally) for name, tally in self.commands.items()}
         found.silent = {key: copy(silence) for key, silence in self.silent.items()}
-        found.clients_unanswered, found.given_up = self.clients_unanswered.copy(), self.given_up.copy()
+        found.clients_unanswered = self.clients_unanswered.copy()
+        found.given_up = self.given_up.copy()
         return found
 
     def tally(self, command: str) -> Tally:

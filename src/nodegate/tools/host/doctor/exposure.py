@@ -86,7 +86,8 @@ def _is_open(name: str, response: Answer) -> bool:
         return False
     try:
         error = json.loads(response.body).get("error") or {}
-        code, message = error.get("code"), str(error.get("message", "")).lower()
+        code = error.get("code")
+        message = str(error.get("message", "")).lower()
     except (ValueError, AttributeError, RecursionError) as problem:
         raise Malformed(f"{name}: status {response.status}, not a JSON-RPC response") from problem
     return not (code == _NOT_FOUND or "not available" in message or "not allowed" in message)

@@ -43,11 +43,10 @@ class Firewall:
             for interface in self.interfaces or ("eth0",)
         ]
         for rules in (self.ruleset, self.ufw, self.firewalld):
-            actions = (
-                {FirewallAction.UNKNOWN}
-                if rules is None
-                else {rules.action_for(packet) for packet in packets}
-            )
+            if rules is None:
+                actions = {FirewallAction.UNKNOWN}
+            else:
+                actions = {rules.action_for(packet) for packet in packets}
             if FirewallAction.ACCEPT in actions:
                 return FirewallAction.ACCEPT
             if FirewallAction.UNKNOWN not in actions:
@@ -71,7 +70,9 @@ def kernel_rules(facts: HostFacts) -> Ruleset | None:
         return None
     translated = [entry for family, text in (saved or {}).items() for entry in translate(family, text)]
     replaced = {_table(entry) for entry in translated}
-    entries = [entry for entry in native["nftables"] if _table(entry) not in replaced] if native else []
+    entries = []
+    if native:
+        entries = [entry for entry in native["nftables"] if _table(entry) not in replaced]
     return Ruleset.of({"nftables": entries + translated})
 
 
@@ -107,7 +108,9 @@ def listens(facts: HostFacts, port: int) -> bool:
 def external_state(facts: HostFacts, port: int) -> Any:
     """The port's state from outside: `open`, `refused` or `filtered`; None if it was not tested."""
     tried = facts.maybe("outside")
-    return None if tried is None else tried["ports"].get(str(port))
+    if tried is None:
+        return None
+    return tried["ports"].get(str(port))
 
 
 def probe_host(facts: HostFacts) -> str:

@@ -51,8 +51,12 @@ class Host:
     def command(self) -> list[str]:
         """The command that runs a Python program from standard input."""
         python = [sys.executable if self.is_local else "python3", "-IS", "-"]
-        argv = ["sudo", "-n", "--", *python] if self.sudo else python
-        return argv if self.is_local else [*self.ssh(), "--", *argv]
+        argv = python
+        if self.sudo:
+            argv = ["sudo", "-n", "--", *python]
+        if self.is_local:
+            return argv
+        return [*self.ssh(), "--", *argv]
 
     def ssh(self, *more: str) -> list[str]:
         """A non-interactive ssh command. If an option is repeated, ssh uses the first value."""
@@ -141,7 +145,11 @@ def _explain_failure(host: Host, status: int, text: str) -> str:
     if status == 127:
         return "python3 is not installed there"
     if status == 255 and not host.is_local:
-        return f"SSH failed: {PENALTY_HINT if CLOSED in text else _last_line(text)}"
+        if CLOSED in text:
+            reason = PENALTY_HINT
+        else:
+            reason = _last_line(text)
+        return f"SSH failed: {reason}"
     return _last_line(text) or f"ended with status {status}"
 
 

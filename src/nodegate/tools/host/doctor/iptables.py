@@ -35,8 +35,9 @@ def translate(family: str, text: str) -> Iterator[Json]:
         elif line.startswith(":"):
             name, policy = line[1:].split()[:2]
             chains.add(name)
+            chain_type = "nat" if table == "nat" else "filter"
             base = {
-                "type": "nat" if table == "nat" else "filter",
+                "type": chain_type,
                 "hook": name.lower(),
                 "policy": policy.lower(),
             }
@@ -54,13 +55,15 @@ def _statements(family: str, options: str, chains: set[str]) -> Iterator[Json]:
         value = argument.strip()
         if option in {"-j", "-g"}:
             if value in chains:
-                yield {"jump" if option == "-j" else "goto": {"target": value}}
+                verdict = "jump" if option == "-j" else "goto"
+                yield {verdict: {"target": value}}
             elif value in _TARGETS:
                 yield {_TARGETS[value]: None}
             return  # the remaining options are the target's
         if option not in _IGNORED:
             left, right = _match(family, option, value)
-            yield {"match": {"op": "!=" if negated else "==", "left": left, "right": right}}
+            operator = "!=" if negated else "=="
+            yield {"match": {"op": operator, "left": left, "right": right}}
 
 
 def _match(family: str, option: str, value: str) -> tuple[Json, Any]:
@@ -72,7 +75,8 @@ def _match(family: str, option: str, value: str) -> tuple[Json, Any]:
             return {"meta": {"key": "iifname"}}, value.replace("+", "*")
         case "-s" | "-d":
             address, _, length = value.partition("/")
-            field = {"payload": {"protocol": family, "field": "saddr" if option == "-s" else "daddr"}}
+            address_field = "saddr" if option == "-s" else "daddr"
+            field = {"payload": {"protocol": family, "field": address_field}}
             return field, {"prefix": {"addr": address, "len": length}}
         case "--dport" | "--dports":
             ranges = (part.partition(":") for part in value.split(","))

@@ -75,7 +75,10 @@ def time_synchronized(facts: HostFacts, expect: Expect) -> CheckResult:
         direction = "ahead of" if ahead > 0 else "behind"
         return bad(f"{abs(ahead):.0f} s {direction} the auditing machine's clock")
     container = facts.get("identity")["container"]
-    state = facts.maybe("time_synchronized") if container else facts.get("time_synchronized")
+    if container:
+        state = facts.maybe("time_synchronized")
+    else:
+        state = facts.get("time_synchronized")
     if state is not None and state["synchronized"]:
         return good(f"within {state['max_error']:.3f} s")
     if container:
@@ -111,7 +114,10 @@ def selinux_mode(facts: HostFacts, _expect: Expect) -> CheckResult | None:
         return None
     now = state["mode"]
     at_boot = state["at_boot"]
-    text = now if now == at_boot else f"{now} now, {at_boot} in /etc/selinux/config"
+    if now == at_boot:
+        text = now
+    else:
+        text = f"{now} now, {at_boot} in /etc/selinux/config"
     return CheckResult(now == at_boot == "enforcing", text)
 
 
@@ -156,7 +162,9 @@ def kernel_network(facts: HostFacts, expect: Expect) -> CheckResult:
         raise Inconclusive(
             f"{format_list(wrong)}; that may be controlled by the machine outside this {container}"
         )
-    return bad(format_list(wrong)) if wrong else good("as wanted")
+    if wrong:
+        return bad(format_list(wrong))
+    return good("as wanted")
 
 
 def memory(facts: HostFacts, expect: Expect) -> CheckResult:

@@ -104,7 +104,10 @@ class Ruleset:
                 ends = {
                     end if isinstance(end, FirewallAction) else policy for end in self._chain(key, packet, 0)
                 }
-                actions.add(ends.pop() if len(ends) == 1 else FirewallAction.UNKNOWN)
+                if len(ends) == 1:
+                    actions.add(ends.pop())
+                else:
+                    actions.add(FirewallAction.UNKNOWN)
         return next(
             (action for action in (FirewallAction.DROP, FirewallAction.UNKNOWN) if action in actions),
             FirewallAction.ACCEPT,
@@ -153,8 +156,14 @@ class Ruleset:
         data = value["data"]
         sets = self.sets.get(key[:2], {})
         ends: set[End] = set()
-        for wanted, verdict in sets.get(data.removeprefix("@"), []) if isinstance(data, str) else data["set"]:
-            found = None if actual is None else _is_in(actual, wanted, sets)
+        if isinstance(data, str):
+            entries = sets.get(data.removeprefix("@"), [])
+        else:
+            entries = data["set"]
+        for wanted, verdict in entries:
+            found = None
+            if actual is not None:
+                found = _is_in(actual, wanted, sets)
             if found is not False:
                 ends |= self._rule(key, [verdict], packet, depth)
             if found:
@@ -169,7 +178,9 @@ class Ruleset:
         if actual is None or operator not in {"==", "!=", "in"}:
             return None
         found = _is_in(actual, match["right"], self.sets.get(key[:2], {}))
-        return found if found is None or operator != "!=" else not found
+        if found is None or operator != "!=":
+            return found
+        return not found
 
 
 def _skips_rule(name: str, value: Any, packet: Packet) -> bool:
@@ -189,7 +200,9 @@ def _skips_rule(name: str, value: Any, packet: Packet) -> bool:
 
 
 def _has_field(left: Any, packet: Packet) -> bool:
-    protocol = left.get("payload", {}).get("protocol") if isinstance(left, dict) else None
+    protocol = None
+    if isinstance(left, dict):
+        protocol = left.get("payload", {}).get("protocol")
     if protocol in {"ip", "ip6"}:
         return bool((protocol == "ip6") == (packet.version == 6))
     if protocol in {"tcp", "udp", "icmp", "icmpv6", "sctp"}:
@@ -217,8 +230,19 @@ def _value(left: Any, packet: Packet) -> str | int | None:
     if meta in {"iif", "iifname"}:
         return packet.interface
     if "fib" in left:  # assume a return route and a local destination
-        return "local" if left["fib"].get("result") == "type" else packet.interface
+        if left["fib"].get("result") == "type":
+            return "local"
+        return packet.interface
     return _TRACKED.get(left.get("ct", {}).get("key"))
+
+
+def _any_of(results: set[bool | None]) -> bool | None:
+    """A logical or in which None means undecidable."""
+    if True in results:
+        return True
+    if None in results:
+        return None
+    return False
 
 
 def _is_in(actual: str | int, right: Any, sets: Mapping[str, list[Any]]) -> bool | None:
@@ -229,8 +253,7 @@ def _is_in(actual: str | int, right: Any, sets: Mapping[str, list[Any]]) -> bool
                 return _is_in(actual, sets[right[1:]], sets)
             return None
         case {"set": [*elements]} | [*elements]:
-            found = {_is_in(actual, element, sets) for element in elements}
-            return True if True in found else None if None in found else False
+            return _any_of({_is_in(actual, element, sets) for element in elements})
         case {"elem": {"val": value}}:
             return _is_in(actual, value, sets)
         case {"range": [low, high]}:

@@ -33,7 +33,9 @@ def firewall_default_drop(facts: HostFacts, _expect: Expect) -> CheckResult:
     if require_known(firewall.tcp(UNUSED_PORT), "unnamed ports") is FirewallAction.DROP:
         return good(f"{firewall.name} drops")
     loaded = firewall.ruleset is not None and firewall.ruleset.filters()
-    return bad(f"{firewall.name} accepts by default" if loaded or firewall.ufw else "no firewall is active")
+    if loaded or firewall.ufw:
+        return bad(f"{firewall.name} accepts by default")
+    return bad("no firewall is active")
 
 
 def firewall_persistent(facts: HostFacts, _expect: Expect) -> CheckResult:
@@ -149,7 +151,10 @@ def api_exposed(facts: HostFacts, expect: Expect) -> CheckResult | None:
 def ssh_root_login(facts: HostFacts, expect: Expect) -> CheckResult:
     value = _option(facts, "permitrootlogin")
     by_key = value in {"prohibit-password", "without-password", "forced-commands-only"}
-    text = f"PermitRootLogin {value}{' (by key)' if by_key else ''}"
+    suffix = ""
+    if by_key:
+        suffix = " (by key)"
+    text = f"PermitRootLogin {value}{suffix}"
     return CheckResult(value == expect.wanted.ssh_permit_root_login, text)
 
 
@@ -170,7 +175,9 @@ def ssh_passwords(facts: HostFacts, expect: Expect) -> CheckResult:
             return good(f"the daemon offers {format_list(offers)} only")
         raise
     wrong = [f"{name} {value}" for name, value in found.items() if value != wanted[name]]
-    return bad(format_list(wrong)) if wrong else good("keys only")
+    if wrong:
+        return bad(format_list(wrong))
+    return good("keys only")
 
 
 def ssh_keys(facts: HostFacts, expect: Expect) -> CheckResult:
@@ -191,7 +198,9 @@ def ssh_port(facts: HostFacts, expect: Expect) -> CheckResult:
     ports = _ports(facts)
     wanted = expect.ssh_port
     if wanted is None:
-        return bad("listens on 22") if 22 in ports else good(f"port {_format_ports(ports)}")
+        if 22 in ports:
+            return bad("listens on 22")
+        return good(f"port {_format_ports(ports)}")
     if ports == [wanted]:
         return good(f"port {wanted}")
     return bad(f"listens on {_format_ports(ports)}, not on {wanted} alone")
@@ -214,7 +223,10 @@ def selinux_ssh_port(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if state is None or state["mode"] == "disabled":
         return None
     ports = sorted({int(word) for word in facts.get("ssh_config")["port"]})
-    labelled = [(22, 22)] if ports == [22] else facts.get("selinux_ssh_ports")
+    if ports == [22]:
+        labelled = [(22, 22)]
+    else:
+        labelled = facts.get("selinux_ssh_ports")
     if missing := [port for port in ports if not any(low <= port <= high for low, high in labelled)]:
         return bad(f"port {_format_ports(missing)} is not labelled ssh_port_t")
     return good(f"port {_format_ports(ports)} is labelled ssh_port_t")

@@ -23,8 +23,13 @@ class Published:
         return self.protocol == "tcp" and self.first <= port <= self.last
 
     def __str__(self) -> str:
-        ports = str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
-        return f"{ports}/{self.protocol}{f' on {self.address}' if self.address else ''}"
+        if self.first == self.last:
+            ports = str(self.first)
+        else:
+            ports = f"{self.first}-{self.last}"
+        if self.address:
+            return f"{ports}/{self.protocol} on {self.address}"
+        return f"{ports}/{self.protocol}"
 
 
 def published_ports(ruleset: Ruleset) -> list[Published]:
@@ -49,13 +54,22 @@ def _ports(rule: list[Mapping[str, Any]]) -> Iterator[Published]:
         if payload.get("protocol") in {"tcp", "udp"}:
             fields["l4proto"] = payload["protocol"]
     address = fields.get("daddr", "")
-    address = address.get("prefix", {}).get("addr", "") if isinstance(address, dict) else address
-    address = "" if address.startswith("@") else address
+    if isinstance(address, dict):
+        address = address.get("prefix", {}).get("addr", "")
+    if address.startswith("@"):
+        address = ""
     if address and ip_address(address).is_loopback:
         return
     ports = fields.get("dport")
     protocol = fields.get("l4proto")
-    for item in ports.get("set", [ports]) if isinstance(ports, dict) else [ports]:
-        first, last = item.get("range", (None, None)) if isinstance(item, dict) else (item, item)
+    if isinstance(ports, dict):
+        items = ports.get("set", [ports])
+    else:
+        items = [ports]
+    for item in items:
+        if isinstance(item, dict):
+            first, last = item.get("range", (None, None))
+        else:
+            first = last = item
         if isinstance(first, int) and isinstance(last, int):
             yield Published(first, last, protocol if isinstance(protocol, str) else "tcp", address)

@@ -10,7 +10,10 @@ from nodegate.tools.host.doctor.facts import Result, State
 from nodegate.tools.host.doctor.run import Audit
 from nodegate.tools.host.rules import RULES, Rule, Severity
 
-OK, WARNING, CRITICAL, UNKNOWN = 0, 1, 2, 3
+OK = 0
+WARNING = 1
+CRITICAL = 2
+UNKNOWN = 3
 """Nagios exit codes. A host that could not be audited yields `Unavailable` (4)."""
 
 SARIF = "https://json.schemastore.org/sarif-2.1.0.json"
@@ -115,11 +118,15 @@ def _sarif_rule(rule: Rule) -> dict[str, Any]:
 
 def _sarif_result(host: str, result: Result, index: int) -> dict[str, Any]:
     """Only the kind `fail` has a severity `level`; all others must use `none` (SARIF 3.27.10)."""
+    result_kind = "review" if result.state is State.UNKNOWN else result.state.value
+    level = "none"
+    if result.state is State.FAIL:
+        level = _LEVELS[result.rule.severity]
     document: dict[str, Any] = {
         "ruleId": result.rule.id,
         "ruleIndex": index,
-        "kind": "review" if result.state is State.UNKNOWN else result.state.value,
-        "level": _LEVELS[result.rule.severity] if result.state is State.FAIL else "none",
+        "kind": result_kind,
+        "level": level,
         "message": {"text": f"{result.rule.title}: {result.text}"},
         "locations": [{"logicalLocations": [{"name": host, "fullyQualifiedName": host, "kind": "resource"}]}],
         "partialFingerprints": {"hostAndRule/v1": f"{host}/{result.rule.id}"},

@@ -83,7 +83,9 @@ async def audit(
             continue
         facts = HostFacts(values={**found, "vrrp_holders": holders}, now=now)
         identity = facts.maybe("identity")
-        system = str(identity.get("system", "")) if isinstance(identity, dict) else ""
+        system = ""
+        if isinstance(identity, dict):
+            system = str(identity.get("system", ""))
         results = evaluate_facts(facts, expect.for_host(found))
         audits.append(Audit(host=name, results=results, system=system, seconds=seconds))
     return tuple(audits)
@@ -111,7 +113,10 @@ async def _outside(host: Host, prober: Host | None, expect: Expect, values: Mapp
         found = values.get("ssh_listeners", {}).get("value") or ()
         ports = {*open_to_clients, expect.wanted.admin_port, *(int(item["port"]) for item in found)}
         ports |= set(_published_tcp_ports(values)[:MAX_PUBLISHED_PROBES])
-        target = own_address(values) if host.is_local else await address_of(host)
+        if host.is_local:
+            target = own_address(values)
+        else:
+            target = await address_of(host)
         states = dict((await _probe(prober, {"target": target, "ports": sorted(ports)}))["ports"])
         responses = {
             port: await _collect_responses(prober, target, port, expect.kind)
@@ -152,7 +157,8 @@ async def _probe(prober: Host, params: Mapping[str, object]) -> dict[str, Any]:
 async def _collect_responses(prober: Host, target: str, port: int, kind: str) -> list[Any]:
     """Send the kind's exposure requests to a port. Returns `probe_target`'s responses; failures are strings."""
     found: list[Any] = []
-    for _ in range(MAX_ROUNDS if has_exposure_check(kind) else 0):
+    rounds = MAX_ROUNDS if has_exposure_check(kind) else 0
+    for _ in range(rounds):
         try:
             requests = next_requests(kind, tuple(_parse_response(item, port) for item in found))
         except NodegateError:  # a malformed response, which `_exposed` reports

@@ -47,7 +47,9 @@ def node_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
 
 def gateway_runs(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     units = facts.get("units")["gateway"]
-    return _units(units) if units else None
+    if not units:
+        return None
+    return _units(units)
 
 
 def gateway_answers(facts: HostFacts, expect: Expect) -> CheckResult | None:
@@ -90,7 +92,9 @@ def _unit_problem(unit: Mapping[str, Any]) -> str:
     if not unit["there"]:
         return f"there is no {unit['unit']}"
     if unit["active"] not in {"active", "reloading"}:
-        result = "" if unit["result"] in {"success", "", None} else f", {unit['result']}"
+        result = ""
+        if unit["result"] not in {"success", "", None}:
+            result = f", {unit['result']}"
         return f"{unit['unit']} is {unit['active']} ({unit['state']}{result})"
     if unit["at_boot"] in _AT_BOOT:
         return ""
@@ -125,7 +129,8 @@ def node_privileges(facts: HostFacts, _expect: Expect) -> CheckResult:
     """The node has no capabilities and cannot gain any."""
     node = facts.get("node")
     wrong = ["has capabilities"] if node["capabilities"] else []
-    wrong += [] if node["no_new_privileges"] else ["may gain privileges by setuid programs"]
+    if not node["no_new_privileges"]:
+        wrong.append("may gain privileges by setuid programs")
     if wrong:
         return bad(f"{node['name']} {' and '.join(wrong)}")
     return good("no capabilities, NoNewPrivileges")

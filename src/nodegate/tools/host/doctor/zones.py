@@ -47,10 +47,12 @@ def parse_ufw(text: str) -> Ufw | None:
         return None
     default = re.search(r"^Default: (\w+) \(incoming\)", text, re.MULTILINE)
     rows = (_UFW.match(line.rstrip()) for line in text.splitlines())
+    if default:
+        default_action = _DEFAULTS.get(default.group(1), FirewallAction.UNKNOWN)
+    else:
+        default_action = FirewallAction.UNKNOWN
     return Ufw(
-        default=_DEFAULTS.get(default.group(1), FirewallAction.UNKNOWN)
-        if default
-        else FirewallAction.UNKNOWN,
+        default=default_action,
         rules=tuple(
             (row["to"], _UFW_ACTIONS[row["action"]], row["source"])
             for row in rows
@@ -68,7 +70,8 @@ def _ufw_port(to: str, packet: Packet) -> bool:
     words = to.split()
     ports, _, protocol = words[0].partition("/")
     if ports == "Anywhere":
-        return protocol in {"", "tcp" if packet.protocol == TCP else "vrrp"}
+        name = "tcp" if packet.protocol == TCP else "vrrp"
+        return protocol in {"", name}
     if packet.protocol != TCP or protocol not in {"", "tcp"}:
         return False
     if re.fullmatch(r"[\d.]+|[0-9a-f:]*:[0-9a-f:]+", words[0]) and len(words) > 1 and words[1][0].isdigit():

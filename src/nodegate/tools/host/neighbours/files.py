@@ -88,7 +88,9 @@ def _in_peers(name: str, text: str) -> list[str]:
         return dict(pairs)
 
     try:
-        document = json.loads(text, object_pairs_hook=unique) if text.strip() else {}
+        document: object = {}
+        if text.strip():
+            document = json.loads(text, object_pairs_hook=unique)
     except json.JSONDecodeError as error:
         raise BadDocument.at(name, f"no JSON: {explain_json_error(error)}", line=error.lineno) from error
     except (ValueError, RecursionError) as error:
@@ -115,14 +117,15 @@ def _array(
         tail = text[existing[-1][1] : array[1] - 1]
     else:
         outer = re.match(r"[ \t]*", text[text.rfind("\n", 0, array[0]) + 1 :])
-        tail = f"\n{outer[0]}" if indent and outer else ""
+        tail = ""
+        if indent and outer:
+            tail = f"\n{outer[0]}"
         lead = tail + indent[1] if indent else ""
-    entries = entries + [
-        json.dumps(peer, indent=indent[1], ensure_ascii=False).replace("\n", lead)
-        if indent and "\n" in lead
-        else json.dumps(peer, ensure_ascii=False)
-        for peer in new
-    ]
+    if indent and "\n" in lead:
+        added = [json.dumps(peer, indent=indent[1], ensure_ascii=False).replace("\n", lead) for peer in new]
+    else:
+        added = [json.dumps(peer, ensure_ascii=False) for peer in new]
+    entries = entries + added
     if not entries:
         return "[]"
     return f"[{lead}{(',' + (lead or ' ')).join(entries)}{tail}]"
@@ -138,7 +141,9 @@ def _peer(uri: str, alias: str) -> dict[str, str]:
 
 def _address(peer: dict[str, Any]) -> str:
     found = peer.get("multiAddress", peer.get("identity"))
-    return found if isinstance(found, str) else ""
+    if not isinstance(found, str):
+        return ""
+    return found
 
 
 def _with_setting(name: str, text: str, edit: Edit, keys: Sequence[str]) -> str:
@@ -147,14 +152,18 @@ def _with_setting(name: str, text: str, edit: Edit, keys: Sequence[str]) -> str:
     plain = _is_configuration(name, text)
     found = _find_setting(name, lines, keys, plain=plain)
     if found is None:
-        return _added(name, lines, edit, keys[-1] if plain else keys[0], plain=plain) if edit.add else text
+        if not edit.add:
+            return text
+        key = keys[-1] if plain else keys[0]
+        return _added(name, lines, edit, key, plain=plain)
     index, value = found
     uris = [word for word in _SPLIT.split(value["value"]) if word]
     kept = [uris[number] for number in edit.kept(uris)]
     after = [*kept, *edit.new(kept)]
     if after == uris:
         return text
-    joined = ("," if "," in value["value"] else " ").join(after)
+    separator = "," if "," in value["value"] else " "
+    joined = separator.join(after)
     # A shell would run the second word of an unquoted value as a command.
     quote = value["quote"] or ("" if plain or len(after) < 2 else '"')
     lines[index] = f"{lines[index][: value.start()]}{quote}{joined}{quote}{value['tail']}"
@@ -172,7 +181,12 @@ def _sections(lines: Sequence[str]) -> list[str | None]:
     found: list[str | None] = []
     for line in lines:
         header = _SECTION.fullmatch(line)
-        found.append(header[1].strip() if header else found[-1] if found else None)
+        if header:
+            found.append(header[1].strip())
+        elif found:
+            found.append(found[-1])
+        else:
+            found.append(None)
     return found
 
 
@@ -181,7 +195,8 @@ def _find_setting(
 ) -> tuple[int, re.Match[str]] | None:
     """Find the neighbour setting's line index and value. Raises BadDocument unless it is one line that IRI reads."""
     names = "|".join(map(re.escape, keys))
-    starts = re.compile(rf"\s*(?:export\s+)?(?:{names})\s*=[ \t]*", re.IGNORECASE if plain else 0)
+    flags = re.IGNORECASE if plain else 0
+    starts = re.compile(rf"\s*(?:export\s+)?(?:{names})\s*=[ \t]*", flags)
     indices = {number: found.end() for number, line in enumerate(lines) if (found := starts.match(line))}
     if not indices:
         return None
@@ -213,7 +228,10 @@ def _added(name: str, lines: list[str], edit: Edit, key: str, *, plain: bool) ->
         message = f"this line is not a setting, so none is added; {advice}"
         raise BadDocument.at(name, message, line=number + 1)
     value = " ".join(dict.fromkeys(edit.add))
-    new = f"{key} = {value}" if plain else f'{key}="{value}"'
+    if plain:
+        new = f"{key} = {value}"
+    else:
+        new = f'{key}="{value}"'
     where = SECTION if any(sections) else None
     indices = [index for index, line in enumerate(lines, 1) if line.strip() and sections[index - 1] == where]
     end = max(indices, default=0)
@@ -229,6 +247,9 @@ def _not_a_setting(lines: Sequence[str]) -> int | None:
             return number
         if quote or not line.lstrip().startswith(("#", ";", "!")):
             for found in _QUOTE.finditer(line):
-                quote = (found[1] or quote) if not quote else "" if found[1] == quote else quote
+                if not quote:
+                    quote = found[1] or quote
+                elif found[1] == quote:
+                    quote = ""
             continued = line.endswith("\\")
     return None

@@ -20,7 +20,8 @@ from nodegate.tools.host.neighbours.values import Counters, Neighbour, NodeKind,
 TIMEOUT = 10.0
 MAX_RESPONSE_BYTES = 8 * 1024 * 1024
 """A thousand HORNET peers need less than one megabyte."""
-VERIFY_ATTEMPTS, VERIFY_INTERVAL = 10, 0.2
+VERIFY_ATTEMPTS = 10
+VERIFY_INTERVAL = 0.2
 """Reads of the list after a change, and the seconds between them: nodes disconnect a neighbour asynchronously."""
 
 
@@ -51,7 +52,9 @@ class Node(ABC):
         if new := [uri for uri in uris if uri not in present]:
             await self._add(new, alias)
         if missing := await self._verify(new, present=True):
-            others = f"; it added the other {len(new) - len(missing)}" if len(missing) < len(new) else ""
+            others = ""
+            if len(missing) < len(new):
+                others = f"; it added the other {len(new) - len(missing)}"
             raise NotApplied(f"{self.url} did not add {', '.join(missing)}: {self.why_not_added}{others}")
         return len(new)
 
@@ -97,7 +100,9 @@ class Node(ABC):
         if status >= 300:
             raise Malformed(f"{self.url} rejected the request ({status}{_error_suffix(body)})")
         try:
-            return json.loads(body) if body.strip() else None
+            if not body.strip():
+                return None
+            return json.loads(body)
         except (ValueError, RecursionError) as error:
             message = "did not respond with JSON; is it the node's API?"
             raise Malformed(f"{self.url} {message}") from error
@@ -125,10 +130,15 @@ def _error_suffix(body: bytes) -> str:
     try:
         document = json.loads(body)
         error = document.get("error", document.get("exception", ""))
-        text = error.get("message", "") if isinstance(error, dict) else error
+        if isinstance(error, dict):
+            text = error.get("message", "")
+        else:
+            text = error
     except (ValueError, AttributeError, RecursionError):
         text = ""
-    return f": {str(text)[:200]}" if text else ""
+    if not text:
+        return ""
+    return f": {str(text)[:200]}"
 
 
 _IRI_COUNTERS = {
@@ -216,7 +226,10 @@ class Iri(Node):
         domain = _text(found, "domain")
         connected = found.get("connected")
         _, colon, port = address.rpartition(":")
-        name = f"{bracketed(domain)}:{port}" if domain and colon else address or domain
+        if domain and colon:
+            name = f"{bracketed(domain)}:{port}"
+        else:
+            name = address or domain
         return Neighbour(
             uri=f"{_text(found, 'connectionType') or 'tcp'}://{name}",
             name=name,
@@ -243,7 +256,9 @@ class Hornet(Node):
     refusal = "the peers API is protected. Give its token with --jwt-file or in NODEGATE_JWT (`hornet tool jwt-api` makes one)"
 
     def __init__(self, url: str, *, jwt: str | None = None, timeout: float = TIMEOUT) -> None:
-        headers = {"Accept": "application/json"} | ({"Authorization": f"Bearer {jwt}"} if jwt else {})
+        headers = {"Accept": "application/json"}
+        if jwt:
+            headers["Authorization"] = f"Bearer {jwt}"
         super().__init__(url, headers=headers, timeout=timeout)
         self._path = ""
 
@@ -257,7 +272,10 @@ class Hornet(Node):
             path = "/api/core/v2/peers"
             document = await self._request("GET", path)
         # HORNET 1 wraps its responses in an envelope, HORNET 2 does not.
-        found = document.get("data") if isinstance(document, dict) else document
+        if isinstance(document, dict):
+            found = document.get("data")
+        else:
+            found = document
         if not isinstance(found, list):
             raise Malformed(f"{self.url} returned no list of peers; is it HORNET's API?")
         neighbours = tuple(self._neighbour(one) for one in found)
@@ -271,9 +289,10 @@ class Hornet(Node):
 
     async def _add(self, uris: Sequence[str], alias: str) -> None:
         for uri in uris:
-            await self._request(
-                "POST", self._path, {"multiAddress": uri} | ({"alias": alias} if alias else {})
-            )
+            peer = {"multiAddress": uri}
+            if alias:
+                peer["alias"] = alias
+            await self._request("POST", self._path, peer)
 
     async def _remove(self, uris: Sequence[str]) -> int:
         have = {one.uri for one in await self.neighbours()}
@@ -288,10 +307,13 @@ class Hornet(Node):
         gossip = found.get("gossip")
         metrics = gossip.get("metrics") if isinstance(gossip, dict) else None
         addresses = found.get("multiAddresses")
+        address = ""
+        if isinstance(addresses, list) and addresses:
+            address = str(addresses[0])
         return Neighbour(
             uri=identity,
             name=str(found.get("alias") or f"{identity[:8]}…{identity[-6:]}"),
-            address=str(addresses[0]) if isinstance(addresses, list) and addresses else "",
+            address=address,
             connected=found.get("connected") is True,
             relation=str(found.get("relation", "")),
             counters=_counters(metrics if isinstance(metrics, dict) else {}, _HORNET_COUNTERS),
@@ -301,7 +323,9 @@ class Hornet(Node):
 def _text(found: dict[str, Any], key: str) -> str:
     """A string field; empty if it is missing or has another type."""
     value = found.get(key)
-    return value if isinstance(value, str) else ""
+    if not isinstance(value, str):
+        return ""
+    return value
 
 
 def _counters(found: Mapping[str, Any], names: Mapping[str, Sequence[str]]) -> Counters:

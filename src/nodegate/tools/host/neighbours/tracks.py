@@ -70,6 +70,14 @@ class Track:
         }
 
 
+def _state(quiet: Seconds, grace: Seconds) -> State:
+    if quiet >= grace:
+        return State.DEAD
+    if quiet > 0:
+        return State.QUIET
+    return State.LIVE
+
+
 def observed(
     before: Sequence[Track], neighbours: Sequence[Neighbour], at: Instant, *, max_gap: Seconds, grace: Seconds
 ) -> tuple[Track, ...]:
@@ -79,7 +87,10 @@ def observed(
     Unlisted neighbours are dropped. If all counters went backwards, the node restarted and all idle times reset. If
     only one neighbour's did, it reconnected, which by itself does not count as activity.
     """
-    gap = Seconds(min(at - before[0].samples[-1][0], max_gap) if before else 0.0)
+    elapsed = 0.0
+    if before:
+        elapsed = min(at - before[0].samples[-1][0], max_gap)
+    gap = Seconds(elapsed)
     if before and gap <= 0:
         return tuple(before)
     tracks = {track.neighbour.uri: track for track in before}
@@ -97,15 +108,18 @@ def observed(
         if old is None:
             found.append(Track(neighbour=one, samples=(sample,)))
             continue
-        kept = () if one.uri in went_back else old.samples[1 - MAX_SAMPLES :]
+        kept = old.samples[1 - MAX_SAMPLES :]
+        if one.uri in went_back:
+            kept = ()
         silent = one.uri not in delivered
         quiet = Seconds(old.quiet + gap if silent else 0.0)
+        behind = Seconds(0.0)
+        if silent and delivered:
+            behind = Seconds(old.behind + gap)
+        elif silent:
+            behind = old.behind
         track = Track(
-            neighbour=one,
-            samples=(*kept, sample),
-            state=State.DEAD if quiet >= grace else State.QUIET if quiet > 0 else State.LIVE,
-            quiet=quiet,
-            behind=Seconds(old.behind + (gap if delivered else 0.0) if silent else 0.0),
+            neighbour=one, samples=(*kept, sample), state=_state(quiet, grace), quiet=quiet, behind=behind
         )
         found.append(track)
     return tuple(found)
@@ -138,7 +152,9 @@ def sparkline(values: Sequence[int]) -> str:
 def _new_transactions(before: Counters, after: Counters) -> int:
     """New transactions since `before`. Falls back to `all` if the software has no `new` counter."""
     earlier, later = (each.get("new", each.get("all", 0)) for each in (before, after))
-    return later if later < earlier else later - earlier
+    if later < earlier:
+        return later
+    return later - earlier
 
 
 def _went_back(before: Counters, after: Counters) -> bool:

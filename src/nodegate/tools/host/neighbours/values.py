@@ -75,7 +75,9 @@ def validate_peer_address(text: str) -> str:
 
 def peer_identity(text: str) -> str:
     """Extract the peer identity from an identity or a multi-address. Raises ValueError."""
-    identity = text.rpartition("/")[2] if "/" in text else text
+    identity = text
+    if "/" in text:
+        identity = text.rpartition("/")[2]
     if not _IDENTITY.fullmatch(identity):
         raise ValueError(f"{text!r} is not a peer: name its identity, or its whole multi-address")
     return identity
@@ -102,4 +104,6 @@ def normalise_address(text: str) -> str:
     """Normalise an address for comparison; other strings are unchanged."""
     if "/p2p/" in text:
         return text.rpartition("/p2p/")[2]
-    return text.lower().removeprefix("tcp://") if ":" in text else text
+    if ":" in text:
+        return text.lower().removeprefix("tcp://")
+    return text

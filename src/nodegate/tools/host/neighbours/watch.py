@@ -96,11 +96,17 @@ class Watch:
                 raise
             self._report(PollResult(rows=self.rows, turned=(), removed=(), trouble=str(error)))
             return str(error)
-        self.up, self._answered, before = True, self._now(), self.rows
+        self.up = True
+        self._answered = self._now()
+        before = self.rows
         max_gap = Seconds(MAX_GAP_INTERVALS * self._options.interval)
         self.rows = tracks.observed(before, found, self._answered, max_gap=max_gap, grace=self._options.grace)
         turned = tracks.turned(before, self.rows)
-        removed, trouble = await self._remove() if self._options.remove_dead else ((), "")
+        if self._options.remove_dead:
+            removed, trouble = await self._remove()
+        else:
+            removed = ()
+            trouble = ""
         self._report(PollResult(rows=self.rows, turned=turned, removed=removed, trouble=trouble))
         return trouble
 

@@ -35,7 +35,9 @@ def _is(what: str, read: Callable[[str], object]) -> AfterValidator:
             found = None
         if found is None:
             raise ValueError(f"{text!r} is not {what}")
-        return text if isinstance(found, re.Match) else str(found)
+        if isinstance(found, re.Match):
+            return text
+        return str(found)
 
     return AfterValidator(check)
 
@@ -159,8 +161,12 @@ class Node(Section):
     @model_validator(mode="before")
     @classmethod
     def _with_defaults(cls, given: Any) -> Any:
-        kind = KINDS.get(str(given.get("kind"))) if isinstance(given, dict) else None
-        return given if kind is None else kind.defaults(given)
+        kind = None
+        if isinstance(given, dict):
+            kind = KINDS.get(str(given.get("kind")))
+        if kind is None:
+            return given
+        return kind.defaults(given)
 
 
 class Gateway(Section):
@@ -176,8 +182,12 @@ class Gateway(Section):
     @property
     def own_extras(self) -> str | None:
         """The extras, such as `[dashboard]`, to install with the running nodegate; None if hosts get another one."""
-        found = None if self.program else _OWN.fullmatch(self.package or "nodegate")
-        return None if found is None else found[1] or ""
+        found = None
+        if not self.program:
+            found = _OWN.fullmatch(self.package or "nodegate")
+        if found is None:
+            return None
+        return found[1] or ""
 
     @property
     def wheel(self) -> str | None:

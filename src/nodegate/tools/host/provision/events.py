@@ -127,7 +127,10 @@ def _record_success(host: HostReport, event: Mapping[str, Any]) -> None:
     host.kept = host.kept or event["task"] == COMMIT_TASK
     if event["changed"] and event["task"] not in QUIET:
         what = event["item"]
-        host.changes.append(f"{event['task']}: {what}" if what else str(event["task"]))
+        if what:
+            host.changes.append(f"{event['task']}: {what}")
+        else:
+            host.changes.append(str(event["task"]))
         if host.outcome is HostOutcome.SAME:
             host.outcome = HostOutcome.CHANGED
 
@@ -138,13 +141,17 @@ def _record_failure(host: HostReport, event: Mapping[str, Any]) -> None:
     task = str(event["task"])
     message = str(event["message"])
     if event["event"] == "unreachable":
-        host.outcome, host.message = HostOutcome.UNREACHABLE, _explained(message)
+        host.outcome = HostOutcome.UNREACHABLE
+        host.message = _explained(message)
     elif task == REFUSAL_TASK:
         host.outcome = HostOutcome.REFUSED
         host.message = message
     else:
         host.outcome = HostOutcome.FAILED
-        host.message = message if task == ROLLBACK_TASK else f"{task}: {_explained(message)}"
+        if task == ROLLBACK_TASK:
+            host.message = message
+        else:
+            host.message = f"{task}: {_explained(message)}"
 
 
 def _explained(message: str) -> str:

@@ -62,7 +62,9 @@ def _openings(fleet: Fleet, host: Host, settings: Settings | None) -> list[Openi
     if node is not None and "node" in parts:
         openings += node.peer_ports
         if node.api_from:
-            ports = (node.port,) if node.grpc_port is None else (node.port, node.grpc_port)
+            ports = [node.port]
+            if node.grpc_port is not None:
+                ports.append(node.grpc_port)
             openings += [Opening(port=port, sources=node.api_from) for port in ports]
     if "gateway" in parts and settings is not None:
         openings += [Opening(port=port) for port in _public_ports(settings)]
@@ -112,4 +114,7 @@ def _sources(networks: Iterable[str]) -> Iterator[str]:
     for version, word in ((4, "ip"), (6, "ip6")):
         if chosen := [text for text in known if ip_network(text).version == version]:
             addresses = ", ".join(chosen)
-            yield f"{word} saddr {addresses if len(chosen) == 1 else f'{{ {addresses} }}'}"
+            if len(chosen) == 1:
+                yield f"{word} saddr {addresses}"
+            else:
+                yield f"{word} saddr {{ {addresses} }}"

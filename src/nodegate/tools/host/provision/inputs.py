@@ -70,7 +70,9 @@ def read_inputs(source: FleetFile, folder: Path) -> Inputs:
     def read(key: KeyPath, name: str | None, parse: Callable[[Path], T]) -> T | None:
         """Load the file named at `key`. Errors are collected, so that the operator sees them all at once."""
         try:
-            return None if name is None else parse(source.path(name))
+            if name is None:
+                return None
+            return parse(source.path(name))
         except BadDocument as error:
             faults.extend(error.faults)
         except OSError as error:
@@ -87,9 +89,8 @@ def read_inputs(source: FleetFile, folder: Path) -> Inputs:
         name: read(key, name, partial(_checked_upload, key, fleet)) for key, name in _upload_names(source)
     }
     uploads = {name: upload for name, upload in found.items() if upload is not None}
-    settings = read(
-        ("gateway", "config"), gateway.config if gateway else None, lambda path: load_settings(path, {})
-    )
+    config = gateway.config if gateway else None
+    settings = read(("gateway", "config"), config, lambda path: load_settings(path, {}))
     secret = consul.gossip_key if consul else None
     gossip = read(("consul", "gossip_key"), secret, partial(read_text, errors="replace"))
     if consul is not None and consul.ca in uploads:
@@ -134,7 +135,9 @@ def own_key(path: Path) -> str | None:
     else:
         return None
     found = _KEY.match(text)
-    return None if found is None else f"{found[1]} {found[2]}"
+    if found is None:
+        return None
+    return f"{found[1]} {found[2]}"
 
 
 def _public_keys(path: Path) -> list[str]:
@@ -144,11 +147,12 @@ def _public_keys(path: Path) -> list[str]:
         if not text or text.startswith("#"):
             continue
         if _KEY.fullmatch(text) is None:
-            message = (
-                "a key with options: remove the options (firewall.ssh_from says where SSH may come from)"
-                if _KEY.search(text)
-                else "not a public key (a private one must never be named here)"
-            )
+            if _KEY.search(text):
+                message = (
+                    "a key with options: remove the options (firewall.ssh_from says where SSH may come from)"
+                )
+            else:
+                message = "not a public key (a private one must never be named here)"
             raise BadDocument.at(str(path), message, line=number)
         found.append(text)
     if not found:

@@ -24,7 +24,9 @@ class Build:
         self.source = source
         self.inputs = inputs
         self.host = host
-        packages = [*PACKAGES, *(["unattended-upgrades"] if source.fleet.system.upgrades else [])]
+        packages = list(PACKAGES)
+        if source.fleet.system.upgrades:
+            packages.append("unattended-upgrades")
         self.variables: dict[str, Any] = {
             "nodehost_packages": packages,
             "nodehost_users": [],
@@ -123,12 +125,16 @@ def add_node(build: Build) -> None:
 def _node_variables(node: Node, host: Host) -> dict[str, Any]:
     neighbours = node.neighbours if host.neighbours is None else host.neighbours
     start = start_line(node, neighbours or ())
-    peers = list(neighbours) if node.kind == "hornet" and neighbours is not None else None
+    peers = None
+    if node.kind == "hornet" and neighbours is not None:
+        peers = list(neighbours)
     if node.kind == "hornet":
         # HORNET gets them on its command line, and stores peers added on the host in its own file.
         neighbours = None
     kind = KINDS.get(node.kind)
-    environment = {**(JAVA_NEEDS if node.kind == "iri" else {}), **node.environment}
+    environment = dict(node.environment)
+    if node.kind == "iri":
+        environment = {**JAVA_NEEDS, **environment}
     return {
         "name": node.name,
         "kind": node.kind,
@@ -147,7 +153,9 @@ def _node_variables(node: Node, host: Host) -> dict[str, Any]:
 
 
 def _home(node: Node) -> str:
-    return KINDS[node.kind].home if node.kind in KINDS else ""
+    if node.kind not in KINDS:
+        return ""
+    return KINDS[node.kind].home
 
 
 _API = re.compile(r"^(json-rpc-address:).*$", re.MULTILINE)
@@ -163,7 +171,10 @@ def rebased_config(text: str, node: Node, host: Host) -> str:
         family = "dns"
     text = _NAME.sub(f"/{family}/{host.address}", text.removeprefix("\ufeff"))
     line = f'json-rpc-address: "{api_host(node)}:{node.port}"'
-    text = _API.sub(line, text) if _API.search(text) else f"{text.rstrip()}\n{line}\n"
+    if _API.search(text):
+        text = _API.sub(line, text)
+    else:
+        text = f"{text.rstrip()}\n{line}\n"
     if node.grpc_port is None or _GRPC.search(text):
         return text
     address = f"{api_host(node)}:{node.grpc_port}"
@@ -201,7 +212,9 @@ def _arguments(node: Node, neighbours: Sequence[str]) -> list[str]:
                 "${NEIGHBORS}",
             ]
         case "hornet":  # Peers that are added on the host are in its peering.json, which it writes itself.
-            peers = [f"--p2p.peers={','.join(neighbours)}"] if neighbours else []
+            peers = []
+            if neighbours:
+                peers = [f"--p2p.peers={','.join(neighbours)}"]
             return ["--config", "config.json", f"--restAPI.bindAddress={host}:{node.port}", *peers]
         case "rebased":
             return ["--config-path", f"{KINDS['rebased'].home}/config/fullnode.yaml"]
@@ -235,7 +248,9 @@ def data_path(node: Node) -> str:
 def quoted(word: str) -> str:
     """Quote an argument for systemd: `%` is escaped, and only a whole `$NAME` is expanded."""
     if _PLAIN.fullmatch(word):
-        return f'"{word}"' if word.startswith("${") else word
+        if word.startswith("${"):
+            return f'"{word}"'
+        return word
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
     return f'"{escaped}"'
 

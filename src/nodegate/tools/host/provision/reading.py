@@ -130,4 +130,8 @@ def _unfit(kind: str, neighbour: str) -> str | None:
 
 def own_address(host: Host) -> str | None:
     """The host's own IP address; None when only its name is known."""
-    return host.own or (str(ip_address(host.address)) if is_address(host.address) else None)
+    if host.own:
+        return host.own
+    if is_address(host.address):
+        return str(ip_address(host.address))
+    return None

@@ -93,7 +93,11 @@ def _by_first_user(
 def playbook_program() -> str:
     """The ansible-playbook beside this Python, or in PATH. Raises Unavailable with what to install."""
     beside = Path(sys.executable).with_name("ansible-playbook")
-    program = str(beside) if beside.exists() else shutil.which("ansible-playbook")
+    program: str | None
+    if beside.exists():
+        program = str(beside)
+    else:
+        program = shutil.which("ansible-playbook")
     if program is None or (beside.exists() and find_spec("ansible") is None):
         raise Unavailable(f"provisioning needs Ansible: {install_command('ansible-core>=2.19')}")
     if shutil.which("ssh") is None:
@@ -135,8 +139,10 @@ def _play(
         listing.write_text(_yaml({"all": {"hosts": hosts}}))
         config.write_text(_configuration(source, workdir))
         command = [program, "-i", str(listing), str(ROLE / "site.yml")]
-        command += ["--check"] if options.check else []
-        command += ["--diff"] if options.diff else []
+        if options.check:
+            command.append("--check")
+        if options.diff:
+            command.append("--diff")
         if options.sudo_password is not None:
             secret = workdir / "sudo"
             secret.write_text(options.sudo_password + "\n")
@@ -192,13 +198,14 @@ def _workspace() -> Iterator[Path]:
 
 def _configuration(source: FleetFile, workdir: Path) -> str:
     ssh = source.fleet.ssh
+    host_key_checking = "accept-new" if ssh.host_keys == "accept-new" else "yes"
     options = {
         "ControlMaster": "auto",
         "ControlPersist": "60s",
         "BatchMode": "yes",
         "ServerAliveInterval": "5",
         "ServerAliveCountMax": "4",
-        "StrictHostKeyChecking": "accept-new" if ssh.host_keys == "accept-new" else "yes",
+        "StrictHostKeyChecking": host_key_checking,
     }
     if ssh.known_hosts is not None:
         options["UserKnownHostsFile"] = f'"{source.path(ssh.known_hosts)}"'
@@ -235,15 +242,15 @@ class _Dumper(yaml.SafeDumper):
         return True
 
 
+def _represent_text(dumper: _Dumper, text: str) -> yaml.ScalarNode:
+    """Marks text that looks like a Jinja template, so that Ansible does not evaluate it."""
+    if re.search(r"\{[{%#]", text):
+        return dumper.represent_scalar("!unsafe", text, style='"')
+    return dumper.represent_str(text)
+
+
 # Only these: Ansible reads `!unsafe "no"` as a boolean, quoted or not.
-_Dumper.add_representer(
-    str,
-    lambda dumper, text: (
-        dumper.represent_scalar("!unsafe", text, style='"')
-        if re.search(r"\{[{%#]", text)
-        else dumper.represent_str(text)
-    ),
-)
+_Dumper.add_representer(str, _represent_text)
 
 
 def _yaml(document: Mapping[str, Any]) -> str:

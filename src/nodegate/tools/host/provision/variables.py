@@ -89,7 +89,9 @@ def _add_gateway(build: Build) -> None:
         build.upload(local, f"/etc/nodegate/{remote}", owner="nodegate", mode="0600")
     if gateway.program is None:
         requirement = gateway.package or ""
-        name = OWN if gateway.own_extras is not None else gateway.wheel
+        name = gateway.wheel
+        if gateway.own_extras is not None:
+            name = OWN
         if name is not None:
             wheel = build.inputs.uploads[name]
             # Keyed by content, so that a different wheel of the same version is installed too.
@@ -171,7 +173,8 @@ def _add_consul(build: Build) -> None:
     paths = build.rendered(_render(build, "consul", lambda: render_consul(agent)), owner="consul")
     unit = "/etc/systemd/system/nodehost-consul.service"
     build.file(unit, CONSUL_UNIT.format(program=table.program))
-    build.unit("nodehost-consul.service", unit, *paths, *([table.program] if table.binary else []))
+    binaries = [table.program] if table.binary else []
+    build.unit("nodehost-consul.service", unit, *paths, *binaries)
 
 
 COMMAND_TEXT = """\

@@ -132,7 +132,9 @@ def _namespace(pid: int) -> Path | None:
     """The process's network namespace if it differs from ours: a container's sockets are invisible outside it."""
     theirs = Path(f"/proc/{pid}/ns/net")
     try:
-        return None if theirs.samefile("/proc/self/ns/net") else theirs
+        if theirs.samefile("/proc/self/ns/net"):
+            return None
+        return theirs
     except PermissionError:
         return None  # another user's process; our namespace is the best guess and needs no privileges
     except FileNotFoundError:
@@ -142,7 +144,8 @@ def _namespace(pid: int) -> Path | None:
 def process_of(pid: int) -> Process:
     """Read a process's descriptor count and its effective limit, which may differ from its unit's."""
     try:
-        name, found = read(f"/proc/{pid}/comm").strip(), descriptors_of(f"/proc/{pid}")
+        name = read(f"/proc/{pid}/comm").strip()
+        found = descriptors_of(f"/proc/{pid}")
     except OSError as error:
         return Process(pid=pid, why=f"process {pid}: {error.strerror}")
     hidden = f"only root and its own user may see the descriptors of process {pid}"
@@ -189,7 +192,9 @@ def _level(value: float, bounds: Bounds) -> Level:
 
 
 def _share(value: int | None, limit: int | None) -> float:
-    return value / limit if value is not None and limit else 0.0
+    if value is not None and limit:
+        return value / limit
+    return 0.0
 
 
 METRICS: Mapping[str, str] = {

@@ -37,7 +37,10 @@ _TIMES = struct.Struct("=44xI4xI72xQ20xI")
 """Of tcp_info up to data_segs_out (Linux 4.6): last_data_sent and last_data_recv (milliseconds ago), bytes_received and
 data_segs_out."""
 
-ESTABLISHED, FIN_WAIT2, CLOSE_WAIT, LISTEN = 1, 5, 8, 10
+ESTABLISHED = 1
+FIN_WAIT2 = 5
+CLOSE_WAIT = 8
+LISTEN = 10
 """States of TCP sockets that count here, as the kernel numbers them."""
 LISTENING = 1 << LISTEN
 CONNECTED = 1 << ESTABLISHED | 1 << FIN_WAIT2 | 1 << CLOSE_WAIT

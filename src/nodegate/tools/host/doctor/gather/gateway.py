@@ -44,11 +44,12 @@ def keepalived(_params: Mapping[str, Any]) -> dict[str, Any] | None:
         text = ""  # it runs with another file
     except OSError:
         text = None
-    return {
-        "restart": facts.get("Restart", ""),
-        "addresses": None if text is None else _block(text, r"virtual_ipaddress(?:_excluded)?"),
-        "peers": None if text is None else _block(text, "unicast_peer"),
-    }
+    addresses = None
+    peers = None
+    if text is not None:
+        addresses = _block(text, r"virtual_ipaddress(?:_excluded)?")
+        peers = _block(text, "unicast_peer")
+    return {"restart": facts.get("Restart", ""), "addresses": addresses, "peers": peers}
 
 
 def _block(text: str, name: str) -> list[str]:
@@ -65,7 +66,11 @@ def versions(_params: Mapping[str, Any]) -> dict[str, str | None]:
         return {name: found.get(name) for name in ("nodegate", "haproxy", "haproxy_fault")}
     first = _optional_output("haproxy", "-v").split("\n")[0]
     number = re.search(r"version (\S+)", first)
-    return {"nodegate": None, "haproxy": number.group(1) if number else first or None}
+    if number:
+        haproxy_version = number.group(1)
+    else:
+        haproxy_version = first or None
+    return {"nodegate": None, "haproxy": haproxy_version}
 
 
 def _optional_output(*command: str) -> str:

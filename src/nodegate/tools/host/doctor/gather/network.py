@@ -58,7 +58,9 @@ def _address(text: str) -> str:
 
 @cache
 def _owners() -> dict[str, dict[str, Any]]:
-    return socket_owners() if os.geteuid() == 0 else {}
+    if os.geteuid() != 0:
+        return {}
+    return socket_owners()
 
 
 def socket_owners() -> dict[str, dict[str, Any]]:

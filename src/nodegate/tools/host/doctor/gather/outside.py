@@ -55,7 +55,8 @@ def send_request(
         http.client.HTTPSConnection(target, port, timeout=timeout, context=unverified),
     ):
         try:
-            body, headers = request["body"].encode(), request["headers"]
+            body = request["body"].encode()
+            headers = request["headers"]
             connection.request(request["method"], request.get("path") or "/", body, headers)
             response = connection.getresponse()
             return [response.status, base64.b64encode(response.read(MAX_RESPONSE_BYTES)).decode()]

@@ -44,13 +44,17 @@ def _find(wanted: str, port: int) -> dict[str, Any]:
 def _named(unit: str) -> dict[str, Any] | None:
     unit = unit if "." in unit else f"{unit}.service"
     pid = int(show(unit, "MainPID").get("MainPID") or 0)
-    return {"pid": pid, "unit": unit} if pid else None
+    if not pid:
+        return None
+    return {"pid": pid, "unit": unit}
 
 
 def _unit_of(pid: int) -> str | None:
     """The service whose control group the process is in."""
     found = re.findall(r"/([^/\n]+\.service)(?:/|$)", read(f"/proc/{pid}/cgroup"), re.MULTILINE)
-    return found[-1] if found else None
+    if not found:
+        return None
+    return str(found[-1])
 
 
 def node(params: Mapping[str, Any]) -> dict[str, Any]:
@@ -86,7 +90,10 @@ def descriptors_of(process: str) -> dict[str, int | None]:
         size = size or len(os.listdir(f"{process}/fd"))
     except PermissionError:
         size = None
-    return {"limit": None if soft == "unlimited" else int(soft), "open": size}
+    limit = None
+    if soft != "unlimited":
+        limit = int(soft)
+    return {"limit": limit, "open": size}
 
 
 def node_sockets(params: Mapping[str, Any]) -> dict[str, int | None]:
@@ -113,7 +120,8 @@ def _owed(pid: int, port: int) -> int | None:
 
         namespace = Path(f"/proc/{pid}/ns/net")
         elsewhere = os.geteuid() == 0 and os.readlink(namespace) != os.readlink("/proc/self/ns/net")
-        with closing(InetDiag(namespace if elsewhere else None)) as diag:
+        entered = namespace if elsewhere else None
+        with closing(InetDiag(entered)) as diag:
             return diag.count(port, OWED_AFTER).owed
     except Exception:  # an older Python cannot import it; the /proc counts still apply
         return None

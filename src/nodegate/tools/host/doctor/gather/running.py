@@ -105,10 +105,11 @@ def _probe(port: int, request: Any, path: str) -> Any:
         return None
     if request is None:
         return "open"
-    target = (
-        "127.0.0.1"
-        if any(address in _WILDCARD or address in _LOOPBACK for address in addresses)
-        else addresses[0]
-    )
+    if any(address in _WILDCARD or address in _LOOPBACK for address in addresses):
+        target = "127.0.0.1"
+    else:
+        target = addresses[0]
     found = send_request(target, port, {**request, "path": path + request["path"]}, PROBE_TIMEOUT)
-    return found[0] if isinstance(found, list) else found
+    if isinstance(found, list):
+        return found[0]
+    return found

@@ -37,7 +37,9 @@ STA_UNSYNC = 0x0040
 
 def identity(_params: Mapping[str, Any]) -> dict[str, Any]:
     """The OS name, whether this runs as root, the current time and the container type (or None)."""
-    release = pairs(read("/etc/os-release")) if Path("/etc/os-release").exists() else {}
+    release = {}
+    if Path("/etc/os-release").exists():
+        release = pairs(read("/etc/os-release"))
     try:
         container = run("systemd-detect-virt", "--container", ok=(0, 1)).strip()
     except Unknown:
@@ -156,15 +158,22 @@ def disks(_params: Mapping[str, Any]) -> list[dict[str, Any]]:
         if kind not in _DISK_FILESYSTEMS or "ro" in options.split(","):
             continue
         try:
-            state, device = os.statvfs(mount), os.stat(mount).st_dev
+            state = os.statvfs(mount)
+            device = os.stat(mount).st_dev
         except OSError:
             continue
         if state.f_blocks and device not in found:
             usable = state.f_blocks - state.f_bfree + state.f_bavail
+            free = 0.0
+            if usable:
+                free = state.f_bavail / usable
+            free_inodes = None
+            if state.f_files:
+                free_inodes = state.f_favail / state.f_files
             found[device] = {
                 "mount": mount,
-                "free": state.f_bavail / usable if usable else 0.0,
-                "free_inodes": state.f_favail / state.f_files if state.f_files else None,
+                "free": free,
+                "free_inodes": free_inodes,
             }
     if not found:
         raise Unknown("no file system on a disk is mounted")

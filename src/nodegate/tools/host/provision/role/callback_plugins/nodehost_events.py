@@ -26,7 +26,8 @@ ONE_A_LINE = (
 def diff_text(diffs: Any) -> str:
     """A module's `diff`, or its list of them, as a unified diff."""
     lines: list[str] = []
-    for diff in diffs if isinstance(diffs, list) else [diffs]:
+    changes = diffs if isinstance(diffs, list) else [diffs]
+    for diff in changes:
         if "before" in diff and "after" in diff:
             before, after = (_lines_of(diff[side]) for side in ("before", "after"))
             headers = [
@@ -39,7 +40,10 @@ def diff_text(diffs: Any) -> str:
 
 def _lines_of(side: Any) -> list[str]:
     """A file's content, or its attributes."""
-    text = json.dumps(side, indent=4, sort_keys=True) if isinstance(side, dict) else side or ""
+    if isinstance(side, dict):
+        text = json.dumps(side, indent=4, sort_keys=True)
+    else:
+        text = side or ""
     return text.splitlines()
 
 
@@ -106,13 +110,16 @@ class CallbackModule(CallbackBase):  # type: ignore[misc,unused-ignore]
                 for line in str(facts.get("stdout", "")).splitlines()
                 if " error" in f" {line.lower()}"
             ]
+        message = ""
+        if status != "ok":
+            message = "\n".join(dict.fromkeys(text for text in messages if text))
         self._emit(
             event=status,
             host=result.host.get_name(),
             task=self._task_name(result),
             changed=bool(facts.get("changed")),
             item=str(facts.get("_ansible_item_label") or ""),
-            message="\n".join(dict.fromkeys(text for text in messages if text)) if status != "ok" else "",
+            message=message,
         )
 
     def _emit(self, **event: Any) -> None:

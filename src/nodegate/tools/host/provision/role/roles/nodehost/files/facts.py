@@ -97,7 +97,9 @@ def user(login: str) -> Any:
 def home_of(login: str) -> str:
     """The administrator's home directory, even if the user does not exist yet."""
     entry = user(login)
-    return str(entry.pw_dir) if entry else f"/home/{login}"
+    if entry:
+        return str(entry.pw_dir)
+    return f"/home/{login}"
 
 
 def loaded(units: list[str]) -> list[str]:

@@ -46,7 +46,12 @@ def guarded_files(wanted: Item, firewall: str) -> list[Item]:
     """The files of SSH and the firewall, which are written under the rollback timer."""
     if firewall == "nftables":
         return list(wanted["guarded"])
-    contents, mode = (ufw_files(wanted), "0640") if firewall == "ufw" else (firewalld_files(wanted), "0644")
+    if firewall == "ufw":
+        contents = ufw_files(wanted)
+        mode = "0640"
+    else:
+        contents = firewalld_files(wanted)
+        mode = "0644"
     return [item for item in wanted["guarded"] if item["path"] == wanted["sshd_file"]] + [
         {"path": path, "content": text, "owner": "root", "group": "root", "mode": mode_of(path, mode)}
         for path, text in contents.items()
@@ -117,11 +122,17 @@ def ufw_rules(wanted: Item, version: int) -> Iterator[str]:
     chain = "ufw6-user-input" if version == 6 else "ufw-user-input"
 
     def rule(action: str, protocol: str, port: int, source: str) -> str:
-        match = ("" if protocol == "any" else f" -p {protocol}") + (f" --dport {port}" if port else "")
-        match += "" if source == anywhere else f" -s {source}"
+        match = ""
+        if protocol != "any":
+            match += f" -p {protocol}"
+        if port:
+            match += f" --dport {port}"
+        if source != anywhere:
+            match += f" -s {source}"
+        target = "ACCEPT" if action == "allow" else "DROP"
         return (
             f"\n### tuple ### {action} {protocol} {port or 'any'} {anywhere} any {source} in{UFW_COMMENT}"
-            f"-A {chain}{match} -j {'ACCEPT' if action == 'allow' else 'DROP'}\n"
+            f"-A {chain}{match} -j {target}\n"
         )
 
     def rules(opening: Item) -> Iterator[str]:
@@ -205,7 +216,10 @@ def firewalld_files(wanted: Item) -> dict[str, str]:
         service = f'<service name="{NAME}"/>'
         text = text_of(path) or text_of(f"/usr/lib/firewalld/zones/{name}.xml")
         text = re.sub(r"(<zone\b[^>]*)/>", r"\1>\n</zone>", text)
-        contents[path] = text if service in text else text.replace("</zone>", f"  {service}\n</zone>")
+        if service in text:
+            contents[path] = text
+        else:
+            contents[path] = text.replace("</zone>", f"  {service}\n</zone>")
     return contents
 
 

@@ -23,7 +23,9 @@ def merge(wanted: Item, before: Record) -> set[str]:
         return set()
     text = text_of(rule["file"])
     now = listed(rule["file"])
-    former = set() if item["keep"] else set(before["neighbours"]) - set(rule["wanted"])
+    former = set()
+    if not item["keep"]:
+        former = set(before["neighbours"]) - set(rule["wanted"])
     after = [
         name for name in dict.fromkeys([*now, *listed(rule["beside"]), *rule["wanted"]]) if name not in former
     ]
@@ -33,7 +35,9 @@ def merge(wanted: Item, before: Record) -> set[str]:
     item["content"] = text
     # An interrupted run may have written the file without a restart of the node.
     interrupted = text_of(RECORD) and not item["keep"] and set(before["neighbours"]) != set(rule["wanted"])
-    return {rule["file"]} if interrupted or differs(item) else set()
+    if interrupted or differs(item):
+        return {rule["file"]}
+    return set()
 
 
 def dropped_peers(wanted: Item) -> list[str]:

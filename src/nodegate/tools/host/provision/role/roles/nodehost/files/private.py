@@ -30,8 +30,12 @@ def difference(before: str, after: str) -> str:
     removed = old - new
     names = sorted({match[1] for line in added + removed if (match := NAME.match(line))})
     counts = f"{_lines(sum(added.values()))} added, {_lines(sum(removed.values()))} removed"
-    return f"{counts}: {', '.join(names)}" if names else counts
+    if names:
+        return f"{counts}: {', '.join(names)}"
+    return counts
 
 
 def _lines(count: int) -> str:
-    return "1 line" if count == 1 else f"{count} lines"
+    if count == 1:
+        return "1 line"
+    return f"{count} lines"

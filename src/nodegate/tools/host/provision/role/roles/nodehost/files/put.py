@@ -75,4 +75,7 @@ def main() -> None:
         except (OSError, LookupError, subprocess.CalledProcessError) as error:
             sys.exit(f"{name}: {error}")
         if done is not None:
-            print(json.dumps({"item": f"{name} ({note})" if note else name, **done}), flush=True)
+            label = name
+            if note:
+                label = f"{name} ({note})"
+            print(json.dumps({"item": label, **done}), flush=True)

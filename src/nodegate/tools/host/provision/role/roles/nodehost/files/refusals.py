@@ -108,7 +108,10 @@ def firewall_refusals(wanted: Item) -> Iterator[str]:
     if len(active) > 1:
         yield "both firewalld and ufw are on: `ufw disable`, or `systemctl disable --now firewalld`"
     elif active:
-        yield from ufw_refusals(wanted) if active == ["ufw"] else firewalld_refusals()
+        if active == ["ufw"]:
+            yield from ufw_refusals(wanted)
+        else:
+            yield from firewalld_refusals()
         for unit in filter(starts_at_boot, ("nftables", "netfilter-persistent")):
             yield f"{unit} starts at boot beside {active[0]}, and may replace its rules: `systemctl disable {unit}`"
     if not active and starts_at_boot("netfilter-persistent"):
@@ -160,7 +163,9 @@ def drops_input(path: str) -> bool:
 def foreign_drops(chains: str) -> list[str]:
     """Foreign tables whose input hook drops; `chains` is the output of `nft -j list chains`."""
     try:
-        entries = json.loads(chains)["nftables"] if chains else []
+        entries = []
+        if chains:
+            entries = json.loads(chains)["nftables"]
     except (ValueError, KeyError):
         return []
     inputs = [entry["chain"] for entry in entries if entry.get("chain", {}).get("hook") == "input"]
