@@ -15,7 +15,7 @@ from nodegate.cli.common.options import DaemonOptions, JsonOptions, parse_span
 from nodegate.cli.common.output import SEVERITIES, Listing, ago
 from nodegate.cli.nodes.naming import no_such_nodes
 from nodegate.common.suggestions import did_you_mean
-from nodegate.core.views.events import AlertsDocument, SilenceRow, TestsDocument
+from nodegate.core.views.events import AlertRow, AlertsDocument, SilenceRow, TestsDocument
 
 if TYPE_CHECKING:
     from nodegate.cli.common.client import AdminClient
@@ -64,7 +64,10 @@ def try_channels(
     document = options.call(TestsDocument, "POST", "alerts", "test", document={"channel": channel})
     if not options.printed(document):
         for row in document.results:
-            output.note(f"{row.channel}: {'delivered' if row.ok else f'NOT delivered: {row.text}'}")
+            if row.ok:
+                output.note(f"{row.channel}: delivered")
+            else:
+                output.note(f"{row.channel}: NOT delivered: {row.text}")
         if not document.results:
             output.note("no channel is set; see [alerts.channels.NAME]")
     if any(not row.ok for row in document.results):
@@ -95,7 +98,10 @@ def silence(
         raise typer.BadParameter("give --node or --subject, not both")
     with options.client() as daemon:
         _warn(daemon, rule, node, subject)
-        pattern = subject if node is None else f"node/{node}"
+        if node is None:
+            pattern = subject
+        else:
+            pattern = f"node/{node}"
         payload = {"rule": rule, "subject": pattern, "seconds": parse_span(span), "reason": reason}
         row = daemon.call(SilenceRow, "POST", "alerts", "silences", document=payload)
     options.report(row, f"silence {row.id}: {row.rule} of {row.subject} until {row.until}")
@@ -132,6 +138,14 @@ def _warn(daemon: AdminClient, rule: str, node: str | None, subject: str) -> Non
         output.note(f"no alert can be about {subject!r}{did_you_mean(subject, sorted(known))}")
 
 
+def _state(row: AlertRow) -> str:
+    if row.silenced_until:
+        return "silenced"
+    if row.muted:
+        return "muted"
+    return row.state
+
+
 def _listings(document: AlertsDocument, rules: bool) -> Iterator[Listing]:
     def word(severity: str) -> Text:
         return Text(severity, SEVERITIES.get(severity, ""))
@@ -142,7 +156,7 @@ def _listings(document: AlertsDocument, rules: bool) -> Iterator[Listing]:
             (
                 (
                     word(row.severity),
-                    "silenced" if row.silenced_until else "muted" if row.muted else row.state,
+                    _state(row),
                     row.rule,
                     row.subject,
                     ago(row.since),
@@ -209,5 +223,9 @@ def _listings(document: AlertsDocument, rules: bool) -> Iterator[Listing]:
 
 
 def _condition(above: float | None, below: float | None) -> str:
-    parts = [f"> {above:g}" if above is not None else "", f"< {below:g}" if below is not None else ""]
-    return " and ".join(part for part in parts if part)
+    parts = []
+    if above is not None:
+        parts.append(f"> {above:g}")
+    if below is not None:
+        parts.append(f"< {below:g}")
+    return " and ".join(parts)

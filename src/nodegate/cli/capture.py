@@ -70,7 +70,11 @@ def capture(
     from nodegate.tools.host.capture.report import report_of
 
     analysis = Analysis(ports, keep=max(top, 100))
-    source = FileSource(file or "-") if interface is None else InterfaceSource(interface, ports, seconds)
+    source: FileSource | InterfaceSource
+    if interface is None:
+        source = FileSource(file or "-")
+    else:
+        source = InterfaceSource(interface, ports, seconds)
 
     def report() -> Report:
         return report_of(analysis, after=after, top=top, dropped=source.dropped, damage=source.damage)
@@ -103,7 +107,9 @@ def _run(
     view = None
     if not quiet and sys.stderr.isatty():
         view = Live(console=Console(stderr=True), transient=True, auto_refresh=False)
-    end = None if seconds is None else time.monotonic() + seconds
+    end = None
+    if seconds is not None:
+        end = time.monotonic() + seconds
     due = 0.0
     with view or nullcontext(), _until_interrupt(source):
         for frames in source.frames(REFRESH_INTERVAL):
@@ -113,9 +119,9 @@ def _run(
                 # Pending requests age while no frames arrive, except in a recording that is piped in.
                 analysis.now = wall
             if view is not None and now >= due:
-                bar = (
-                    ProgressBar(total=source.total, completed=source.done, width=60) if source.total else None
-                )
+                bar = None
+                if source.total:
+                    bar = ProgressBar(total=source.total, completed=source.done, width=60)
                 view.update(bar or overview(report()), refresh=True)
                 due = now + REFRESH_INTERVAL
             if end is not None and now >= end:
@@ -171,11 +177,14 @@ def overview(report: Report) -> RenderableType:
 
 
 def _summary(report: Report) -> Text:
-    rate = f" ({report.requests / report.seconds:,.0f}/s)" if report.seconds >= 1 else ""
+    rate = ""
+    if report.seconds >= 1:
+        rate = f" ({report.requests / report.seconds:,.0f}/s)"
     text = Text(
         f"{report.requests:,} requests{rate} in {span(report.seconds)}: {report.answered:,} answered, "
     )
-    text.append(f"{report.unanswered:,} unanswered", style="bold red" if report.unanswered else "green")
+    style = "bold red" if report.unanswered else "green"
+    text.append(f"{report.unanswered:,} unanswered", style=style)
     if report.pending:
         text.append(f", {report.pending:,} pending")
     if report.unfinished:
@@ -229,7 +238,9 @@ def _bytes(total: int, count: int) -> str:
     if not count:
         return "-"
     mean = total / count
-    return f"{mean:.0f} B" if mean < 1000 else f"{mean / 1000:.1f} kB"
+    if mean < 1000:
+        return f"{mean:.0f} B"
+    return f"{mean / 1000:.1f} kB"
 
 
 COLUMNS: dict[str, Callable[[Row], str | None]] = {

@@ -62,5 +62,7 @@ def _paths(config: Path, state: Path | None) -> GatewayPaths:
 
 
 def _print_result(expiry: Instant | None) -> None:
-    until = "" if expiry is None else f", which is valid until {iso(expiry)}"
+    until = ""
+    if expiry is not None:
+        until = f", which is valid until {iso(expiry)}"
     print(f"the gateway serves with this certificate within 10 seconds{until}")

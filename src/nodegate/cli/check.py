@@ -152,12 +152,15 @@ def check(
             message = f"a bug in the package {package}: {type(error).__name__}: {error}"
         typer.echo(_line(f"UNKNOWN - the check itself failed: {message}"))
         raise typer.Exit(Result.UNKNOWN) from error
-    found = (
-        f"; found to be {report.node.kind} at {report.node.url}" if kind is None and report.node.kind else ""
-    )
+    found = ""
+    if kind is None and report.node.kind:
+        found = f"; found to be {report.node.kind} at {report.node.url}"
     if not report.node.kind:  # no candidate URL responded as a node
         report = replace(report, node=replace(report.node, url=typed_node(url).url))
-    typer.echo(json.dumps(_document(report)) if as_json else _line(_format_report(report) + found))
+    if as_json:
+        typer.echo(json.dumps(_document(report)))
+    else:
+        typer.echo(_line(_format_report(report) + found))
     for value in () if as_json else report.values:
         typer.echo(_line(_format_value(value)))
     raise typer.Exit(report.result)
@@ -187,7 +190,12 @@ async def _check(
         criteria = wanted.apply_to(adapter_of(node.kind).criteria)
         findings = assess(reading, criteria, now=observation.at, latency=observation.latency)
         is_down = any(finding.severity is Status.DOWN for finding in findings)
-        result = Result.CRITICAL if is_down else Result.WARNING if findings else Result.PASSING
+        if is_down:
+            result = Result.CRITICAL
+        elif findings:
+            result = Result.WARNING
+        else:
+            result = Result.PASSING
         reasons = format_reasons(findings)
     return CheckReport(node=node, result=result, reasons=reasons, observation=observation)
 
@@ -259,15 +267,19 @@ def _parse_options(pairs: list[str] | tuple[()]) -> Mapping[str, Scalar]:
             raise typer.BadParameter(f"{pair!r} is not KEY=VALUE", param_hint="-o")
         if value in {"true", "false"}:
             options[key] = value == "true"
+        elif value.isascii() and value.isdigit() and len(value) < 16:
+            options[key] = int(value)
         else:
-            options[key] = int(value) if value.isascii() and value.isdigit() and len(value) < 16 else value
+            options[key] = value
     return options
 
 
 def _format_report(report: CheckReport) -> str:
     label = {Result.PASSING: "OK"}.get(report.result, report.result.name)
     reading = report.observation.outcome
-    facts = ", ".join(_facts(reading, report.observation.latency)) if isinstance(reading, Reading) else ""
+    facts = ""
+    if isinstance(reading, Reading):
+        facts = ", ".join(_facts(reading, report.observation.latency))
     if not report.reasons:
         return f"{label} - {facts}"
     reasons = "; ".join(report.reasons)
@@ -278,7 +290,10 @@ def _format_report(report: CheckReport) -> str:
 
 def _format_value(read: InspectedValue) -> str:
     if read.fault is not None:
-        text = f"not reported: {read.fault.message}" if read.optional else f"ERROR {read.fault}"
+        if read.optional:
+            text = f"not reported: {read.fault.message}"
+        else:
+            text = f"ERROR {read.fault}"
     elif read.key == "time":
         text = datetime.fromtimestamp(read.value, UTC).isoformat(timespec="seconds")
     else:
@@ -291,7 +306,9 @@ def _format_value(read: InspectedValue) -> str:
 def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
     facts = [" ".join(part for part in (reading.app, reading.version) if part)]
     if reading.height is not None:
-        tip = "" if reading.claimed_tip is None else f" of {reading.claimed_tip}"
+        tip = ""
+        if reading.claimed_tip is not None:
+            tip = f" of {reading.claimed_tip}"
         facts.append(f"height {reading.height}{tip}")
     if reading.peers is not None:
         facts.append(f"{reading.peers} peers")

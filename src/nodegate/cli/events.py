@@ -52,7 +52,9 @@ def events(
     options: DaemonOptions,
 ) -> None:
     """Show events: node health changes, bans, policy changes, alerts, blocked changes, and the audit log."""
-    begin = None if since is None else parse_since(since, time.time())
+    begin = None
+    if since is not None:
+        begin = parse_since(since, time.time())
     known = [each.value for each in Kind]
     if unknown := [name for name in kind or () if name not in known]:
         hint = f"known: {', '.join(sorted(known))}{did_you_mean(unknown[0], known)}"

@@ -72,7 +72,10 @@ def init(
     text = document(settings, alerts)
     # Both are secrets: a webhook URL allows posting, and a node's key allows spending its quota.
     secret = bool(alerts) or any(node.key for node in settings.nodes)
-    (write_private if secret else write)(file, text)
+    if secret:
+        write_private(file, text)
+    else:
+        write(file, text)
     note(f"Wrote {file}. Start the gateway with: nodegate up -c {file}")
 
 
@@ -98,7 +101,10 @@ admin = {text(settings.gateway.admin)}
 kind = {text("slack" if slack else "webhook")}
 url = {text(alerts)}
 """
-    return "\n".join([gateway, *pools, *map(_node, settings.nodes), *([channel] if alerts else [])])
+    sections = [gateway, *pools, *map(_node, settings.nodes)]
+    if alerts:
+        sections.append(channel)
+    return "\n".join(sections)
 
 
 def _pool(name: str, pool: PoolSettings) -> str:

@@ -56,7 +56,8 @@ def set_(*, role: RoleOption = "operator", state: State = None) -> None:
         text = sys.stdin.readline().rstrip("\r\n")
     was_set = parsed_role in known.hashes()
     known.put(parsed_role, text)
-    _record(known, parsed_role, "replaced" if was_set else "set")
+    action = "replaced" if was_set else "set"
+    _record(known, parsed_role, action)
     print(f"the password of the {parsed_role.value} is set, in {known.path}")
 
 
@@ -92,12 +93,8 @@ def _role(name: str) -> Role:
 
 def _passwords(state: Path | None) -> Passwords:
     directory = StateDir(state or default_state_dir(os.environ))
-    if (
-        state is None
-        and not directory.path.exists()
-        and directory.path != SERVICE_STATE
-        and (advice := directory.service_advice())
-    ):
+    is_unused_default = state is None and not directory.path.exists() and directory.path != SERVICE_STATE
+    if is_unused_default and (advice := directory.service_advice()):
         raise Refused(f"no gateway has used {directory.path}; {advice}")
     directory.prepare()
     return Passwords(directory.path)

@@ -58,7 +58,9 @@ def provision(
         return _write_draft(document)
 
     source = read_fleet(document)
-    password = typer.prompt("sudo password", hide_input=True, err=True) if ask_sudo_password else None
+    password = None
+    if ask_sudo_password:
+        password = typer.prompt("sudo password", hide_input=True, err=True)
     options = run.Options(check=check, diff=diff, limit=tuple(limit or ()), sudo_password=password)
     with (
         note_on_interrupt("the hosts keep what was changed; the same command goes on from there"),
@@ -85,19 +87,24 @@ def _write_draft(document: Path) -> None:
     kind = ask(
         "Kind of node (iri, hornet, rebased, geth)", Literal["iri", "hornet", "rebased", "geth"], "iri"
     )
-    drafts = fleet.draft(
-        kind=kind,
-        address=ask("Address of the host", fleet.Address),
-        first_user=ask("Who can log in there now", fleet.User, "root"),
-        user=ask("Name of the administrator from now on", fleet.User, "admin"),
-        key=ask("Your SSH key", str, keys[0]),
-        neighbours=ask(
+    address = ask("Address of the host", fleet.Address)
+    first_user = ask("Who can log in there now", fleet.User, "root")
+    user = ask("Name of the administrator from now on", fleet.User, "admin")
+    key = ask("Your SSH key", str, keys[0])
+    neighbours = ()
+    if kind in {"iri", "hornet"}:
+        neighbours = ask(
             "First neighbours, with blanks between them (may wait)",
             Annotated[tuple[fleet.Neighbour, ...], BeforeValidator(str.split)],
             "",
         )
-        if kind in {"iri", "hornet"}
-        else (),
+    drafts = fleet.draft(
+        kind=kind,
+        address=address,
+        first_user=first_user,
+        user=user,
+        key=key,
+        neighbours=neighbours,
     )
     for name, text in drafts.items():
         write(paths[name], text)
@@ -154,11 +161,13 @@ def _summary(reports: list[HostReport], *, check: bool, diff: bool) -> None:
         )
         for report in reports
     )
-    screen.print(table(("HOST", "OUTCOME", "WOULD CHANGE" if check else "CHANGED", ""), rows, fold=""))
+    changes_title = "WOULD CHANGE" if check else "CHANGED"
+    screen.print(table(("HOST", "OUTCOME", changes_title, ""), rows, fold=""))
     for report in reports:
         if report.has_moved:
             lead = f"{report.name}: " if len(reports) > 1 else ""
+            verb = "afterwards log in" if check else "log in"
             screen.print(
-                Text(f"{lead}{'afterwards log in' if check else 'log in'} with: {report.login}"),
+                Text(f"{lead}{verb} with: {report.login}"),
                 soft_wrap=True,
             )

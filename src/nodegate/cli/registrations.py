@@ -55,11 +55,15 @@ def show(
         names = ("ID", "STATE", "OWNER", "NODE", "URL", "ADDRESS", "WEIGHT", "SINCE")
         spare = ("WEIGHT", "ADDRESS", "SINCE")
         output.show(output.Listing(names, rows, right=("WEIGHT",), below=("URL", "OWNER"), spare=spare))
+    elif only is None:
+        output.note("there are no registrations")
     else:
-        output.note("there are no registrations" if only is None else f"no registration is {only}")
+        output.note(f"no registration is {only}")
     mails = document.mails
     if mails.waiting:
-        why = f": {mails.error}" if mails.error else ""
+        why = ""
+        if mails.error:
+            why = f": {mails.error}"
         output.note(f"{mails.waiting} mails wait to be sent{why}")
     for sentence in mails.given_up:
         output.note(f"given up: {sentence}")
@@ -70,7 +74,10 @@ def approve(*, registration: Id, options: JsonOptions) -> None:
     """Approve a waiting node, so that it joins its pool."""
     row = options.call(views.RegistrationRow, "POST", "registrations", registration, "approve")
     later = "is approved, and joins as soon as the registry can be written"
-    options.report(row, f"{row.url} {later if row.node is None else f'joins as {row.node}'}")
+    if row.node is None:
+        options.report(row, f"{row.url} {later}")
+    else:
+        options.report(row, f"{row.url} joins as {row.node}")
 
 
 @registrations.command("reject")

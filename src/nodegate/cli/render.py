@@ -255,8 +255,13 @@ def systemd(
     --config file.
     """
     gateway = load_settings(config, os.environ).gateway
-    executable = Path(program) if program else own_program()
-    file = config.absolute() if config else CONFIG
+    if program:
+        executable = Path(program)
+    else:
+        executable = own_program()
+    file = CONFIG
+    if config:
+        file = config.absolute()
     for option, path, needed in (("--program", executable, executable), ("--config", file, file.parent)):
         if closed := closed_to(user, needed):
             message = f"{path}: the user {user} may not enter {closed}. `nodegate install` puts all where services may read it"

@@ -61,15 +61,23 @@ def _facts(pool: ScalingRow) -> dict[str, object]:
         f"{node.id} ({node.phase}{'' if node.joined or node.phase != 'running' else ', not healthy yet'})"
         for node in pool.own
     ]
-    facts["own nodes"] = f"{len(own)} of {pool.max_started}" + (f": {', '.join(own)}" if own else "")
+    own_nodes = f"{len(own)} of {pool.max_started}"
+    if own:
+        own_nodes += f": {', '.join(own)}"
+    facts["own nodes"] = own_nodes
     if pool.last:
         facts["last"] = f"{pool.last}, {ago(pool.last_at)} ago"
     if pool.failure:
         facts["failed"] = f"{pool.failure} ({pool.failures} in a row)"
-    due = pool.busy or (
-        "nothing" if pool.action == "nothing" else f"{pool.action} {pool.node or 'a new node'}"
-    )
-    facts["now"] = f"{'dry run: ' if pool.dry_run else ''}{due}: {pool.why}"
+    if pool.busy:
+        due = pool.busy
+    elif pool.action == "nothing":
+        due = "nothing"
+    else:
+        due = f"{pool.action} {pool.node or 'a new node'}"
+    if pool.dry_run:
+        due = f"dry run: {due}"
+    facts["now"] = f"{due}: {pool.why}"
     return facts
 
 
@@ -79,7 +87,9 @@ def _show_next(document: ScalingDocument) -> None:
         if pool.next is None:
             screen.print(output.cell(f"{pool.pool}: nothing to call: {pool.why}"))
             continue
-        after = f"after {pool.next.after}, " if pool.next.after else ""
+        after = ""
+        if pool.next.after:
+            after = f"after {pool.next.after}, "
         screen.print(output.cell(f"{pool.pool}: {after}would call: {shlex.join(pool.next.command)}"))
         for name, value in pool.next.environment.items():
             screen.print(output.cell(f"  {name}={shlex.quote(value)}"))

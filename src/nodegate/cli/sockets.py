@@ -98,7 +98,10 @@ def sockets(
                     view.update(_table(gauge.read()), refresh=True)
                     time.sleep(interval)
         while True:
-            level = _write_metrics(gauge, textfile) if metrics else _show(gauge.read(), json_=json_)
+            if metrics:
+                level = _write_metrics(gauge, textfile)
+            else:
+                level = _show(gauge.read(), json_=json_)
             if not watch:
                 raise typer.Exit(level)
             time.sleep(interval)
@@ -161,7 +164,11 @@ def _table(readings: tuple[Reading, ...]) -> Group:
     for reading in readings:
         counted = reading.sockets
         process = reading.process
-        files = "-" if process.files is None else f"{process.files}/{process.files_limit or '?'}"
+        if process.files is None:
+            files = "-"
+        else:
+            files = f"{process.files}/{process.files_limit or '?'}"
+        owner = "-" if process.pid is None else f"{process.name} ({process.pid})"
         table.add_row(
             str(reading.port),
             f"{counted.established:,}",
@@ -170,11 +177,12 @@ def _table(readings: tuple[Reading, ...]) -> Group:
             f"{counted.unread:,}",
             f"{counted.backlog}/{counted.backlog_limit}",
             files,
-            "-" if process.pid is None else f"{process.name} ({process.pid})",
+            owner,
             Text(reading.level.name.lower(), style=COLOURS[reading.level]),
         )
         notes += [
             Text(f"! {reading.port}: {reason}", style=COLOURS[reading.level]) for reason in reading.reasons
         ]
-        notes += [Text(f"note: {reading.port}: {process.why}", style="dim")] if process.why else []
+        if process.why:
+            notes.append(Text(f"note: {reading.port}: {process.why}", style="dim"))
     return Group(table, *notes)

@@ -147,7 +147,10 @@ def routes(*, options: JsonOptions) -> None:
     """
     with options.client() as daemon:
         text = daemon.text("/api/routes", **({} if options.as_json else {"raw": ""}))
-    sys.stdout.write(json.dumps(json.loads(text), ensure_ascii=False) + "\n" if options.as_json else text)
+    if options.as_json:
+        sys.stdout.write(json.dumps(json.loads(text), ensure_ascii=False) + "\n")
+    else:
+        sys.stdout.write(text)
 
 
 def token(
@@ -173,5 +176,7 @@ def token(
         name = "metrics" if metrics else "admin"
         text = f"the {name} token was rotated"
         record_change(directory.path, Kind.TOKEN_CHANGED, f"token/{name}", text, action="rotated")
+    elif metrics:
+        print(read_state_file(path, directory))
     else:
-        print(read_state_file(path, directory) if metrics else find_daemon(state, None, None).token)
+        print(find_daemon(state, None, None).token)

@@ -63,7 +63,9 @@ def support(
     path = output or Path(f"{name}.tar.gz")
     directory = StateDir(options.state or default_state_dir(os.environ))
     target = _target(options)
-    settings = config or (DEFAULT_CONFIG if os.path.isfile(DEFAULT_CONFIG) else None)
+    settings = config
+    if settings is None and os.path.isfile(DEFAULT_CONFIG):
+        settings = DEFAULT_CONFIG
     node = bundle.node_unit(unit)
     secrets = (directory.token, directory.metrics_token, *_files(directory.keys))
     known = _known_secrets(settings, secrets, target, "" if node is None else bundle.unit_settings(node))
@@ -89,8 +91,11 @@ def _known_secrets(
     settings: Path | None, secrets: Sequence[Path], target: Target | None, node: str
 ) -> tuple[str, ...]:
     """Secrets to redact: from the settings, the files they name, `secrets`, the environment and the node's settings."""
-    text = "" if settings is None else _text(settings)
-    kept = [settings.parent / name for name in redaction.secret_files(text)] if settings is not None else []
+    text = ""
+    kept = []
+    if settings is not None:
+        text = _text(settings)
+        kept = [settings.parent / name for name in redaction.secret_files(text)]
     lines = [line.strip() for path in (*secrets, *kept) for line in _text(path).splitlines()]
     found = [
         *redaction.environment_secrets(os.environ),

@@ -106,8 +106,12 @@ def up(
         settings_for, config, os.environ, nodes=nodes, sources=source or [], listen=listen or [], admin=admin
     )
     settings = read()
-    file = config.expanduser().absolute() if config else None
-    reloadable = ConfigSource(file, read) if file and file.is_file() else None  # a pipe can be read only once
+    file = None
+    if config:
+        file = config.expanduser().absolute()
+    reloadable = None
+    if file and file.is_file():  # a pipe can be read only once
+        reloadable = ConfigSource(file, read)
     configure_logging(as_json=log_json, level=logging.DEBUG if verbose else logging.INFO)
     directory = state or default_state_dir(os.environ)
     try:
@@ -179,7 +183,9 @@ def _wait_for(gateway: DaemonOptions) -> bool:
 
 def _second_gateway_options(settings: Settings, directory: Path) -> str:
     """Suggest options for a second gateway: a free state directory and free ports. Empty if nothing conflicts."""
-    args = ["--state", f"{directory}-2"] if StateDir(directory).owner() is not None else []
+    args = []
+    if StateDir(directory).owner() is not None:
+        args = ["--state", f"{directory}-2"]
     admin = (settings.gateway.admin,)
     listen = settings.gateway.listen
     reserved = {split_host_port(address)[1] for address in (*admin, *listen)}

@@ -107,7 +107,9 @@ class AdminClient:
         wait: float | None = None,
     ) -> NodeDetail:
         """Update fields of a node, with `version` only if the record is unchanged. `wait` as in the API."""
-        headers = {} if version is None else {"If-Match": f'"{version}"'}
+        headers = {}
+        if version is not None:
+            headers = {"If-Match": f'"{version}"'}
         return self.call(NodeDetail, "PATCH", "nodes", node_id, document=changes, headers=headers, wait=wait)
 
     def status(self) -> StatusDocument:
@@ -138,7 +140,8 @@ class AdminClient:
     def _failure(self, response: httpx.Response) -> NodegateError:
         try:
             error = response.json()["error"]
-            message, faults = str(error["message"]), list(error["faults"])
+            message = str(error["message"])
+            faults = list(error["faults"])
             if response.status_code == 422 and faults:
                 return BadDocument(
                     Fault(file="not accepted", line=None, key=str(item["key"]), message=str(item["message"]))

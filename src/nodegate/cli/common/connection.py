@@ -71,7 +71,9 @@ def read_state_file(path: Path, directory: StateDir) -> str:
     except (OSError, UnicodeDecodeError) as error:
         raise Unavailable(f"{path} cannot be read: {error}") from error
     if not text and path in (directory.token, directory.metrics_token) and directory.admin.exists():
-        option = "--metrics --new" if path == directory.metrics_token else "--new"
+        option = "--new"
+        if path == directory.metrics_token:
+            option = "--metrics --new"
         raise Unavailable(f"{path} is gone; `nodegate token {option}` creates a new one")
     if not text:
         advice = (

@@ -35,8 +35,10 @@ def status_text(row: NodeRow) -> Text:
 
 
 def _min_quota_left(row: NodeRow) -> str | None:
-    shares = [quota.left / quota.most for quota in row.usage.quotas] if row.usage else []
-    return f"{min(shares):.0%}" if shares else None
+    if not row.usage or not row.usage.quotas:
+        return None
+    share = min(quota.left / quota.most for quota in row.usage.quotas)
+    return f"{share:.0%}"
 
 
 _NODES: Mapping[str, Callable[[NodeRow], object]] = {
@@ -182,19 +184,29 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
             f"{server.address}:{server.port}, {server.state.value}, weight {server.weight}{backup}{marked}"
         )
     if probe is not None:
-        outcome = probe.text if probe.failure is None else f"{probe.failure}: {probe.text}"
-        facts["last probe"] = (
-            f"{ago(probe.at)} ago, {latency(probe.duration_ms)}{', ' if outcome else ''}{outcome}"
-        )
+        if probe.failure is None:
+            outcome = probe.text
+        else:
+            outcome = f"{probe.failure}: {probe.text}"
+        last_probe = f"{ago(probe.at)} ago, {latency(probe.duration_ms)}"
+        if outcome:
+            last_probe += f", {outcome}"
+        facts["last probe"] = last_probe
         facts["claimed tip"] = number(probe.claimed_tip)
         facts["chain"] = named_chain(probe.chain, probe.chain_name)
         facts["application"] = probe.app
         facts["newest block"] = probe.head_time
         facts["epoch"] = number(probe.epoch)
-        facts["pruned up to"] = "nothing" if node.pruned == 0 else number(node.pruned)
+        if node.pruned == 0:
+            facts["pruned up to"] = "nothing"
+        else:
+            facts["pruned up to"] = number(node.pruned)
         facts["blocks since"] = number(node.first_block or None)
         facts["receipts since"] = number(node.first_receipt or None)
-        facts["logs since"] = "no gap found" if node.first_log == 0 else number(node.first_log)
+        if node.first_log == 0:
+            facts["logs since"] = "no gap found"
+        else:
+            facts["logs since"] = number(node.first_log)
         facts["block parameter"] = node.block_parameter
         facts["features"] = ", ".join(node.features or ())
         facts["exposed commands"] = ", ".join(probe.exposed)

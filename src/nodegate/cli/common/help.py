@@ -29,8 +29,12 @@ def complete_help(command: Any, path: str) -> None:
 
 
 def _argument_metavar(argument: Any) -> str:
-    name = argument.metavar or argument.name.upper()
-    return (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
+    name: str = argument.metavar or argument.name.upper()
+    if not argument.required:
+        name = f"[{name}]"
+    if argument.nargs != 1:
+        name += "..."
+    return name
 
 
 def _option_metavar(option: Any) -> str:
@@ -38,7 +42,10 @@ def _option_metavar(option: Any) -> str:
     if described.choices:
         return "|".join(str(_plain(choice)) for choice in described.choices)
     word = str(max(option.opts, key=len)).rpartition("-")[2].upper()
-    value_type = get_args(described.annotation)[0] if described.is_list else described.annotation
+    if described.is_list:
+        value_type = get_args(described.annotation)[0]
+    else:
+        value_type = described.annotation
     if word == "PORT":
         return word
     return METAVARS_BY_TYPE.get(value_type, word)
@@ -86,7 +93,9 @@ def _write_sections(formatter: Any, rows: Iterable[tuple[str, str, str]]) -> Non
 
 def _names(option: Any) -> str:
     names = ", ".join((*sorted(option.opts, key=lambda name: name.startswith("--")), *option.secondary_opts))
-    return names if option.is_flag else f"{names} {option.metavar}"
+    if option.is_flag:
+        return names
+    return f"{names} {option.metavar}"
 
 
 def _description(parameter: Any) -> str:
@@ -103,11 +112,15 @@ def _description(parameter: Any) -> str:
     if parameter.envvar:
         notes.append(f"env: {parameter.envvar}")
     text: str = parameter.help
-    return f"{text.removesuffix('.')} ({'; '.join(notes)})." if notes else text
+    if notes:
+        return f"{text.removesuffix('.')} ({'; '.join(notes)})."
+    return text
 
 
 def _plain(value: object) -> object:
     """A value as it is typed on the command line."""
     if isinstance(value, Enum):
         return value.value
-    return f"{value:g}" if isinstance(value, float) else value
+    if isinstance(value, float):
+        return f"{value:g}"
+    return value

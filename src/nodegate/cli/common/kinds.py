@@ -24,7 +24,8 @@ def use_gateway_kinds(state: Path | None) -> None:
         recorded = StateDir(state or default_state_dir(os.environ)).config.read_text(encoding="utf-8").strip()
     except (OSError, UnicodeDecodeError):
         recorded = ""
-    use_kind_files(read_kind_files(kind_folder(Path(recorded) if recorded else None, os.environ)))
+    config = Path(recorded) if recorded else None
+    use_kind_files(read_kind_files(kind_folder(config, os.environ)))
 
 
 def use_config_kinds(config: Path | None, environ: Mapping[str, str]) -> None:

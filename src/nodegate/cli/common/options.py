@@ -111,7 +111,9 @@ class JsonOptions(DaemonOptions):
 def span_seconds(text: str) -> float | None:
     """`90s`, `10m`, `2h`, `1d` in seconds, None for anything else."""
     found = _SPAN.fullmatch(text)
-    return float(found[1]) * _UNITS[found[2]] if found else None
+    if not found:
+        return None
+    return float(found[1]) * _UNITS[found[2]]
 
 
 def parse_span(text: str, option: str = "--for") -> float:

@@ -47,12 +47,16 @@ def note(text: str) -> None:
 
 def print_json(document: BaseModel | Mapping[str, Any]) -> None:
     """Print a JSON document: indented on a terminal, otherwise on one line."""
-    print(json_text(document, indent=2 if sys.stdout.isatty() else None), flush=True)
+    indent = 2 if sys.stdout.isatty() else None
+    print(json_text(document, indent=indent), flush=True)
 
 
 def json_text(document: BaseModel | Mapping[str, Any], *, indent: int | None = None) -> str:
     """Format a document as readable JSON, escaping only non-printable characters."""
-    data = document if isinstance(document, Mapping) else document.model_dump(mode="json")
+    if isinstance(document, Mapping):
+        data = document
+    else:
+        data = document.model_dump(mode="json")
     text = json.dumps(data, ensure_ascii=False, indent=indent)
     hidden = {char for char in set(text) if not char.isprintable() and char != "\n"}
     if not hidden:
@@ -109,12 +113,16 @@ def ago(moment: str | None, now: float | None = None) -> str | None:
     if moment is None:
         return None
     then = datetime.fromisoformat(moment).timestamp()
-    return span((time.time() if now is None else now) - then)
+    if now is None:
+        now = time.time()
+    return span(now - then)
 
 
 def number(value: int | None) -> str | None:
     """Format with thousands separators."""
-    return None if value is None else f"{value:,}"
+    if value is None:
+        return None
+    return f"{value:,}"
 
 
 def latency(milliseconds: float | None) -> str | None:
@@ -219,7 +227,10 @@ class Listing:
         parts = []
         for name, text in cells.items():
             blanks = " " * (self._widths[name] - text.cell_len)
-            parts.append(Text.assemble(blanks, text) if name in self._right else Text.assemble(text, blanks))
+            if name in self._right:
+                parts.append(Text.assemble(blanks, text))
+            else:
+                parts.append(Text.assemble(text, blanks))
         line = Text(GAP).join(parts)
         line.rstrip()
         return line

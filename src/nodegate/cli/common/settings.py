@@ -30,7 +30,9 @@ def checked_settings(config: Path | None, environ: Mapping[str, str]) -> tuple[S
     if config is not None:
         use_config_kinds(config, environ)
     settings = load_settings(config, environ)
-    document = load(config) if config is not None else None
+    document = None
+    if config is not None:
+        document = load(config)
     nodes = declared_nodes(settings, document)
     make_sources(settings, document)
     rules_of(settings.alerts, document)
@@ -116,7 +118,10 @@ def _assign_pools(
     assigned = []
     numbers: dict[str, dict[str, int]] = {}  # by kind and chain
     for node, chain in declared:
-        pool = "main" if kinds.setdefault("main", node.kind) == node.kind else node.kind
+        if kinds.setdefault("main", node.kind) == node.kind:
+            pool = "main"
+        else:
+            pool = node.kind
         if chain is not None:
             of_kind = numbers.setdefault(node.kind, {})
             if (number := of_kind.setdefault(chain, len(of_kind) + 1)) > 1:

@@ -25,7 +25,9 @@ _NUMBERS = re.compile(r"\d[\d,.]*")
 
 
 def status(node: NodeRow) -> str:
-    return f"is {node.status.value}{': ' if node.reasons else ''}{'; '.join(node.reasons)}"
+    if node.reasons:
+        return f"is {node.status.value}: {'; '.join(node.reasons)}"
+    return f"is {node.status.value}"
 
 
 def format_in_flight(node: NodeRow) -> str:

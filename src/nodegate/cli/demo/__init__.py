@@ -61,10 +61,16 @@ def demo(
 
 
 async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
-    show = _Screen() if sys.stdout.isatty() and not as_json else _Lines(quiet=as_json)
+    show: _Screen | _Lines
+    if sys.stdout.isatty() and not as_json:
+        show = _Screen()
+    else:
+        show = _Lines(quiet=as_json)
     paid = story == "providers"
     show.line(f"starting {'four' if paid else 'five'} simulated nodes and a gateway …")
-    stage_options: dict[str, Any] = {"nodes": 4, "account": ACCOUNT} if paid else {}
+    stage_options: dict[str, Any] = {}
+    if paid:
+        stage_options = {"nodes": 4, "account": ACCOUNT}
     with demo_directory() as directory:
         events: list[DemoEvent] = []
 
@@ -100,7 +106,9 @@ async def _play(story: Story, kind: str, *, once: bool, as_json: bool) -> bool:
 
 def _document(stage: Stage, events: list[DemoEvent], fault: str) -> dict[str, Any]:
     requests = stage.load.report().document()
-    heads = {} if stage.subscribers is None else {"heads": stage.subscribers.document()}
+    heads = {}
+    if stage.subscribers is not None:
+        heads = {"heads": stage.subscribers.document()}
     return {
         **heads,
         "ok": not fault and requests["failed"] == 0 and requests["ok"] > 0,
@@ -125,7 +133,8 @@ async def _keep_running(stage: Stage, show: _Lines) -> None:
     show.line("The gateway and its clients keep running. Try these commands in another terminal:\n")
     show.line(f"  nodegate nodes list --watch --state {state}")
     show.line(f"  nodegate lab fault {stage.names[1]} hang --control {control}")
-    show.line(f"  nodegate {'scale status' if stage.provider is None else 'nodes costs'} --state {state}")
+    command = "scale status" if stage.provider is None else "nodes costs"
+    show.line(f"  nodegate {command} --state {state}")
     show.line(f"  {_curl(stage)}\n")
     show.line("Press Ctrl-C to stop and clean up.")
     await shutdown_event().wait()
@@ -138,7 +147,9 @@ def _curl(stage: Stage) -> str:
     command = ["curl", "-i", stage.gateway.url + request.path, *headers]
     if request.http2:  # gRPC: an empty message, and a binary response
         return f"printf '\\0\\0\\0\\0\\0' | {shlex.join([*command, '--data-binary', '@-', '--output', '-'])}"
-    return shlex.join([*command, *(["-d", request.body.decode()] if request.body else [])])
+    if request.body:
+        return shlex.join([*command, "-d", request.body.decode()])
+    return shlex.join(command)
 
 
 class _Lines:
@@ -157,7 +168,9 @@ class _Lines:
         self.console.print(Text(text))
 
     def event(self, event: DemoEvent) -> None:
-        took = "" if event.took is None else f"  ({event.took:.1f} s)"
+        took = ""
+        if event.took is not None:
+            took = f"  ({event.took:.1f} s)"
         head = (f"{event.at:5.1f} s  ", "dim"), (f"{event.chapter}: ", "bold")
         self.console.print(Text.assemble(*head, event.text, (took, "cyan")))
 
@@ -166,7 +179,8 @@ class _Lines:
         latency = requests["latency_ms"]
         summary = f"{requests['ok']:,} client requests succeeded, {requests['failed']} failed"
         self.console.print()
-        self.console.print(Text(summary, style="bold green" if document["ok"] else "bold red"))
+        style = "bold green" if document["ok"] else "bold red"
+        self.console.print(Text(summary, style=style))
         self.console.print(
             Text(
                 f"latency p50 {latency['p50']} ms, p99 {latency['p99']} ms; by node: "
@@ -200,7 +214,9 @@ class _Screen(_Lines):
     def state(self, rows: tuple[NodeRow, ...], report: LoadReport) -> None:
         """Show the current nodes and request statistics."""
         self._rows = rows or self._rows
-        slow = "" if report.p99 is None else f", p99 {report.p99 * 1000:.1f} ms"
+        slow = ""
+        if report.p99 is not None:
+            slow = f", p99 {report.p99 * 1000:.1f} ms"
         summary = f"\n{report.ok:,} client requests succeeded, {report.failures} failed{slow}\n"
         text = Text(summary, style="red" if report.failures else "green")
         self._live.update(Group(text, nodes_listing(self._rows)))

@@ -10,7 +10,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -112,7 +112,11 @@ class DemoGateway:
     async def start_on_free_ports(self, *, prefer_defaults: bool) -> None:
         """The first start. Another program may take a free port before nodegate binds it. Raises as `start`."""
         for attempt in range(1, START_ATTEMPTS + 1):
-            ports = DEFAULT_PORTS if prefer_defaults and attempt == 1 else random.sample(RANDOM_PORTS, 2)
+            ports: Sequence[int]
+            if prefer_defaults and attempt == 1:
+                ports = DEFAULT_PORTS
+            else:
+                ports = random.sample(RANDOM_PORTS, 2)
             taken: set[int] = set()
             clients, admin = (free_address(f"127.0.0.1:{port}", taken) for port in ports)
             self.url = f"http://{clients}"
@@ -277,7 +281,9 @@ class DemoEvent:
     took: float | None = None
 
     def document(self) -> dict[str, object]:
-        took = None if self.took is None else round(self.took, 3)
+        took = None
+        if self.took is not None:
+            took = round(self.took, 3)
         return {"at": round(self.at, 3), "event": self.chapter, "text": self.text, "seconds": took}
 
 
@@ -312,7 +318,9 @@ class Stage:
 
         async def responses() -> int:
             report = self.load.report()
-            return report.ok if node is None else report.by_node.get(node, 0)
+            if node is None:
+                return report.ok
+            return report.by_node.get(node, 0)
 
         await self.until(responses, lambda seen: seen > count, f"responses from {node or 'the gateway'}")
 
@@ -417,7 +425,9 @@ async def staged(
                 await load.stop()
 
         running.push_async_callback(end_load)
-        subscribers = Subscribers(gateway.url) if kind == "evm" and provider is None else None
+        subscribers = None
+        if kind == "evm" and provider is None:
+            subscribers = Subscribers(gateway.url)
         if subscribers is not None:
             running.push_async_callback(subscribers.stop)
             await subscribers.start()

@@ -71,7 +71,11 @@ def doctor(
         tables.print_rules(as_json=as_json)
         return
     use_defaults = config is None and not DEFAULT_CONFIG.is_file()
-    document, source = (DoctorDocument(), None) if use_defaults else load_document(config or DEFAULT_CONFIG)
+    if use_defaults:
+        document = DoctorDocument()
+        source = None
+    else:
+        document, source = load_document(config or DEFAULT_CONFIG)
     for name in (*(hosts or []), *([] if stranger is None else [stranger])):
         if name.startswith("-") or not name.strip():
             raise typer.BadParameter(f"{name!r} is not a host", param_hint="HOST")
@@ -80,9 +84,12 @@ def doctor(
         Host(name=name, port=ssh_port, options=ssh_args, sudo=sudo)
         for name in dict.fromkeys(hosts or [LOCAL])
     ]
-    outsider = None if stranger is None else Host(name=stranger, options=ssh_args)
+    outsider = None
+    if stranger is not None:
+        outsider = Host(name=stranger, options=ssh_args)
     expect = document.expectation(version=__version__)
-    expect = expect if unit is None else replace(expect, unit=unit)
+    if unit is not None:
+        expect = replace(expect, unit=unit)
     with tables.progress([host.name for host in targets]) as report:
         found = asyncio.run(
             audit(targets, expect, prober=outsider, now=Instant(time.time()), progress=report)

@@ -47,7 +47,8 @@ def print_audits(audits: Sequence[Audit], *, hints: bool, everything: bool) -> N
         _print_results(screen, audit, hints=hints, everything=everything)
         found = counts(audit)
         parts = [f"{found['fail']} fail", f"{found['unknown']} unknown", f"{found['pass']} pass"]
-        parts += [f"{found['silenced']} silenced"] if found["silenced"] else []
+        if found["silenced"]:
+            parts.append(f"{found['silenced']} silenced")
         screen.print(Text(f"{', '.join(parts)}  ({audit.seconds:.1f} s)", style="dim"))
 
 

@@ -73,7 +73,10 @@ def hornet(
         url = await node.start(port)
         node.silence([peer.id for peer in node.peers[len(node.peers) - min(silent, len(node.peers)) :]])
         message = f"HORNET {generation} at {url}; press Ctrl-C to stop."
-        print(json.dumps({"url": url}) if json_ else message, flush=True)
+        if json_:
+            print(json.dumps({"url": url}), flush=True)
+        else:
+            print(message, flush=True)
         try:
             await shutdown.wait()
         finally:

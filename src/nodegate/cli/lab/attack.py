@@ -97,13 +97,20 @@ def _print_summary(campaign: Campaign) -> None:
         console.print(f"{report.attack.name}: {format_outcome(report)}", highlight=False)
     harm = sum(1 for report in campaign.reports if not report.tolerated)
     limited = [report.attack.name for report in campaign.reports if report.limited]
-    summary = "no attack did harm" if not harm else f"{harm} of {len(campaign.reports)} attacks did harm"
-    summary += f"; limited: {', '.join(limited)}" if limited else ""
+    if not harm:
+        summary = "no attack did harm"
+    else:
+        summary = f"{harm} of {len(campaign.reports)} attacks did harm"
+    if limited:
+        summary += f"; limited: {', '.join(limited)}"
     console.print(f"{campaign.url}: {summary}", highlight=False)
 
 
 def _format_latency(report: LoadReport) -> str:
-    latency = "none" if report.p99 is None else f"{report.p99 * 1000:.1f} ms"
+    if report.p99 is None:
+        latency = "none"
+    else:
+        latency = f"{report.p99 * 1000:.1f} ms"
     if not report.failed:
         return latency
     return f"{latency}, {report.failures} lost"

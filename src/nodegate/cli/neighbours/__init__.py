@@ -213,8 +213,12 @@ def watch_neighbours(
             checked_address(serve)
         except ValueError as error:
             raise BadDocument.at("--serve", str(error)) from error
-    seconds = None if span is None else parse_span(span)
-    reporter = None if tell is None else watch.GatewayReporter(options.target(), tell)
+    seconds = None
+    if span is not None:
+        seconds = parse_span(span)
+    reporter = None
+    if tell is not None:
+        reporter = watch.GatewayReporter(options.target(), tell)
     if watch.run(
         node.open(), watch_options, serve=serve, seconds=seconds, as_json=as_json, reporter=reporter
     ):
@@ -224,7 +228,10 @@ def watch_neighbours(
 def _token(file: Path | None) -> str | None:
     """The token from the file or the environment, None for none. Raises Refused, Unavailable, BadDocument."""
     try:
-        text = os.environ.get(JWT_VARIABLE, "") if file is None else read_text(file)
+        if file is None:
+            text = os.environ.get(JWT_VARIABLE, "")
+        else:
+            text = read_text(file)
     except UnusableFile as error:
         if isinstance(error.__cause__, PermissionError):
             raise Refused(f"{file} may not be read by this user") from error
@@ -232,7 +239,8 @@ def _token(file: Path | None) -> str | None:
     token = text.strip()
     if (file is not None and not token) or not (token.isascii() and token.isprintable()) or " " in token:
         message = "a token is one word of printable ASCII characters"
-        raise BadDocument.at("--jwt-file" if file else JWT_VARIABLE, message)
+        origin = "--jwt-file" if file else JWT_VARIABLE
+        raise BadDocument.at(origin, message)
     return token or None
 
 

@@ -59,7 +59,9 @@ def watch_view(
         is_gone = row.neighbour.connected is False and row.state is not State.DEAD
         state = "gone" if is_gone else row.state.value
         activity = sparkline(row.news[-sparks:])
-        silent = span(row.quiet) if row.quiet else None
+        silent = None
+        if row.quiet:
+            silent = span(row.quiet)
         rates = _numbers(row.per_minute, names)
         shown.append((row.neighbour.name, Text(state, style), silent, *rates, Text(activity, style)))
     parts.append(table(("NEIGHBOUR", "STATE", "SILENT", *names, "NEWS"), shown, right=names))

@@ -248,8 +248,10 @@ def node_costs(
         return
     if not chosen:
         output.note("no node has a provider; `nodegate nodes set ID --price 50 --currency EUR` gives it one")
+    elif node_ids:
+        output.show(methods_listing(chosen))
     else:
-        output.show(methods_listing(chosen) if node_ids else costs_listing(chosen))
+        output.show(costs_listing(chosen))
 
 
 nodes.command("remove")(changing.remove_nodes)

@@ -90,7 +90,8 @@ def drain_nodes(
             if wait:
                 with note_on_interrupt(f"{node_id} stays drained until `nodegate nodes serve {node_id}`"):
                     node = until_drained(daemon, node_id, timeout)
-            options.report(node, f"{node_id} is {'drained' if wait else 'draining'}")
+            progress = "drained" if wait else "draining"
+            options.report(node, f"{node_id} is {progress}")
 
         _each(ids, drain)
 
@@ -162,13 +163,14 @@ def set_nodes(
                 before = daemon.node(node_id)
                 version = before.version
             if limits:
-                changes["provider"] = merge_provider(
-                    {} if before.provider is None else before.provider.model_dump(mode="json"), limits
-                )
+                current = {} if before.provider is None else before.provider.model_dump(mode="json")
+                changes["provider"] = merge_provider(current, limits)
             if label:
                 merged = {**before.labels, **label_pairs(label)}
                 changes["labels"] = {name: value for name, value in merged.items() if value}
-            wanted = changes | ({"maxconn": None} if maxconn == 0 else {})
+            wanted = dict(changes)
+            if maxconn == 0:
+                wanted["maxconn"] = None
             node = daemon.revise(node_id, wanted, version=version)
             if pool is not None:
                 warn_duplicate_addresses([node], known)

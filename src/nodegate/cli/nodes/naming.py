@@ -28,7 +28,9 @@ def _suggest(typed: str, rows: Sequence[NodeRow]) -> str:
         for node_id, (alias, host, port) in addresses.items()
         if address in {alias, host, host_port(host, port)}
     ]
-    return f"; did you mean {matches[0]!r}?" if len(matches) == 1 else did_you_mean(typed, addresses)
+    if len(matches) == 1:
+        return f"; did you mean {matches[0]!r}?"
+    return did_you_mean(typed, addresses)
 
 
 def emptied_pools(rows: Iterable[NodeRow], leaving: Collection[str]) -> tuple[str, ...]:

@@ -78,7 +78,10 @@ def roll_nodes(
         error = None
         code = 0
         try:
-            roll.check() if dry_run else roll.run()
+            if dry_run:
+                roll.check()
+            else:
+                roll.run()
         except NodegateError as stop:
             error = str(stop)
             code = stop.exit_code
@@ -215,7 +218,10 @@ def _run_command(command: str, node: NodeRow) -> None:
     if interrupted:
         raise KeyboardInterrupt
     if code := process.returncode:
-        how = f"ended with exit code {code}" if code > 0 else f"was ended by signal {-code}"
+        if code > 0:
+            how = f"ended with exit code {code}"
+        else:
+            how = f"was ended by signal {-code}"
         raise Unavailable(f"the command for {node.id} {how}")
 
 

@@ -210,9 +210,9 @@ def _read_file(file: str, given: str | None, kind: str | None, pool: str | None)
 
         text = with_kinds_in(text, name)
     found = read_list(text, name, form=form, kind=kind, pool=pool)
-    left = (
-        [f"ignored, because nodes have no such fields: {', '.join(found.ignored)}"] if found.ignored else []
-    )
+    left = []
+    if found.ignored:
+        left = [f"ignored, because nodes have no such fields: {', '.join(found.ignored)}"]
     if found.unusable:
         left.append(f"ignored, because they are not complete http or https URLs: {', '.join(found.unusable)}")
     return found.nodes, left, found.document

@@ -61,7 +61,10 @@ def hosts(
     Other lines are not changed. The exit code is 7 if a server was skipped because its name is taken or it has no
     address.
     """
-    rules = tuple(map(hostsfile.parse_rule, rename)) if rename else hostsfile.DEFAULT_RULES
+    if rename:
+        rules = tuple(map(hostsfile.parse_rule, rename))
+    else:
+        rules = hostsfile.DEFAULT_RULES
     tag = name or cloud or "undercloud"
 
     def fetch_entries() -> hostsfile.Entries:
@@ -112,7 +115,9 @@ def update_file(
         return Update(summary=f"{file} is up to date ({lines})", problems=found.problems)
     if check or diff:
         old, new = (text.expandtabs().splitlines(keepends=True) for text in (before, after))
-        text = "".join(difflib.unified_diff(old, new, str(file), f"{file} (new)")) if diff else ""
+        text = ""
+        if diff:
+            text = "".join(difflib.unified_diff(old, new, str(file), f"{file} (new)"))
         return Update(summary=f"{file} is out of date", differs=True, diff=text, problems=found.problems)
     expected = writefile.digest(before)
     try:
@@ -150,4 +155,6 @@ def _finish(update: Update) -> None:
         if line:
             output.note(line)
     if update.differs or update.problems:
-        raise typer.Exit(EXIT_OUT_OF_DATE if update.differs else Conflict.exit_code)
+        if update.differs:
+            raise typer.Exit(EXIT_OUT_OF_DATE)
+        raise typer.Exit(Conflict.exit_code)

@@ -95,5 +95,6 @@ def _encode_user_data(path: Path | None) -> str | None:
         raise error.of(path, "--user-data") from error
     with suppress(UnusableFile):  # an archive
         text = read_text(path)
-        raw = text.encode() if text.startswith("#") else raw
+        if text.startswith("#"):
+            raw = text.encode()
     return b64encode(raw).decode()

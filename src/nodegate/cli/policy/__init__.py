@@ -74,7 +74,9 @@ def show(
     for number, each in enumerate(found):
         if number:
             screen.print()
-        pools = f"; pools: {', '.join(each.pools)}" if each.pools else ""
+        pools = ""
+        if each.pools:
+            pools = f"; pools: {', '.join(each.pools)}"
         screen.print(Text(f"{each.policy.kind}: {each.where}{pools}", style="bold"))
         output.show(tables.methods_listing(each.policy))
         screen.print(output.facts_table(tables.policy_facts(each.policy, each.key_required_pools)))
@@ -98,7 +100,11 @@ def check(*, file: PolicyFile, kind: Kind = None, as_json: AsJson = False) -> No
         for finding in findings:
             print(output.clean(_format_finding(finding)))
         counts = f"{plural(errors, 'error')}, {plural(len(findings) - errors, 'warning')}"
-        output.note(f"{file}: {counts if findings else 'good'}")
+        if findings:
+            outcome = counts
+        else:
+            outcome = "good"
+        output.note(f"{file}: {outcome}")
     if errors:
         raise typer.Exit(BadDocument.exit_code)
 
@@ -138,7 +144,10 @@ def apply(*, file: PolicyFile, kind: Kind = None, yes: Yes = False, options: Jso
     kind = loaded.policy.kind
     document = load(file)
     removed = confirm_replacement(kind, document, options, yes=yes)
-    text = document.text if "kind" in document.data else f'kind = "{kind}"\n{document.text}'
+    if "kind" in document.data:
+        text = document.text
+    else:
+        text = f'kind = "{kind}"\n{document.text}'
     _print_applied(
         options,
         options.call(PolicyApplied, "PUT", "policies", kind, document={"toml": text, "file": str(file)}),
@@ -212,7 +221,9 @@ def rollback(
     """
     kind = kind or _only_kind(options)
     found = options.call(PolicyHistory, "GET", "policies", kind, "history").find(to)
-    document = None if found.toml is None else parse(found.toml, file=found.source)
+    document = None
+    if found.toml is not None:
+        document = parse(found.toml, file=found.source)
     removed = confirm_replacement(kind, document, options, yes=yes)
     body = {"revision": found.revision}
     _print_applied(
@@ -238,7 +249,10 @@ def keygen(
         raise BadDocument.at("NAME", message) from error
     secret = secrets.token_urlsafe(KEY_BYTES)
     digest = key_hash(secret.encode())
-    table = name if name.replace("-", "").replace("_", "").isalnum() else f'"{name}"'
+    if name.replace("-", "").replace("_", "").isalnum():
+        table = name
+    else:
+        table = f'"{name}"'
     lines = f'[keys.{table}]\nhash = "{digest}"'
     if as_json:
         output.print_json({"name": name, "key": secret, "header": KEY_HEADER, "hash": digest, "toml": lines})
@@ -298,5 +312,7 @@ def _print_applied(options: JsonOptions, applied: PolicyApplied, removed: Sequen
     tables.print_differences([asdict(row) for row in applied.differences])
     for finding in applied.warnings:
         output.note(_format_finding(finding))
-    how = f"HAProxy was reloaded: {applied.reload}" if applied.reload else "without a reload"
+    how = "without a reload"
+    if applied.reload:
+        how = f"HAProxy was reloaded: {applied.reload}"
     output.note(f"{applied.kind}: version {applied.version} is active, {how}")

@@ -23,7 +23,9 @@ def confirm_replacement(
     active = resolve_policy(kind, None, options)
     after = load_policy(kind, document).policy
     found = differences(active.policy, after)
-    removed = removals(active.document, document) if found else []
+    removed = []
+    if found:
+        removed = removals(active.document, document)
     if not output.is_interactive():
         return removed
     exposures = new_exposures(active.policy, after)

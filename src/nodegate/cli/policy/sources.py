@@ -60,11 +60,9 @@ def resolve_policy(
             message = "has policies in a form that this version does not know; use the nodegate that it runs"
             raise Malformed(f"the gateway at {daemon.url} {message}") from error
         where = f"the active policy at {daemon.url}, version {found.version}"
-        own = (
-            None
-            if found.document is None
-            else Document(file=found.source, data=dict(found.document), lines={})
-        )
+        own = None
+        if found.document is not None:
+            own = Document(file=found.source, data=dict(found.document), lines={})
         return ResolvedPolicy(
             policy=policy,
             where=where,

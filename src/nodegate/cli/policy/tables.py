@@ -54,6 +54,9 @@ def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
     if not is_open(policy, name):
         return name, Text("no", style="red"), method.class_, None, None, None, None, None
     concurrency = policy.lane_concurrency(method)
+    lane = policy.lane(name, method)
+    if concurrency is not None:
+        lane += f" ({concurrency} a node)"
     return (
         name,
         Text("yes", style="green"),
@@ -62,7 +65,7 @@ def _values(policy: Policy, name: str, method: Method) -> tuple[object, ...]:
         _format_rate(method.rate),
         _format_rate(method.rate_overall),
         f"{method.timeout:g} s",
-        policy.lane(name, method) + (f" ({concurrency} a node)" if concurrency is not None else ""),
+        lane,
     )
 
 
@@ -132,7 +135,7 @@ def tallies_listing(title: str, tallies: Mapping[str, Mapping[str, Any]]) -> Lis
             (
                 name,
                 *(number(tally[key]) for key in numbers),
-                ", ".join(f"{rule} {count}" for rule, count in tally["rules"].items()),
+                _format_rules(tally["rules"]),
             )
             for name, tally in tallies.items()
         ),
@@ -142,8 +145,14 @@ def tallies_listing(title: str, tallies: Mapping[str, Mapping[str, Any]]) -> Lis
     )
 
 
+def _format_rules(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{rule} {count}" for rule, count in counts.items())
+
+
 def _format_rate(rate: Rate) -> str:
-    return format_rate(rate) if rate.bounded else ""
+    if not rate.bounded:
+        return ""
+    return format_rate(rate)
 
 
 def _row(policy: Policy, name: str, method: Method) -> dict[str, Any]:

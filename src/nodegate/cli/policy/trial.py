@@ -248,8 +248,12 @@ def _facts(document: dict[str, Any]) -> dict[str, object]:
             "failover": "allowed" if document["idempotent"] else "never",
         }
     if client["address"] is not None:
-        counted = f", counted as {client['counted_as']}" if client["counted_as"] != client["address"] else ""
-        facts["client"] = client["address"] + counted + (", trusted" if client["trusted"] else "")
+        counted = ""
+        if client["counted_as"] != client["address"]:
+            counted = f", counted as {client['counted_as']}"
+        if client["trusted"]:
+            counted += ", trusted"
+        facts["client"] = client["address"] + counted
     if client["key"] is not None:
         facts["key"] = client["key"]
     if document["assumed"]:

@@ -126,7 +126,8 @@ class Top(App[None]):
             try:
                 self._data = await asyncio.to_thread(self._feed.read)
             except NodegateError as error:
-                self._lost = (self._lost[0] if self._lost else time.monotonic(), str(error))
+                lost_at = self._lost[0] if self._lost else time.monotonic()
+                self._lost = (lost_at, str(error))
             else:
                 if self._lost is not None:
                     self.notify("reconnected to the gateway")
@@ -196,7 +197,9 @@ class Top(App[None]):
         table = self._table()
         key = self._selected_key(pane)
         is_cut_off = key in self._fitted[pane.id].truncated or table.virtual_size.width > table.size.width
-        text = detail(pane, self._data, key) if is_cut_off else ""
+        text = ""
+        if is_cut_off:
+            text = detail(pane, self._data, key)
         line = self.query_one("#detail", Static)
         line.update(Text(text))
         line.display = bool(text)

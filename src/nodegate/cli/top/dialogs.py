@@ -82,18 +82,28 @@ class Action:
 def action_for(name: str, data: TopData, pane: str, key: str | None) -> Action | str:
     """The action `name` (drain, serve, ban or unban) for the row `key` of `pane`, or a message why it is not possible."""
     if name in {"drain", "serve"}:
-        node = next((row for row in data.nodes if row.id == key), None) if pane == "nodes" else None
+        node = None
+        if pane == "nodes":
+            node = next((row for row in data.nodes if row.id == key), None)
         if node is None:
             return "choose a node in the first pane"
-        return _drain(data, node) if name == "drain" else _serve(node)
-    client = data.client(key) if pane == "clients" else None
+        if name == "drain":
+            return _drain(data, node)
+        return _serve(node)
+    client = None
+    if pane == "clients":
+        client = data.client(key)
     if client is None:
         return "choose a client in the third pane"
-    return _ban(client) if name == "ban" else _unban(client)
+    if name == "ban":
+        return _ban(client)
+    return _unban(client)
 
 
 def _drain(data: TopData, node: NodeRow) -> Action:
-    in_flight = f" {node.sessions} requests are in flight." if node.sessions else ""
+    in_flight = ""
+    if node.sessions:
+        in_flight = f" {node.sessions} requests are in flight."
     last = " No other node of its pool serves: clients will get errors."
     return Action(
         question=f"Drain {node.id}? It gets no new requests.{in_flight}{last if emptied_pools(data.nodes, {node.id}) else ''}",

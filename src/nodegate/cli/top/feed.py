@@ -74,7 +74,9 @@ class Feed:
         status = self._daemon.status()
         nodes = self._daemon.nodes().nodes
         at = self._now()
-        seconds = None if self._at is None else at - self._at
+        seconds = None
+        if self._at is not None:
+            seconds = at - self._at
         errors: dict[str, str] = {}
         methods: tuple[MethodRow, ...] = ()
         clients: tuple[ClientRow, ...] = ()

@@ -21,7 +21,8 @@ from nodegate.core.views.models import StatusDocument
 MAX_ROWS = 200
 """Row limit per pane; sort or filter to see the others. A table of thousands takes seconds to update."""
 CELL_PADDING = 2
-MIN_TEXT_WIDTH, PREFERRED_TEXT_WIDTH = 16, 36
+MIN_TEXT_WIDTH = 16
+PREFERRED_TEXT_WIDTH = 36
 """Width of a pane's free text, such as a node's reasons. Other columns are dropped to reach the preferred one."""
 MAX_TEXT_LINES = 2
 _WORST = {Status.DOWN: 0, Status.UNKNOWN: 1, Status.DEGRADED: 2, Status.UP: 3}
@@ -83,11 +84,10 @@ def visible_rows(pane: Pane, data: TopData, *, sort: int, reverse: bool, filter_
     """The rows that contain `filter_text` in any case, sorted by the column `sort`, then by key."""
     everything = pane.rows(data)
     needle = filter_text.casefold().strip()
-    rows = (
-        [row for row in everything if needle in pane.search_text(row).casefold()]
-        if needle
-        else list(everything)
-    )
+    if needle:
+        rows = [row for row in everything if needle in pane.search_text(row).casefold()]
+    else:
+        rows = list(everything)
     column = pane.columns[sort]
     if column.order is not None:
         order = column.order
@@ -157,11 +157,15 @@ def head(data: TopData, url: str) -> Text:
     status = data.status
     counts = {one: sum(row.status is one for row in data.nodes) for one in Status}
     good = status.state == "ok"
+    style = "green" if good else "bold red"
+    request_rate = ""
+    if data.rates:
+        request_rate = f"{sum(data.rates.values()):,.0f} requests/s"
     text = Text.assemble(
         ("nodegate ", "bold"),
-        (status.state, "green" if good else "bold red"),
+        (status.state, style),
         f"  {clean(url)}  ",
-        (f"{sum(data.rates.values()):,.0f} requests/s" if data.rates else "", "bold"),
+        (request_rate, "bold"),
         _websockets(status),
         "\n",
         f"{plural(len(data.nodes), 'node')}: ",
@@ -175,24 +179,32 @@ def head(data: TopData, url: str) -> Text:
     if status.withheld:
         text.append(f"  {plural(status.withheld, 'change')} withheld", "yellow")
     if status.faults:
-        more = f" (and {len(status.faults) - 1} more)" if len(status.faults) > 1 else ""
+        more = ""
+        if len(status.faults) > 1:
+            more = f" (and {len(status.faults) - 1} more)"
         text.append("\n").append_text(_plain(f"! {status.faults[0]}{more}", "bold red"))
     return text
 
 
 def _websockets(status: StatusDocument) -> str:
-    open_ = status.subscriptions.open if status.subscriptions is not None else None
+    open_ = None
+    if status.subscriptions is not None:
+        open_ = status.subscriptions.open
     if open_ is not None and open_.websockets:
         return f"  {open_.websockets:,} WebSockets"
     return ""
 
 
 def _plain(text: str | None, style: str = "") -> Text:
-    return Text(clean(text).replace("\n", " ") if text else NONE, style)
+    if text:
+        return Text(clean(text).replace("\n", " "), style)
+    return Text(NONE, style)
 
 
 def _count(value: float | None) -> str:
-    return NONE if value is None else f"{value:,.0f}"
+    if value is None:
+        return NONE
+    return f"{value:,.0f}"
 
 
 def _text_column(
@@ -226,7 +238,9 @@ def _number_column(title: str, name: str, style: str = "", *, descending: bool =
 def _rate_column(rate: Callable[[Any, TopData], float | None]) -> Column:
     def show(row: Any, data: TopData) -> Text:
         value = rate(row, data)
-        return Text(NONE if value is None else f"{value:,.1f}", justify="right")
+        if value is None:
+            return Text(NONE, justify="right")
+        return Text(f"{value:,.1f}", justify="right")
 
     return Column(title="REQ/S", show=show, order=rate, descending=True)
 
@@ -236,7 +250,9 @@ def _by(key: str | Callable[[Any], Any]) -> Callable[[Any, TopData], Any]:
 
     def order(row: Any, _: TopData) -> Any:
         value = get(row)
-        return natural(value) if isinstance(value, str) else value
+        if isinstance(value, str):
+            return natural(value)
+        return value
 
     return order
 
