@@ -93,7 +93,10 @@ async def _handle_nodegate_error(request: Request, error: Exception) -> Response
             for fault in error.faults
         ]
         return _validation_response(error.code, faults)
-    return error_response(error.code, str(error), headers={"Retry-After": "1"} if error.code == 503 else None)
+    headers = None
+    if error.code == 503:
+        headers = {"Retry-After": "1"}
+    return error_response(error.code, str(error), headers=headers)
 
 
 def _validation_response(status: int, faults: Sequence[FaultView]) -> Response:
@@ -110,12 +113,18 @@ async def _handle_validation_error(request: Request, error: Exception) -> Respon
             faults.append(FaultView(key="", message=f"not valid JSON: {item['ctx']['error']}"))
             continue
         unknown = item["type"] == "extra_forbidden"
-        message = "unknown field" if unknown else item["msg"].removeprefix("Value error, ")
+        if unknown:
+            message = "unknown field"
+        else:
+            message = item["msg"].removeprefix("Value error, ")
         # Without the names that pydantic gives to the branches of a union.
         fields = [
             part for part in path if part not in {"str", "int", "float", "bool"} and "[" not in str(part)
         ]
-        key = dotted(fields) if location == "body" else f"{location} {'.'.join(map(str, path))}"
+        if location == "body":
+            key = dotted(fields)
+        else:
+            key = f"{location} {'.'.join(map(str, path))}"
         faults.append(FaultView(key=key, message=message[:1].lower() + message[1:]))
     return _validation_response(422, faults)
 
@@ -123,7 +132,9 @@ async def _handle_validation_error(request: Request, error: Exception) -> Respon
 async def _handle_http_exception(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException)
     messages = {404: f"there is no {request.url.path} here; see /api/docs"}
-    headers = {"Allow": ", ".join(_allowed(request))} if error.status_code == 405 else error.headers
+    headers = error.headers
+    if error.status_code == 405:
+        headers = {"Allow": ", ".join(_allowed(request))}
     return error_response(error.status_code, messages.get(error.status_code, error.detail), headers=headers)
 
 

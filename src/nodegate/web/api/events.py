@@ -75,12 +75,14 @@ async def list_events(
 ) -> EventsDocument:
     """Events, oldest first: the newest `limit` that match the filters, or with `after` the next ones.
     To follow the log, poll with `wait`, passing each response's `last` as `after`."""
+    if node is not None:
+        subject = f"node/{node}"
     query = store.Query(
         after=after or 0,
         first=after is not None,
         since=None if since is None else Instant(since),
         kinds=tuple(one.value for one in kind or ()),
-        subject=f"node/{node}" if node is not None else subject,
+        subject=subject,
         actor=actor,
         limit=limit,
     )
@@ -96,11 +98,14 @@ async def list_events(
 async def report_neighbour(context: Context, report: NeighbourReport) -> None:
     """Record it as an event of the node, for alerts. Only a watcher on the node can observe this."""
     node = require_node(context.snapshot().nodes, report.node)
-    silence = f": nothing new for {span(report.quiet)}" if report.dead and report.quiet is not None else ""
+    silence = ""
+    if report.dead and report.quiet is not None:
+        silence = f": nothing new for {span(report.quiet)}"
     state = f"is dead{silence}" if report.dead else "is active again"
+    event_kind = Kind.NEIGHBOUR_DEAD if report.dead else Kind.NEIGHBOUR_BACK
     neighbour_event = event(
         context.clock.now(),
-        Kind.NEIGHBOUR_DEAD if report.dead else Kind.NEIGHBOUR_BACK,
+        event_kind,
         f"node/{node.id}",
         f"{report.neighbour}, a neighbour of {node.id}, {state}",
         pool=node.pool,

@@ -36,7 +36,10 @@ async def declare(context: GatewayContext, fields: Mapping[str, object], *, by: 
     inventory = await context.registry.read()
     taken = next((other for other in inventory.nodes if other.id == node.id), None)
     if taken is not None:
-        reason = "is being removed" if taken.intent is Intent.REMOVE else f"is taken by {taken.url}"
+        if taken.intent is Intent.REMOVE:
+            reason = "is being removed"
+        else:
+            reason = f"is taken by {taken.url}"
         raise Conflict(f"the id {node.id!r} {reason}; give this node another `id`")
     _check_pool_conflicts(node, inventory, context)
     stored = await context.registry.put(node)

@@ -56,10 +56,15 @@ class AdminMiddleware:
         if scope["type"] == "lifespan":
             await self._app(scope, receive, send)
             return
-        mount = self._mounts.get(scope["path"].split("/", 2)[1]) if scope["path"].startswith("/") else None
+        mount = None
+        if scope["path"].startswith("/"):
+            mount = self._mounts.get(scope["path"].split("/", 2)[1])
         if scope["type"] != "http":
             known = self._is_own_host(Headers(scope=scope).get("host", ""))
-            await (mount if mount is not None and known else _refuse_websocket)(scope, receive, send)
+            if mount is not None and known:
+                await mount(scope, receive, send)
+            else:
+                await _refuse_websocket(scope, receive, send)
             return
 
         headers = Headers(scope=scope)
@@ -71,7 +76,9 @@ class AdminMiddleware:
         if refusal is None and _sends_body(headers):
             limit = MAX_BODY_BYTES_BY_PATH.get(scope["path"], MAX_BODY_BYTES)
             buffered = await buffer_body(receive, limit)
-            refusal = body_too_large(limit) if buffered is None else None
+            refusal = None
+            if buffered is None:
+                refusal = body_too_large(limit)
             receive = buffered or receive
         with acting(_actor(scope, self._proxies)):
             await (refusal or self._app)(scope, receive, send)
@@ -175,7 +182,9 @@ async def buffer_body(receive: Receive, limit: int) -> Receive | None:
     pending: list[Message] = [{"type": "http.request", "body": bytes(body), "more_body": False}]
 
     async def replayed() -> Message:
-        return pending.pop() if pending else await receive()
+        if pending:
+            return pending.pop()
+        return await receive()
 
     return replayed
 

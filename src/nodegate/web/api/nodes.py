@@ -154,7 +154,9 @@ async def _once_seen(context: GatewayContext, node: Node, wait: float) -> NodeDe
 
 
 def _node_response(detail: NodeDetail, status: int = 200, *, location: str | None = None) -> Response:
-    headers = {"ETag": f'"{detail.version}"'} | ({"Location": location} if location else {})
+    headers = {"ETag": f'"{detail.version}"'}
+    if location:
+        headers["Location"] = location
     return Response(detail.model_dump_json(), status, headers, _JSON)
 
 
@@ -266,10 +268,14 @@ async def resolve_loss(context: GatewayContext, *, restore: bool, wait: float) -
     """Restore the lost nodes or confirm their removal, and wait until the daemon has seen it. Raises Unavailable."""
     before = context.snapshot().inventory
     was_recovered = before is not None and before.loss is not None and before.loss.recovered
-    nodes = await (context.registry.restore() if restore else context.registry.confirm())
+    if restore:
+        nodes = await context.registry.restore()
+    else:
+        nodes = await context.registry.confirm()
     context.wake()
     if nodes:
-        message = f"{len(nodes)} nodes that the registry had lost were {'restored' if restore else 'removed'}"
+        verb = "restored" if restore else "removed"
+        message = f"{len(nodes)} nodes that the registry had lost were {verb}"
         intents.log_intent(message, nodes=list(nodes))
         context.audit(Kind.LOSS_RESOLVED, "registry", message, nodes=list(nodes), restored=restore)
     elif was_recovered:
@@ -282,6 +288,10 @@ async def resolve_loss(context: GatewayContext, *, restore: bool, wait: float) -
 
     await intents.wait_for_inventory(context, is_settled, within=wait if nodes or was_recovered else 0)
     inventory = context.snapshot().inventory
-    loss = inventory.loss if inventory is not None else None
-    left = () if loss is None else tuple(node for node in loss.nodes if node not in done)
+    loss = None
+    if inventory is not None:
+        loss = inventory.loss
+    left: tuple[str, ...] = ()
+    if loss is not None:
+        left = tuple(node for node in loss.nodes if node not in done)
     return LossSettled(nodes=nodes, left=left)

@@ -82,10 +82,15 @@ async def list_policies(context: Context) -> PoliciesDocument:
 async def show_policy(context: Context, kind: str, pool: str | None = None) -> PolicyDetail:
     """The active policy: all effective values, and the operator's document. With `pool`, that pool's policy."""
     found = of_kind(context.policies.in_use(), kind, pool)
+    document = None
+    toml = None
+    if found.operator is not None:
+        document = found.operator.data
+        toml = found.operator.text
     return PolicyDetail(
         **_row(found).model_dump(),
-        document=found.operator.data if found.operator is not None else None,
-        toml=found.operator.text if found.operator is not None else None,
+        document=document,
+        toml=toml,
         effective=found.loaded.policy.model_dump(mode="json", by_alias=True),
     )
 
@@ -114,7 +119,9 @@ async def policy_history(context: Context, kind: str) -> PolicyHistory:
     """The latest documents of that kind, with who applied them and when. All gateways of a cluster have the same list."""
     revisions = tuple(await context.policies.history(kind))
     policy = of_kind(context.policies.in_use(), kind)
-    text = None if policy.operator is None else policy.operator.text
+    text = None
+    if policy.operator is not None:
+        text = policy.operator.text
     matching = (each.revision for each in revisions if each.toml == text and not policy.own)
     return PolicyHistory(kind=kind, active=max(matching, default=None), revisions=revisions)
 
@@ -126,7 +133,9 @@ async def roll_back_policy(
     """Applies an earlier document again, on top of the current shipped policy, as a new revision. Without
     `revision`, it is the previous one."""
     found = (await policy_history(context, kind)).find(rollback.revision)
-    document = None if found.toml is None else parse(found.toml, file=found.source)
+    document = None
+    if found.toml is not None:
+        document = parse(found.toml, file=found.source)
     with acting(current_actor(), f"rollback to revision {found.revision}"):
         return await _put_and_warn(context, response, kind, document)
 
@@ -206,11 +215,14 @@ def _preview(directory: Path, active: ActivePolicy, loaded: LoadedPolicy) -> Pol
         run.feed(line)
     found = run.document()
     passed = sum(line.verdict != "refused" for line in lines)
+    since = None
+    if lines:
+        since = lines[0].time
     changes = {
         "differences": differences(before, after),
         "warnings": warnings,
         "exposures": [str(each) for each in new_exposures(before, after)],
-        "since": lines[0].time if lines else None,
+        "since": since,
         "clients": [
             {**row, "client": client, "rules": tuple(row["rules"])}
             for client, row in found["clients"].items()

@@ -101,4 +101,6 @@ def _prose(text: str) -> str:
 
 def _table(rows: Any) -> str:
     cells = "".join(f"<tr><td>{left}</td><td>{right}</td></tr>" for left, right in rows)
-    return f"<table>{cells}</table>" if cells else ""
+    if not cells:
+        return ""
+    return f"<table>{cells}</table>"

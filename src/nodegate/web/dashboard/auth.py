@@ -130,7 +130,9 @@ class DashboardAuth:
             return HTMLResponse(plain_page("reload", nonce=nonce))
         if not _is_page_request(request):
             return _text_response("log in first", 401)
-        query = f"?{request.url.query}" if request.url.query else ""
+        query = ""
+        if request.url.query:
+            query = f"?{request.url.query}"
         next_path = quote(request.scope["path"] + query, safe="/")
         ended = "&expired" if _cookie_name(request) in request.cookies else ""
         return RedirectResponse(f"{LOGIN}?next={next_path}{ended}", 303)
@@ -138,7 +140,9 @@ class DashboardAuth:
     def _form(
         self, request: Request, nonce: str, message: str = "", status: int = 200, next_path: str | None = None
     ) -> Response:
-        next_path = local_path(request.query_params.get("next", "") if next_path is None else next_path)
+        if next_path is None:
+            next_path = request.query_params.get("next", "")
+        next_path = local_path(next_path)
         if "expired" in request.query_params and not message:
             message = "Your session has ended. Please log in again."
         text = plain_page("login", nonce=nonce, following=next_path, message=message, hint=self._hint())
@@ -168,7 +172,9 @@ class DashboardAuth:
             form = await read_form(request)
         except Malformed:
             return _text_response("the form is too large, or incomplete", 413)
-        client = request.client.host if request.client is not None else ""
+        client = ""
+        if request.client is not None:
+            client = request.client.host
         next_path = form.get("next", "")
         password = form.get("password", "")
         # The token has 256 random bits and needs no rate limit, so it works while others are guessing passwords.
@@ -186,7 +192,9 @@ class DashboardAuth:
         try:
             async with self._hashing:
                 role = await asyncio.to_thread(self._role_by_password, password)
-            proof = self.passwords.hashes().get(role, "") if role is not None else ""
+            proof = ""
+            if role is not None:
+                proof = self.passwords.hashes().get(role, "")
         except Unavailable as error:
             log.error("%s", error)
             return self._form(request, nonce, "The passwords cannot be read; see the log.", 503, next_path)
@@ -201,7 +209,9 @@ class DashboardAuth:
     def _start_session(self, request: Request, role: Role, proof: str, next_path: str) -> Response:
         if (previous := self._session(request)) is not None:
             self.sessions.end(previous.id)
-        client = request.client.host if request.client is not None else "unknown"
+        client = "unknown"
+        if request.client is not None:
+            client = request.client.host
         response = RedirectResponse(local_path(next_path), 303)
         response.set_cookie(
             _cookie_name(request),
@@ -256,7 +266,9 @@ def local_path(text: str) -> str:
     """The page to open after the login: `text` if it is a page of the dashboard, else the first page."""
     plain = text.isascii() and text.isprintable() and "\\" not in text and "//" not in text
     wanted = text.startswith(HOME) and not text.startswith(LOGIN)
-    return text if plain and wanted and len(text) <= 512 else HOME
+    if plain and wanted and len(text) <= 512:
+        return text
+    return HOME
 
 
 def plain_page(name: str, **values: str) -> str:
@@ -267,7 +279,9 @@ def plain_page(name: str, **values: str) -> str:
 def _cookie_name(connection: HTTPConnection) -> str:
     """Includes the port: browsers share cookies across ports, and two gateways on a host need separate sessions."""
     server = connection.scope.get("server")
-    return f"nodegate_{server[1] if server else 0}"
+    if not server:
+        return "nodegate_0"
+    return f"nodegate_{server[1]}"
 
 
 def _is_page_request(request: Request) -> bool:
@@ -310,7 +324,9 @@ def page_policy(nonce: str, host: str) -> str:
     Scripts: only our own files, and inline ones by nonce. NiceGUI needs 'unsafe-eval' to compile Vue templates, and
     Quasar needs inline styles to position menus. Both are safe only while no untrusted string becomes part of a
     template: pages pass it as data. `ws:` for our own host is for browsers whose 'self' does not cover it."""
-    own = host if _is_safe_host(host) else ""
+    connect_sources = "connect-src 'self'"
+    if _is_safe_host(host):
+        connect_sources += f" ws://{host} wss://{host}"
     return "; ".join(
         (
             "default-src 'none'",
@@ -318,7 +334,7 @@ def page_policy(nonce: str, host: str) -> str:
             "style-src 'self' 'unsafe-inline'",
             "img-src 'self' data:",
             "font-src 'self'",
-            f"connect-src 'self' ws://{own} wss://{own}" if own else "connect-src 'self'",
+            connect_sources,
             "base-uri 'none'",
             "form-action 'self'",
             "frame-ancestors 'none'",

@@ -151,9 +151,9 @@ async def ask_reject(frame: Frame, registration: RegistrationRow) -> None:
     with open_dialog(frame, "Review a registration" if approve else "End a registration") as dialog:
         tag("p", f"{registration.url} of {registration.email}")
         reason = ui.input("Reason, e-mailed to the owner").props("outlined dense maxlength=200")
-        text = (
-            "If approved, the node joins with a small weight that grows with its uptime. " if approve else ""
-        )
+        text = ""
+        if approve:
+            text = "If approved, the node joins with a small weight that grows with its uptime. "
         tag("p", f"{text}If rejected, it is removed and its owner is notified by e-mail.").classes("effect")
         with ui.element("div").classes("ends"):
             button("Cancel", lambda: dialog.submit(None))

@@ -69,7 +69,9 @@ class LiveData:
     @property
     def waiting(self) -> int:
         """Registrations that need an operator."""
-        rows = () if self.registrations is None else self.registrations.registrations
+        if self.registrations is None:
+            return 0
+        rows = self.registrations.registrations
         return sum(row.state == WAITING for row in rows)
 
     @property
@@ -149,7 +151,8 @@ class Hub:
         infrequent: dict[str, Any] = {}
         if before is None or whole or self._number % UPDATES_PER_TABLE_READ == 0:
             infrequent["tables"], infrequent["tables_error"] = await _read(context.firewall.tables())
-            infrequent["open"], infrequent["recent"] = await read_open(context), await read_recent(context)
+            infrequent["open"] = await read_open(context)
+            infrequent["recent"] = await read_recent(context)
             infrequent["alerts"], error = await _read(context.alerting.document())
             if error:
                 log.warning("the dashboard cannot show alerts: %s", error)
@@ -169,9 +172,10 @@ class Hub:
             infrequent = {}
         elif infrequent:
             self._tables_number = number
-        self._data = (
-            LiveData(**fresh, **infrequent) if latest is None else replace(latest, **fresh, **infrequent)
-        )
+        if latest is None:
+            self._data = LiveData(**fresh, **infrequent)
+        else:
+            self._data = replace(latest, **fresh, **infrequent)
         return self._data
 
     def merged(self, events: Sequence[Event]) -> list[Event]:

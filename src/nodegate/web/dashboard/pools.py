@@ -57,15 +57,20 @@ def pool_cards(frame: Frame) -> None:
 def pool_text(pool: PoolRow, hits: float | None) -> str:
     """The line beside a pool's name. `hits` is the hit rate of its caches."""
     nodes = plural(pool.nodes, "node")
-    parts = [
-        *pool.kinds,
-        *([pool.chain_name] if pool.chain_name else []),
-        nodes if pool.serving is None or not pool.nodes else f"{pool.serving:,} of {nodes} serving",
-    ]
+    parts = list(pool.kinds)
+    if pool.chain_name:
+        parts.append(pool.chain_name)
+    if pool.serving is None or not pool.nodes:
+        parts.append(nodes)
+    else:
+        parts.append(f"{pool.serving:,} of {nodes} serving")
     if pool.height is not None:
         # In steps of 10 seconds, so that the text does not change at each update.
         age = (pool.height_age_seconds or 0) // 10 * 10
-        parts.append(f"height {pool.height:,}" + (f" ({span(age)} ago)" if age else ""))
+        height = f"height {pool.height:,}"
+        if age:
+            height += f" ({span(age)} ago)"
+        parts.append(height)
     if pool.step_seconds is not None:
         parts.append(f"block time {span(pool.step_seconds)}")
         if pool.max_lag is not None:

@@ -76,8 +76,9 @@ def drain_effect(node: Row, rows: Iterable[Row]) -> tuple[str, bool]:
     pool = node["pool"]
     others = [row for row in rows if row["pool"] == pool and row["id"] != node["id"]]
     if serving := sum(bool(row["serving"]) and not row["standby"] for row in others):
+        verb = "is" if serving == 1 else "are"
         return (
-            f"{plural(serving, 'other node')} of the pool {pool} {'is' if serving == 1 else 'are'} serving.",
+            f"{plural(serving, 'other node')} of the pool {pool} {verb} serving.",
             True,
         )
     if any(group_of(row) == "standby" for row in others):

@@ -63,7 +63,9 @@ def url_of(text: str, *, kind: str, path: str = "") -> str:
     _, port = url_host_port(url)
     if port < 1024 and port not in LOW_PORTS:
         raise ValueError(f"port {port} is not allowed: your node must listen on 80, 443, or 1024 and above")
-    return url if own else f"{url}{path}"
+    if own:
+        return url
+    return f"{url}{path}"
 
 
 def forbidden(address: str, allowed: Sequence[str] = ()) -> str | None:

@@ -75,4 +75,6 @@ def format_reading(reading: Reading) -> str:
 
 def sentence(text: str) -> str:
     clean = readable(text.strip().rstrip("."))
-    return f"{clean[:1].upper()}{clean[1:]}." if clean else ""
+    if not clean:
+        return ""
+    return f"{clean[:1].upper()}{clean[1:]}."

@@ -22,7 +22,10 @@ async def show_badge(parts: PortalParts, request: Request) -> Response:
     name: str = request.path_params["node"]
     snapshot = parts.context.snapshot()
     node = await _public_node(parts, name, snapshot)
-    status = "unknown" if node is None else _status(node, snapshot)
+    if node is None:
+        status = "unknown"
+    else:
+        status = _status(node, snapshot)
     body = badge(parts.context.settings.portal.title if node is None else name, status).encode()
     tag = f'"{hashlib.sha256(body).hexdigest()[:16]}"'
     headers = {

@@ -80,7 +80,8 @@ class NodeChecker:
             addresses = await self.addresses(url)
             if isinstance(addresses, Advice):
                 return CheckResult(advice=(addresses,))
-            check_result, probed = CheckResult(advice=()), addresses[:MAX_ADDRESSES]
+            check_result = CheckResult(advice=())
+            probed = addresses[:MAX_ADDRESSES]
             if before is not None:
                 await before(probed)
             for address in probed:
@@ -114,7 +115,9 @@ class NodeChecker:
     async def addresses(self, url: str) -> tuple[str, ...] | Advice:
         """The addresses of a URL's host, all of them allowed, or why it is refused."""
         host, port = url_host_port(url)
-        found: tuple[str, ...] = (str(ip_address(host)),) if is_address(host) else ()
+        found: tuple[str, ...] = ()
+        if is_address(host):
+            found = (str(ip_address(host)),)
         if not found:
             try:
                 async with asyncio.timeout(LOOKUP_TIMEOUT):
@@ -150,7 +153,9 @@ class NodeChecker:
         observation = await probe_once(adapter, node, settings, self.context.clock, target=target)
         found = self._evaluate(observation, adapter, pool)
         reading = observation.outcome
-        summary = format_reading(reading) if isinstance(reading, Reading) else ""
+        summary = ""
+        if isinstance(reading, Reading):
+            summary = format_reading(reading)
         return CheckResult(advice=advice_on(found), address=address, facts=summary)
 
     def _evaluate(
@@ -185,7 +190,8 @@ def is_local(address: str) -> bool:
     ip = ip_address(address)
     if ip.is_loopback:
         return True
-    with socket.socket(socket.AF_INET if ip.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as probe:
+    family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((address, 9))  # UDP: nothing is sent
         except OSError:

@@ -42,7 +42,9 @@ def next_state(
     if health.status.is_healthy:
         proven = registration.proven + min(max(0.0, elapsed), MAX_CREDITED_SECONDS)
         healthy = replace(healthy, proven=Seconds(proven))
-        return healthy, mail_to(healthy, MailKind.BACK, now) if registration.told_at is not None else None
+        if registration.told_at is None:
+            return healthy, None
+        return healthy, mail_to(healthy, MailKind.BACK, now)
     if health.status is Status.UNKNOWN:
         return registration, None  # as after a restart
     reasons = readable("; ".join(health.reasons))

@@ -37,7 +37,10 @@ class Operator:
         self._registrar = registrar
 
     async def listed(self, state: str | None = None) -> RegistrationsDocument:
-        states = tuple(State) if state is None else (_state(state),)
+        if state is None:
+            states = tuple(State)
+        else:
+            states = (_state(state),)
         now = self._clock.now()
         found, mails = await self._store.transact(
             lambda db: (queries.listed(db, states), queries.outbox(db, now))
@@ -97,7 +100,9 @@ class Operator:
     def _record_ban(self, subject: str, what: str, reason: str | None = None) -> None:
         """An e-mail address is cut to its first letter and domain, because viewers may read events."""
         name, at, domain = subject.rpartition("@")
-        shown = f"{name[0]}…{at}{domain}" if name else subject
+        shown = subject
+        if name:
+            shown = f"{name[0]}…{at}{domain}"
         self._context.audit(Kind.REGISTRATION_BAN, "gateway", f"{shown} {what}", banned=shown, reason=reason)
 
     def _row(self, registration: Registration) -> RegistrationRow:

@@ -117,13 +117,19 @@ def owned_node(
     registration: Registration, snapshot: Snapshot, now: Instant, settings: PortalSettings
 ) -> dict[str, Any]:
     active = registration.state is State.ACTIVE and registration.node_id is not None
-    detail = node_detail(snapshot, registration.node_id or "") if active else None
-    intent = None if detail is None else detail.intent
+    detail = None
+    if active:
+        detail = node_detail(snapshot, registration.node_id or "")
+    intent = None
+    if detail is not None:
+        intent = detail.intent
     status, tone, description = _display_status(registration, detail)
     progress = None
     if active and settings.probation > 0 and registration.weight is not None:
         progress = min(100, int(100 * registration.proven / settings.probation))
-    reasons = () if detail is None or intent is not Intent.SERVE else detail.reasons
+    reasons: tuple[str, ...] = ()
+    if detail is not None and intent is Intent.SERVE:
+        reasons = detail.reasons
     return {
         "id": registration.id,
         "url": registration.url,
@@ -158,16 +164,22 @@ def _display_status(registration: Registration, detail: NodeDetail | None) -> tu
     return _STATUS[detail.status]
 
 
+def _format_count(count: int | None) -> str | None:
+    if count is None:
+        return None
+    return f"{count:,}"
+
+
 def _facts(registration: Registration, detail: NodeDetail | None) -> tuple[tuple[str, str], ...]:
     """The node's statistics, the most relevant to an owner first."""
     if detail is None:
         return ()
     found = (
-        ("Requests served", None if detail.requests is None else f"{detail.requests:,}"),
-        ("of these failed", None if detail.errors is None else f"{detail.errors:,}"),
-        ("In flight", None if detail.sessions is None else f"{detail.sessions:,}"),
-        ("Height", None if detail.height is None else f"{detail.height:,}"),
-        ("Behind the fleet", None if detail.lag is None else f"{detail.lag:,}"),
+        ("Requests served", _format_count(detail.requests)),
+        ("of these failed", _format_count(detail.errors)),
+        ("In flight", _format_count(detail.sessions)),
+        ("Height", _format_count(detail.height)),
+        ("Behind the fleet", _format_count(detail.lag)),
         ("Latency", None if detail.latency_ms is None else f"{detail.latency_ms:.0f} ms"),
         ("Version", detail.software_version),
         ("IP address", registration.address),

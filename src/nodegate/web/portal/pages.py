@@ -148,7 +148,10 @@ class Pages:
 
     def set_cookie(self, response: Response, name: str, value: str, *, life: float | None = None) -> None:
         """Set a cookie; `life` None keeps it until the browser is closed."""
-        response.set_cookie(name, value, max_age=None if life is None else int(life), **self._cookie)
+        max_age = None
+        if life is not None:
+            max_age = int(life)
+        response.set_cookie(name, value, max_age=max_age, **self._cookie)
 
     def delete_cookie(self, response: Response, name: str) -> None:
         response.delete_cookie(name, **self._cookie)
@@ -192,7 +195,9 @@ class Pages:
         expired = isinstance(error, LinkExpired)
         if not expired and ("token" not in path or request.method != "GET"):
             return self._message("That did not work", text, 403)
-        action = f"{self.base}/{path['purpose']}/{path['token']}/renew" if expired else ""
+        action = ""
+        if expired:
+            action = f"{self.base}/{path['purpose']}/{path['token']}/renew"
         heading = "This link does not work any more"
         status = 410 if expired else 403
         return self.form(request, "expired_link", status, heading=heading, text=text, action=action)

@@ -36,7 +36,9 @@ class PortalParts:
         """Its key is created in the state directory on first start. Raises Unavailable if it cannot be read."""
         path = self.context.directory / "portal.key"
         key = read_token(path)
-        return Signer(key if len(key) >= MIN_KEY_CHARS else renew_token(path))
+        if len(key) >= MIN_KEY_CHARS:
+            return Signer(key)
+        return Signer(renew_token(path))
 
     @cached_property
     def pages(self) -> Pages:

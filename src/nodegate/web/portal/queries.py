@@ -80,7 +80,11 @@ def conflicting(db: DB, registration: Registration, *, per_address: int) -> Regi
     others = [other for other in listed(db, OPEN) if other.id != registration.id]
     same = next((other for other in others if other.url == registration.url), None)
     near = [other for other in others if other.counted_as == registration.counted_as]
-    return same or (near[0] if len(near) >= per_address else None)
+    if same:
+        return same
+    if len(near) >= per_address:
+        return near[0]
+    return None
 
 
 def add_mail(db: DB, mail: Mail) -> None:
@@ -124,9 +128,12 @@ def outbox(db: DB, now: Instant) -> MailsView:
     failed = [
         _mail(row) for row in db.execute("SELECT * FROM mails WHERE given_up = 1 ORDER BY id DESC LIMIT 50")
     ]
+    oldest_seconds = None
+    if waiting:
+        oldest_seconds = round(max(0.0, now - waiting[0].created_at), 1)
     return MailsView(
         waiting=len(waiting),
-        oldest_seconds=round(max(0.0, now - waiting[0].created_at), 1) if waiting else None,
+        oldest_seconds=oldest_seconds,
         error=next((mail.error for mail in waiting if mail.error), ""),
         given_up=tuple(f"{mail.kind.value} to {mail.recipient}: {mail.error}" for mail in failed),
     )
@@ -177,7 +184,9 @@ def held(db: DB, registration: Registration) -> str:
         "SELECT why FROM held WHERE url = ? OR counted_as = ? ORDER BY at DESC",
         (registration.url, registration.counted_as),
     ).fetchone()
-    return "" if row is None else str(row["why"])
+    if row is None:
+        return ""
+    return str(row["why"])
 
 
 def release(db: DB, registration: Registration) -> None:

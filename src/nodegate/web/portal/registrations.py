@@ -49,7 +49,10 @@ class Registrar:
         """Validate the form from the IP address `client` and check its node; if both pass, send a mail. Returns the
         e-mail address and the check's result. Only the mail, never the response, reveals whether the owner and address
         are known, new or banned. Raises FormErrors, RateLimited."""
-        kinds = [form["kind"]] if form.get("kind") else list(self.kinds)
+        if form.get("kind"):
+            kinds = [form["kind"]]
+        else:
+            kinds = list(self.kinds)
         validated = {kind: self._validate(form, kind) for kind in kinds}
         valid = {kind: fields for kind, fields in validated.items() if not isinstance(fields, FormErrors)}
         if not valid:
@@ -262,11 +265,15 @@ class Registrar:
         except ValueError as error:
             faults["email"] = sentence(str(error))
         try:
-            path = self._context.settings.pool(pool).upstream_path if pool else ""
+            path = ""
+            if pool:
+                path = self._context.settings.pool(pool).upstream_path
             url = url_of(form.get("place", ""), kind=kind, path=path)
         except ValueError as error:
             faults["place"] = sentence(str(error))
-        return FormErrors(faults) if faults else (email, url, pool)
+        if faults:
+            return FormErrors(faults)
+        return (email, url, pool)
 
     def _save_new(self, db: sqlite3.Connection, registration: Registration, *, foreign: bool) -> None:
         """Store a new registration, or mail its owner why that is not possible; banned owners get no mail."""

@@ -54,7 +54,10 @@ class Watch:
 
     async def check_all(self) -> None:
         now = self._clock.now()
-        elapsed = Seconds(0.0 if self._last is None else now - self._last)
+        if self._last is None:
+            elapsed = Seconds(0.0)
+        else:
+            elapsed = Seconds(now - self._last)
         self._last = now
         await self._prune(now)
         registrations, outbox = await self._store.transact(
@@ -104,7 +107,9 @@ class Watch:
             self._proven[key] = after.proven
             unchanged = replace(after, proven=stored.proven) == stored
             if not unchanged or mail is not None or (save_all and after.proven != stored.proven):
-                held = operator_override(current.node, stored.weight) if after.state is State.REMOVED else ""
+                held = ""
+                if after.state is State.REMOVED:
+                    held = operator_override(current.node, stored.weight)
                 await self._save(stored, after, mail, held)
         if save_all:
             self._saved_at = now

@@ -131,14 +131,18 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
     node = replace(node, pool=pool_for(context, node.kind))
     criteria = criteria_of(adapter_of(node.kind).criteria, context.settings.pool(node.pool))
     findings = assess(reading, criteria, now=observation.at, latency=observation.latency)
-    warnings = [finding.text for finding in findings] if is_node(reading) else []
+    warnings = []
+    if is_node(reading):
+        warnings = [finding.text for finding in findings]
     if names := ids_by_endpoint(context.snapshot().nodes).get(endpoint_key(node)):
         warnings.append(  # a duplicate may be intended, but it then gets more requests
             f"pool {node.pool} has this address already, as {' and '.join(names)}; "
             "under another name it gets the requests of another node"
         )
     text = f"{description(node, reading)}{_facts(reading)}."
-    return node, f"{text} Warning: {'; '.join(warnings)}." if warnings else text
+    if warnings:
+        return node, f"{text} Warning: {'; '.join(warnings)}."
+    return node, text
 
 
 def pool_for(context: GatewayContext, kind: str) -> str:
@@ -146,9 +150,8 @@ def pool_for(context: GatewayContext, kind: str) -> str:
     pools = context.settings.pools
     kinds = {name: pool.kind for name, pool in pools.items() if pool.kind is not None}
     kinds |= {node.pool: node.kind for node in context.snapshot().nodes}
-    return next(
-        (pool for pool, held in sorted(kinds.items()) if held == kind), kind if "main" in kinds else "main"
-    )
+    new_pool = kind if "main" in kinds else "main"
+    return next((pool for pool, held in sorted(kinds.items()) if held == kind), new_pool)
 
 
 async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str) -> ActionResult:
@@ -174,6 +177,11 @@ async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str)
 
 
 def _facts(reading: Reading) -> str:
-    parts = [f"height {reading.height:,}"] if reading.height is not None else []
-    parts += [f"{reading.peers:,} neighbours"] if reading.peers is not None else []
-    return f", {', '.join(parts)}" if parts else ""
+    parts = []
+    if reading.height is not None:
+        parts.append(f"height {reading.height:,}")
+    if reading.peers is not None:
+        parts.append(f"{reading.peers:,} neighbours")
+    if not parts:
+        return ""
+    return f", {', '.join(parts)}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from nodegate.core.access_line import parse_instant
-from nodegate.core.views.events import AlertRow
+from nodegate.core.views.events import AlertRow, SilenceRow
 from nodegate.core.views.formats import plural, span
 from nodegate.monitoring.telemetry.events import Severity
 from nodegate.web.dashboard import actions
@@ -29,13 +29,7 @@ async def build(frame: Frame) -> None:
             key=lambda row: f"{row.rule}|{row.subject}",
             sort=("severity", True),
             search_text=lambda row: f"{row.severity} {_about(row)} {row.text} {row.rule}",
-            act=lambda row: (
-                None
-                if row.silenced_until
-                else RowAction(
-                    "Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row)
-                )
-            ),
+            act=partial(_silence_action, frame),
             empty="No alerts are firing.",
         )
         others = note()
@@ -47,15 +41,7 @@ async def build(frame: Frame) -> None:
             SILENCES,
             key=lambda row: f"{row.id} {row.gateway}".strip(),
             sort=("until", False),
-            act=lambda row: (
-                None
-                if row.gateway
-                else RowAction(
-                    "End",
-                    f"End the silence of {row.rule} of {row.subject}",
-                    partial(frame.run, actions.unsilence, row.id),
-                )
-            ),
+            act=partial(_end_action, frame),
             empty="No active silences.",
         )
     channels = note()
@@ -70,9 +56,10 @@ async def build(frame: Frame) -> None:
         alerts = [row for row in fires if not row.muted]
         firing.show(alerts)
         covered = len(fires) - len(alerts)
-        others.set_text(
-            f"Not shown: {plural(covered, 'alert')} with the same cause as one of these." if covered else ""
-        )
+        if covered:
+            others.set_text(f"Not shown: {plural(covered, 'alert')} with the same cause as one of these.")
+        else:
+            others.set_text("")
         silences.show(document.silences)
 
     frame.on_update(show)
@@ -80,6 +67,19 @@ async def build(frame: Frame) -> None:
 
 def _about(row: AlertRow) -> str:
     return row.subject.partition("/")[2] or row.subject
+
+
+def _silence_action(frame: Frame, row: AlertRow) -> RowAction | None:
+    if row.silenced_until:
+        return None
+    return RowAction("Silence", f"Silence {row.rule} of {_about(row)}", partial(ask_silence, frame, row))
+
+
+def _end_action(frame: Frame, row: SilenceRow) -> RowAction | None:
+    if row.gateway:
+        return None
+    label = f"End the silence of {row.rule} of {row.subject}"
+    return RowAction("End", label, partial(frame.run, actions.unsilence, row.id))
 
 
 def _firing(frame: Frame) -> tuple[Column, ...]:

@@ -146,11 +146,9 @@ async def build(frame: Frame) -> None:
         document = clients_document(data.tables, data.open, data.recent, top=MAX_CLIENTS, by=chosen())
         clients.show(document.clients)
         bans.show(document.bans)
-        more = (
-            f"The top {MAX_CLIENTS} of {document.seen:,} clients are shown. "
-            if document.seen > MAX_CLIENTS
-            else ""
-        )
+        more = ""
+        if document.seen > MAX_CLIENTS:
+            more = f"The top {MAX_CLIENTS} of {document.seen:,} clients are shown. "
         open_ = document.open or OpenCounts()
         seen.set_text(more + (f"Open now: {open_.text}." if open_.total else ""))
 

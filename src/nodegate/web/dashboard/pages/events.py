@@ -56,7 +56,9 @@ async def build(frame: Frame) -> None:
             show(await frame.hub.latest())
             return
         try:
-            by = None if actor() == "all" else actor()
+            by = None
+            if actor() != "all":
+                by = actor()
             found = await frame.context.alerting.recent(MAX_EVENTS, since=since, until=until, actor=by)
         except NodegateError as error:
             frame.message.show(str(error), bad=True)

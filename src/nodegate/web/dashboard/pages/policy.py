@@ -69,7 +69,8 @@ async def build(frame: Frame) -> None:
         return
     query = ui.context.client.request.query_params
     kind = query.get("kind", "")
-    kind = kind if kind in kinds else kinds[0]
+    if kind not in kinds:
+        kind = kinds[0]
     if len(kinds) > 1:
         _choice(kinds, kind)
 
@@ -84,7 +85,9 @@ async def build(frame: Frame) -> None:
         if own:
             note("This policy is read from a file named in nodegate.toml. Edit that file to change it.")
     frame.on_update(lambda data: kind in policies.kinds() and put(known()))
-    form = PolicyChange(frame, kind) if frame.may_write and not own else None
+    form = None
+    if frame.may_write and not own:
+        form = PolicyChange(frame, kind)
     _tables(frame, kind, form)
     _trial(frame, kind)
     # If the URL describes a refusal, propose the change that would allow that request.
@@ -118,7 +121,10 @@ def _tables(frame: Frame, kind: str, change: PolicyChange | None) -> None:
     async def propose(form: PolicyChange, word: str, method: str) -> None:
         opened = remedy(policies.loaded(kind).policy, "method-denied", method=method, client="")
         if opened is not None:
-            await form.propose(opened if word == "Open" else {"methods": {method: {"deny": True}}})
+            if word == "Open":
+                await form.propose(opened)
+            else:
+                await form.propose({"methods": {method: {"deny": True}}})
 
     def told(row: RuleCount) -> str:
         usual = RULES.get(row.rule, (0, "a limit was reached"))[1].replace("{}", "…")
@@ -176,13 +182,24 @@ def _facts(policy: Policy, version: str, source: str) -> dict[str, str]:
 
 
 def _rate(rate: Rate) -> str:
-    parts = [f"{rate.per_10s:,} in 10 s"] if rate.per_10s is not None else []
-    parts += [f"{rate.per_1m:,} in a minute"] if rate.per_1m is not None else []
+    parts = []
+    if rate.per_10s is not None:
+        parts.append(f"{rate.per_10s:,} in 10 s")
+    if rate.per_1m is not None:
+        parts.append(f"{rate.per_1m:,} in a minute")
     return ", ".join(parts) or "no limit"
 
 
 def _cost(cost: Price) -> str:
-    return f"{cost.base}{'+' if cost.per_item or cost.per_value or cost.per_blocks else ''}"
+    if cost.per_item or cost.per_value or cost.per_blocks:
+        return f"{cost.base}+"
+    return str(cost.base)
+
+
+def _access(policy: Policy, name: str) -> str:
+    if name == OTHERS:
+        name = UNLISTED
+    return "open" if is_open(policy, name) else "closed"
 
 
 def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, Any]]:
@@ -192,7 +209,7 @@ def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, An
         name: {
             **dict(method),
             "name": name,
-            "open": "open" if is_open(policy, UNLISTED if name == OTHERS else name) else "closed",
+            "open": _access(policy, name),
             "asked": 0,
             "cached": 0,
             "failures": 0,
@@ -387,8 +404,11 @@ def _show_preview(found: PolicyPreview) -> None:
     if found.clients:
         with ui.element("ul"):
             for client in found.clients:
-                parts = [f"{client.now_allowed:,} more allowed"] if client.now_allowed else []
-                parts += [f"{client.now_refused:,} more refused"] if client.now_refused else []
+                parts = []
+                if client.now_allowed:
+                    parts.append(f"{client.now_allowed:,} more allowed")
+                if client.now_refused:
+                    parts.append(f"{client.now_refused:,} more refused")
                 tag(
                     "li",
                     f"{client.client}: {', '.join(parts)} of {client.requests:,} ({', '.join(client.rules)})",

@@ -85,7 +85,11 @@ async def build(frame: Frame) -> None:
 def _mails(mails: MailsView) -> str:
     sentences = list(mails.given_up)
     if mails.error:
-        waits = f"; {mails.waiting} queued" if mails.waiting else ""
-        old = f", the oldest for {span(mails.oldest_seconds)}" if mails.oldest_seconds is not None else ""
+        waits = ""
+        if mails.waiting:
+            waits = f"; {mails.waiting} queued"
+        old = ""
+        if mails.oldest_seconds is not None:
+            old = f", the oldest for {span(mails.oldest_seconds)}"
         sentences.insert(0, f"e-mail cannot be sent: {mails.error}{waits}{old}")
     return " · ".join(sentences)
