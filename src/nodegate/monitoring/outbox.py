@@ -110,7 +110,10 @@ class Outbox(ABC, Generic[M]):
         while messages := await self.due():
             for message in messages:
                 delay = await self._attempt(message)
-                consecutive = 0 if delay is None else consecutive + 1
+                if delay is None:
+                    consecutive = 0
+                else:
+                    consecutive += 1
                 if delay is not None and consecutive >= self.failure_threshold:
                     self._backing_off = True
                     return delay
@@ -143,7 +146,10 @@ class Outbox(ABC, Generic[M]):
             self.works()
             await self.sent(message)
             return None
-        self._failures = 0 if partly else self._failures + 1
+        if partly:
+            self._failures = 0
+        else:
+            self._failures += 1
         self.fails(why)
         await self.postpone(message, why[:1000], Instant(self._clock.now() + _backoff(message.tries + 1)))
         if partly:

@@ -51,6 +51,14 @@ def alert_rows(
     return tuple(_alert_row(alert, silences, alert.key in is_muted, now) for alert in ranked)
 
 
+def _state(alert: Alert) -> str:
+    if alert.ended_at is not None:
+        return "ended"
+    if alert.firing:
+        return "firing"
+    return "pending"
+
+
 def _alert_row(alert: Alert, silences: Iterable[Silence], is_muted: bool, now: Instant) -> AlertRow:
     until = max((one.until for one in silences if one.covers(alert, now)), default=None)
     remedy = remedy_of(alert.signal, alert.subject)
@@ -60,7 +68,7 @@ def _alert_row(alert: Alert, silences: Iterable[Silence], is_muted: bool, now: I
         since=iso(alert.since) or "",
         fired_at=iso(alert.fired_at),
         told_at=iso(alert.told_at),
-        state="ended" if alert.ended_at is not None else "firing" if alert.firing else "pending",
+        state=_state(alert),
         silenced_until=iso(until),
         muted=is_muted,
         advice=remedy.advice,

@@ -42,7 +42,10 @@ def node_events(old: Node | None, new: Node | None, now: Instant) -> Iterator[Ev
             old=before,
             new=after,
         )
-    was = Intent.SERVE if old is None else old.intent
+    if old is None:
+        was = Intent.SERVE
+    else:
+        was = old.intent
     if new is not None and new.intent is not was:
         yield intent_event(new, was.value, now)
 
@@ -83,10 +86,19 @@ def intent_event(node: Node, was: str, now: Instant) -> Event:
 
 
 def ban_event(ban: Ban, now: Instant, *, previous: Ban | None = None, reason: str | None = None) -> Event:
-    by = "node" if ban.node is not None else "policy" if ban.automatic else "operator"
-    who = f"{by}{f' {ban.node}' if ban.node else ''}"
+    if ban.node is not None:
+        by = "node"
+    elif ban.automatic:
+        by = "policy"
+    else:
+        by = "operator"
+    who = by
+    if ban.node:
+        who += f" {ban.node}"
     until = iso(ban.until)
-    text = f"{ban.client} is banned by the {who} until {until}{f': {reason}' if reason else ''}"
+    text = f"{ban.client} is banned by the {who} until {until}"
+    if reason:
+        text += f": {reason}"
     return event(
         now,
         Kind.BANNED,
@@ -103,7 +115,9 @@ def ban_event(ban: Ban, now: Instant, *, previous: Ban | None = None, reason: st
 
 def attributed(change: Event, node: Node, *, clustered: bool) -> Event:
     """Add the actor to a change of `node` that this gateway did not make; it stays unknown if nothing explains it."""
-    actor = peer() if clustered else None
+    actor = None
+    if clustered:
+        actor = peer()
     # Only the registry can drain a node or put it back, wherever the node is declared.
     if change.kind is not Kind.INTENT or node.intent is Intent.REMOVE:
         actor = _SOURCE_ACTORS.get(node.source, actor)

@@ -82,7 +82,12 @@ def condition_of(
     faults = tuple(_faults(snapshot, facts, now, rules, cluster))
     if subscriptions is not None:
         faults += (Fault(f"subscriptions: {subscriptions}", "subscriptions hang"),)
-    state = State.STARTING if not snapshot.ready else State.IMPAIRED if faults else State.OK
+    if not snapshot.ready:
+        state = State.STARTING
+    elif faults:
+        state = State.IMPAIRED
+    else:
+        state = State.OK
     return Condition(state=state, found=faults)
 
 
@@ -152,14 +157,17 @@ class ConditionCache:
     def now(self, snapshot: Snapshot, find: Callable[[], Condition]) -> Condition:
         """Return the result of `find`, cached while it is recent. Losing or regaining the registry or HAProxy
         invalidates it immediately, because readers also see that in the snapshot."""
-        loss = snapshot.inventory.loss if snapshot.inventory is not None else None
+        loss = None
+        if snapshot.inventory is not None:
+            loss = snapshot.inventory.loss
         connections = (snapshot.ready, snapshot.registry_error, snapshot.haproxy_error, loss)
         if self._latest is None or connections != self._connections or time.monotonic() >= self._expires_at:
             started = time.thread_time()
             self._latest = find()
             self._connections = connections
             spent = time.thread_time() - started
-            self._expires_at = time.monotonic() + (
-                CACHE_FACTOR * spent if spent > CACHE_THRESHOLD_SECONDS else 0.0
-            )
+            cache_seconds = 0.0
+            if spent > CACHE_THRESHOLD_SECONDS:
+                cache_seconds = CACHE_FACTOR * spent
+            self._expires_at = time.monotonic() + cache_seconds
         return self._latest

@@ -57,7 +57,9 @@ def detect_changes(
     if not snapshot.ready:
         return ()
     new = _ChangeDetector(reported, snapshot, facts, now)
-    released = Kind.RELEASED if snapshot.haproxy_error is None else None
+    released = None
+    if snapshot.haproxy_error is None:
+        released = Kind.RELEASED
     return tuple(
         chain(
             new.states(services(snapshot, now)),
@@ -140,7 +142,9 @@ class _ChangeDetector(NamedTuple):
             subject = f"node/{node.id}"
             pool = node.pool
             if self.reported.get(("declared", subject)) != pool:
-                new = None if first else added_event(node, self.now)
+                new = None
+                if not first:
+                    new = added_event(node, self.now)
                 if new is not None and ("declared", subject) not in self.reported:  # not just moved
                     new = attributed(new, node, clustered=clustered)
                 yield StateChange("declared", subject, pool, new)
@@ -169,7 +173,9 @@ class _ChangeDetector(NamedTuple):
             was = self.reported.get(("status", subject))
             if was != kind.value:
                 reasons = "; ".join(health.reasons)
-                text = f"{node.id} is {health.status.value}{f': {reasons}' if reasons else ''}"
+                text = f"{node.id} is {health.status.value}"
+                if reasons:
+                    text += f": {reasons}"
                 data = {
                     "pool": node.pool,
                     "was": was and was.removeprefix("node-"),
@@ -183,7 +189,10 @@ class _ChangeDetector(NamedTuple):
         for node, health in nodes_with_health(self.snapshot):
             if health.peers is None or not health.status.is_healthy:
                 continue
-            kind = Kind.NEIGHBOURS_LOST if health.peers < MIN_NEIGHBOURS else Kind.NEIGHBOURS_BACK
+            if health.peers < MIN_NEIGHBOURS:
+                kind = Kind.NEIGHBOURS_LOST
+            else:
+                kind = Kind.NEIGHBOURS_BACK
             subject = f"node/{node.id}"
             if self.reported.get(("neighbours", subject), Kind.NEIGHBOURS_BACK) != kind.value:
                 text = f"{node.id} has {plural(health.peers, 'neighbour')}"
@@ -196,7 +205,9 @@ class _ChangeDetector(NamedTuple):
         for ban in self.facts.bans:
             subject = f"client/{ban.client}"
             if ("ban", subject) not in self.reported:
-                actor = peer() if self.facts.gateways else None
+                actor = None
+                if self.facts.gateways:
+                    actor = peer()
                 if ban.node is not None:
                     actor = Actor(ActorType.AUTOMATIC, ban.node, via="remote firewall")
                 elif ban.automatic:
@@ -217,7 +228,9 @@ class _ChangeDetector(NamedTuple):
         yield from self._once("policy-fault", self.facts.policy_faults, Kind.POLICY_FAULT, "gateway")
 
     def faults(self) -> Iterator[StateChange]:
-        records = () if self.snapshot.inventory is None else self.snapshot.inventory.faults
+        records: tuple[str, ...] = ()
+        if self.snapshot.inventory is not None:
+            records = self.snapshot.inventory.faults
         yield from self._once("refused", self.snapshot.refused, Kind.REFUSED, "haproxy")
         yield from self._once("record", records, Kind.REGISTRY_FAULT, "registry")
         yield from self._once("storage", self.snapshot.storage_faults, Kind.STORAGE_FAULT, "gateway")

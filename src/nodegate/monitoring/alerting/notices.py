@@ -111,13 +111,12 @@ def _text(document: Document) -> str:
     for number, row in enumerate(document["alerts"]):
         lines.append(_reason(row))
         if number < MAX_DETAILED_ALERTS and document["status"] == "firing":
-            lines += [
-                f"  To do:    {row['advice']}",
-                f"  Next:     {row['next']}",
-                *([f"  Page:     {row['page']}"] if row["page"] else []),
-                f"  Silence:  {row['silence']}",
-                "",
-            ]
+            lines.append(f"  To do:    {row['advice']}")
+            lines.append(f"  Next:     {row['next']}")
+            if row["page"]:
+                lines.append(f"  Page:     {row['page']}")
+            lines.append(f"  Silence:  {row['silence']}")
+            lines.append("")
     if document["more"]:
         lines.append(f"and {document['more']} more")
     lines += [
@@ -136,7 +135,10 @@ def _reason(row: Document) -> str:
 def for_slack(document: Document) -> dict[str, Any]:
     """The document in the format of Slack's incoming webhooks (also Mattermost and Rocket.Chat)."""
     colours = {"critical": "danger", "warning": "warning", "info": "#808080"}
-    colour = "good" if document["status"] == "resolved" else colours[document["severity"]]
+    if document["status"] == "resolved":
+        colour = "good"
+    else:
+        colour = colours[document["severity"]]
     title, _, rest = as_text(document).partition("\n")
     pages = {row.get("page") for row in document["alerts"]}
     lines = [
@@ -149,7 +151,8 @@ def for_slack(document: Document) -> dict[str, Any]:
 
 def _slack(text: str, *, ours: bool = False) -> str:
     """Escape for Slack; `ours` marks a line whose link may stay active."""
-    text = text if ours else _inert(text.replace(BREAK, ""))
+    if not ours:
+        text = _inert(text.replace(BREAK, ""))
     return text.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
 
 

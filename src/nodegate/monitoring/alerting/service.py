@@ -346,14 +346,19 @@ class Alerting:
                 if any(one.id == silence_id for one in silences):
                     raise NotFound(f"silence {silence_id} was made on gateway {name}: end it there")
             raise NotFound(f"there is no silence {silence_id}; `nodegate alerts list` shows the active ones")
-        return api_documents.silence_row(active[0]) if active else None
+        if not active:
+            return None
+        return api_documents.silence_row(active[0])
 
     async def test(self, channel: str | None) -> TestsDocument:
         """Send a test alert through one channel or all. Raises NotFound for an unknown channel."""
         if channel is not None and channel not in self._channels:
             known = ", ".join(self._channels) or "none is set"
             raise NotFound(f"there is no channel {channel!r}; known: {known}")
-        names = [channel] if channel is not None else list(self._channels)
+        if channel is not None:
+            names = [channel]
+        else:
+            names = list(self._channels)
         now = self._clock.now()
         tests = (try_channel(name, self._channels[name], self._gateway, now) for name in names)
         return TestsDocument(results=tuple(await asyncio.gather(*tests)))

@@ -182,7 +182,9 @@ def assign_notifiers(
         return dict(alerts)
     after = {}
     for key, alert in alerts.items():
-        found = _assign_notifier(alert, others, channels[alert.rule], now) if _is_shared(alert) else alert
+        found: Alert | None = alert
+        if _is_shared(alert):
+            found = _assign_notifier(alert, others, channels[alert.rule], now)
         if found is not None:
             after[key] = found
     return after

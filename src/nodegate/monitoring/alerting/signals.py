@@ -84,7 +84,9 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
         status = health.status.value
         if f"node-{status}" in wanted:  # there is none for `up`
             why = "; ".join(health.reasons)
-            text = f"{node.id} is {status}{f': {why}' if why else ''}"
+            text = f"{node.id} is {status}"
+            if why:
+                text += f": {why}"
             yield Signal(
                 f"node-{status}",
                 subject,
@@ -97,7 +99,9 @@ def _nodes(snapshot: Snapshot, now: Instant, wanted: Set[str]) -> Iterator[Signa
             )
         # The values of a node that does not respond, or is not probed, are stale.
         is_known = health.status.is_healthy and health.rests_until is None
-        outcome = snapshot.observations[node.id].outcome if node.id in snapshot.observations else None
+        outcome = None
+        if node.id in snapshot.observations:
+            outcome = snapshot.observations[node.id].outcome
         reading = outcome if isinstance(outcome, Reading) else None
         state = _NodeState(node, health, reading, snapshot.usage.get(node.id, Usage()), now)
         for name, measure in measures:
@@ -174,7 +178,10 @@ MEASURED = frozenset(_MEASURES) - {"node-quota"}
 def signal_of(one: Event) -> Signal:
     pool = one.data.get("pool")
     # The event describes what nodegate did about it; a notice must begin with what was wrong.
-    text = f"HAProxy did not respond: {one.text}" if one.kind is Kind.HAPROXY_RESTARTED else one.text
+    if one.kind is Kind.HAPROXY_RESTARTED:
+        text = f"HAProxy did not respond: {one.text}"
+    else:
+        text = one.text
     return Signal(
         one.kind.value, one.subject, 1.0, text, str(pool) if pool is not None else None, since=one.at
     )

@@ -40,7 +40,10 @@ def compose_mail(
     message = EmailMessage(policy=SMTP)
     message["Date"] = datetime.now(UTC)
     message["Message-ID"] = make_msgid(domain=sender.rpartition("@")[2])
-    message["From"] = formataddr((on_one_line(name), sender)) if name else sender
+    if name:
+        message["From"] = formataddr((on_one_line(name), sender))
+    else:
+        message["From"] = sender
     message["To"] = to
     message["Subject"] = on_one_line(subject)
     message["Auto-Submitted"] = "auto-generated"  # suppresses "out of office" replies
@@ -61,6 +64,9 @@ async def send(
     password = _password(settings, os.environ if environ is None else environ)
     to = str(message["To"])
     try:
+        tls_context = None
+        if settings.security != "none":
+            tls_context = _tls(settings)
         await aiosmtplib.send(
             message,
             hostname=host,
@@ -70,7 +76,7 @@ async def send(
             password=password if settings.username is not None else None,
             use_tls=settings.security == "tls",
             start_tls=settings.security == "starttls",
-            tls_context=None if settings.security == "none" else _tls(settings),
+            tls_context=tls_context,
             timeout=settings.timeout,
         )
     except aiosmtplib.SMTPRecipientsRefused as error:

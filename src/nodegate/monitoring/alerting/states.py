@@ -89,13 +89,17 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
     if snapshot.registry_error is None:
         yield State(Kind.REGISTRY_BACK, "registry", "the registry can be read again")
     else:
-        since = None if inventory is None else inventory.read_at
+        since = None
+        if inventory is not None:
+            since = inventory.read_at
         yield State(Kind.REGISTRY_LOST, "registry", snapshot.registry_error, _age(since, now), since)
     if inventory is not None:
         yield from _losses(inventory.loss)
     for source in () if inventory is None else inventory.sources:
         if source.error:
-            text = f"{source.url}: {source.error}{'; its last list stays in use' if source.nodes else ''}"
+            text = f"{source.url}: {source.error}"
+            if source.nodes:
+                text += "; its last list stays in use"
             yield State(
                 "source-lost",
                 f"source/{source.url}",
@@ -117,7 +121,10 @@ def services(snapshot: Snapshot, now: Instant) -> Iterator[State]:
 
 def _losses(loss: Loss | None) -> Iterator[State]:
     if loss is not None and loss.nodes:
-        text = f"the registry had lost these nodes: {listed(loss.nodes)}" if loss.recovered else loss.text
+        if loss.recovered:
+            text = f"the registry had lost these nodes: {listed(loss.nodes)}"
+        else:
+            text = loss.text
         yield State(
             Kind.NODES_LOST,
             "registry",
@@ -135,7 +142,9 @@ def _losses(loss: Loss | None) -> Iterator[State]:
 
 
 def _age(since: Instant | None, now: Instant) -> float:
-    return 0.0 if since is None else now - since
+    if since is None:
+        return 0.0
+    return now - since
 
 
 def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State]:
@@ -183,7 +192,10 @@ def _wrong_chains(snapshot: Snapshot) -> Iterator[State]:
         view = snapshot.health.pools.get(pool, PoolView(pool=pool))
         names = view.criteria.chain_names
         others = listed(sorted({format_chain(health.chain or "", names) for health in healths}))
-        state = "has no chain" if view.chain is None else f"is on chain {format_chain(view.chain, names)}"
+        if view.chain is None:
+            state = "has no chain"
+        else:
+            state = f"is on chain {format_chain(view.chain, names)}"
         text = f"pool {pool} {state}, and keeps out {plural(len(healths), 'node')} on {others}"
         summary = f"pool {pool} has nodes of different chains"
         yield State("pool-chain", f"pool/{pool}", text, len(healths), summary=summary)
@@ -235,7 +247,9 @@ def _stalled_for(view: PoolView, still_after: float | None) -> float | None:
     if still_after is None:
         limit = max(limit, view.criteria.min_stall)
     stalled_for = view.stood_at - view.height_at
-    return stalled_for if stalled_for > limit else None
+    if stalled_for > limit:
+        return stalled_for
+    return None
 
 
 def _outs(snapshot: Snapshot, now: Instant) -> dict[str, list[bool]]:
@@ -249,7 +263,9 @@ def _outs(snapshot: Snapshot, now: Instant) -> dict[str, list[bool]]:
 
 def _withheld(snapshot: Snapshot) -> dict[str, list[str]]:
     """The reason for each withheld change, by subject: its pool, or else the gateway."""
-    pool_of = {node.id: node.pool for node in snapshot.nodes} if snapshot.plan.withheld else {}
+    pool_of = {}
+    if snapshot.plan.withheld:
+        pool_of = {node.id: node.pool for node in snapshot.nodes}
     found: dict[str, list[str]] = {}
     for item in snapshot.plan.withheld:
         server = item.change.server
@@ -289,8 +305,14 @@ def parts(facts: AlertFacts, now: Instant) -> Iterator[State]:
 def _certificate(ends_at: Instant, now: Instant) -> Iterator[State]:
     left = ends_at - now
     ends = iso(ends_at)
-    remaining = f"{left / DAY:.0f} days" if left >= 2 * DAY else span(left)
-    text = f"the listener's certificate {f'expires in {remaining}' if left > 0 else 'has expired'}"
+    if left >= 2 * DAY:
+        remaining = f"{left / DAY:.0f} days"
+    else:
+        remaining = span(left)
+    if left > 0:
+        text = f"the listener's certificate expires in {remaining}"
+    else:
+        text = "the listener's certificate has expired"
     yield State("certificate-days", "gateway", text, left / DAY)
     if left > CERTIFICATE_DAYS * DAY:
         text = f"the listener's certificate is valid until {ends}"

@@ -107,6 +107,9 @@ def read_event(row: Sequence[Any]) -> Event | None:
     number, at, kind, severity, subject, text, data, actor, *details = row
     if kind not in _KNOWN:
         return None
+    origin = None
+    if actor in _ACTOR_TYPES:
+        origin = Actor(ActorType(actor), *details)
     return Event(
         id=number,
         at=Instant(at),
@@ -115,7 +118,7 @@ def read_event(row: Sequence[Any]) -> Event | None:
         subject=subject,
         text=text,
         data=json.loads(data),
-        actor=Actor(ActorType(actor), *details) if actor in _ACTOR_TYPES else None,
+        actor=origin,
     )
 
 
@@ -212,7 +215,9 @@ class EventStore(SqliteStore):
             ahead = query.after > _newest(db)
             text, values = _select(replace(query, after=0) if ahead else query)
             rows = [event for row in db.execute(text, values) if (event := read_event(row)) is not None]
-            return tuple(rows if query.first else reversed(rows))
+            if query.first:
+                return tuple(rows)
+            return tuple(reversed(rows))
 
         return await self.transact(work, write=False)
 
@@ -332,13 +337,19 @@ def _without(unsaved: Mapping[K, V], saved: Mapping[K, V]) -> dict[K, V]:
 
 def _newest(db: sqlite3.Connection) -> int:
     row = db.execute("SELECT seq FROM sqlite_sequence WHERE name = 'events'").fetchone()
-    return row[0] if row else 0
+    if not row:
+        return 0
+    return int(row[0])
 
 
 def _insert(db: sqlite3.Connection, event: Event) -> Event:
-    text, subject = readable(event.text), readable(event.subject)  # a node may send half a surrogate pair
+    # A node may send half a surrogate pair.
+    text = readable(event.text)
+    subject = readable(event.subject)
     data = json.dumps(dict(event.data), default=str)
-    actor = [None] * len(_ACTOR_COLUMNS) if event.actor is None else map(readable, astuple(event.actor))
+    actor: list[str | None] = [None] * len(_ACTOR_COLUMNS)
+    if event.actor is not None:
+        actor = list(map(readable, astuple(event.actor)))
     done = db.execute(
         f"INSERT INTO events ({EVENT_COLUMNS}) VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",  # noqa: S608 -- constant
         (event.at, event.kind.value, event.severity.value, subject, text, data, *actor),
@@ -356,7 +367,8 @@ def _select(query: Query) -> tuple[str, list[object]]:
     if query.actor == ANY_ACTOR:
         conditions["actor IS NOT NULL AND ?"] = True
     else:
-        conditions["actor = ?" if query.actor in _ACTOR_TYPES else "actor_name = ?"] = query.actor
+        condition = "actor = ?" if query.actor in _ACTOR_TYPES else "actor_name = ?"
+        conditions[condition] = query.actor
     conditions = {text: value for text, value in conditions.items() if value is not None}
     values = [*conditions.values(), *query.kinds, min(query.limit, MAX_ROWS)]
     where = " AND ".join(conditions)

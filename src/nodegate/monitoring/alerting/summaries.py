@@ -94,14 +94,19 @@ def summary(alerts: Sequence[Alert], pools: Mapping[str, PoolState]) -> str:
         prefix = "Still: " if all(alert.told_at is not None for alert in alerts) else ""
         return ", ".join([prefix + _describe(alerts), *effects])
     lasted = span(max(alert.seen_at - alert.since for alert in alerts))
-    return f"Over after {lasted}: {_describe(alerts)}{'; now ' if effects else ''}{', '.join(effects)}"
+    text = f"Over after {lasted}: {_describe(alerts)}"
+    if effects:
+        text += f"; now {', '.join(effects)}"
+    return text
 
 
 def _describe(alerts: Sequence[Alert]) -> str:
     first = alerts[0]
     state = NODE_STATES.get(first.signal)
     if len(alerts) == 1 and (state is None or first.signal not in _STATUSES):
-        return first.text if len(first.text) <= MAX_TEXT_CHARS else f"{first.text[: MAX_TEXT_CHARS - 1]}…"
+        if len(first.text) <= MAX_TEXT_CHARS:
+            return first.text
+        return f"{first.text[: MAX_TEXT_CHARS - 1]}…"
     names = [alert.subject.partition("/")[2] or alert.subject for alert in alerts]
     if len(names) > MAX_NAMED_SUBJECTS:
         names[MAX_NAMED_SUBJECTS:] = [f"{len(names) - MAX_NAMED_SUBJECTS} more"]
@@ -115,7 +120,10 @@ def _effects(pool: str, state: PoolState, *, alone: bool) -> list[str]:
     """The impact on a pool and its clients; a gateway's only pool is not named."""
     found = []
     if state.serving is not None:
-        found.append(f"{state.serving} of {state.nodes}{'' if alone else f' in {pool}'} serve")
+        if alone:
+            found.append(f"{state.serving} of {state.nodes} serve")
+        else:
+            found.append(f"{state.serving} of {state.nodes} in {pool} serve")
     if state.standby:
         found.append(f"{state.standby} on standby")
     # A dead pool without requests so far must not be reported as harmless.
@@ -128,4 +136,7 @@ def _client_impact(outcome: RequestCount) -> str:
     if not outcome.failed:
         return "clients unharmed"
     share = 100 * outcome.failed / outcome.ended
-    return f"{'under 0.1' if share < 0.1 else f'{share:.1f}'.removesuffix('.0')} % of requests failed"
+    if share < 0.1:
+        return "under 0.1 % of requests failed"
+    percent = f"{share:.1f}".removesuffix(".0")
+    return f"{percent} % of requests failed"

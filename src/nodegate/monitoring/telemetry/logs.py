@@ -57,7 +57,10 @@ def configure_logging(
 ) -> None:
     """Send nodegate's log and libraries' warnings to `stream` (None: stderr), replacing any previous handler."""
     handler = logging.StreamHandler(stream or sys.stderr)
-    handler.setFormatter(JsonLines() if as_json else TextLines())
+    if as_json:
+        handler.setFormatter(JsonLines())
+    else:
+        handler.setFormatter(TextLines())
     handler.set_name(ROOT)
     root = logging.getLogger()
     for old in [old for old in root.handlers if old.get_name() == ROOT]:
@@ -112,7 +115,9 @@ def _source(record: logging.LogRecord) -> str:
 
 
 def _one_line(text: str) -> str:
-    return text if text.isprintable() else json.dumps(text)[1:-1]
+    if text.isprintable():
+        return text
+    return json.dumps(text)[1:-1]
 
 
 def _quoted(value: object) -> str:
@@ -133,7 +138,10 @@ def status_changes(before: Snapshot, after: Snapshot) -> Iterator[tuple[str, Sta
         was = old.get(node.id)
         if health is None or health is was:
             continue
-        was_status = Status.UNKNOWN if was is None else was.status
+        if was is None:
+            was_status = Status.UNKNOWN
+        else:
+            was_status = was.status
         if was_status is not health.status:
             yield node.pool, was_status, health
 
@@ -144,7 +152,9 @@ def log_reconciliation(before: Snapshot, after: Snapshot) -> None:
     changed = list(status_changes(before, after))
     _log_statuses(changed, after)
     # A change that HAProxy refused is planned again in every reconciliation.
-    tried = set(map(_describe, before.plan.changes)) if before.refused else ()
+    tried = set()
+    if before.refused:
+        tried = set(map(_describe, before.plan.changes))
     for change in after.plan.changes:
         text, why = _describe(change)
         if (text, why) not in tried:
@@ -159,7 +169,10 @@ def log_reconciliation(before: Snapshot, after: Snapshot) -> None:
 
 
 def _log_statuses(changed: list[tuple[str, Status, NodeHealth]], after: Snapshot) -> None:
-    sizes = Counter(node.pool for node in after.nodes) if changed else Counter()
+    if changed:
+        sizes = Counter(node.pool for node in after.nodes)
+    else:
+        sizes = Counter()
     failures: Counter[str] = Counter()
     for pool, was, health in changed:
         is_up = health.status is Status.UP
@@ -205,12 +218,13 @@ def _pools_changed_by(plan: Plan) -> set[str]:
 def _summarise(row: PoolRow) -> str:
     """`pool main (evm): 3 of 5 nodes serve, 1 on standby, 1 down, at height 1,234`."""
     counts = {"on standby": row.standby, "degraded": row.degraded, "down": row.down, "unknown": row.unknown}
-    parts = [
-        f"{row.serving:,} of {row.nodes:,} nodes serve",
-        *(f"{count:,} {state}" for state, count in counts.items() if count),
-        *([] if row.height is None else [f"at height {row.height:,}"]),
-    ]
-    kinds = f" ({', '.join(row.kinds)})" if row.kinds else ""
+    parts = [f"{row.serving:,} of {row.nodes:,} nodes serve"]
+    parts += [f"{count:,} {state}" for state, count in counts.items() if count]
+    if row.height is not None:
+        parts.append(f"at height {row.height:,}")
+    kinds = ""
+    if row.kinds:
+        kinds = f" ({', '.join(row.kinds)})"
     return f"pool {row.name}{kinds}: {', '.join(parts)}"
 
 
@@ -222,7 +236,9 @@ def _log_withheld(before: Snapshot, after: Snapshot) -> None:
         if items.keys() == known.get(group, {}).keys():
             continue
         text, first = next(iter(items.items()))
-        more = f" and {len(items) - 1:,} more changes" if len(items) > 1 else ""
+        more = ""
+        if len(items) > 1:
+            more = f" and {len(items) - 1:,} more changes"
         record(
             log,
             logging.WARNING,
@@ -238,7 +254,9 @@ def _withheld(plan: Plan) -> dict[tuple[str, str], dict[str, Withheld]]:
     """The withheld changes by backend and rule, each by what it would do."""
     groups: dict[tuple[str, str], dict[str, Withheld]] = {}
     for item in plan.withheld:
-        backend = "" if item.change.server is None else item.change.server.backend
+        backend = ""
+        if item.change.server is not None:
+            backend = item.change.server.backend
         groups.setdefault((backend, item.rule), {})[describe_change(item.change)] = item
     return groups
 

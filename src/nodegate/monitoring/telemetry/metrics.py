@@ -82,7 +82,8 @@ class Telemetry:
     def record_probe(self, observation: Observation, kind: str) -> None:
         outcome = observation.outcome
         self._probes.labels(kind).observe(observation.duration)
-        self._outcomes.labels(kind, "ok" if isinstance(outcome, Reading) else outcome.kind.value).inc()
+        result = "ok" if isinstance(outcome, Reading) else outcome.kind.value
+        self._outcomes.labels(kind, result).inc()
 
     def count_events(self, events: Iterable[Event]) -> None:
         for event in events:

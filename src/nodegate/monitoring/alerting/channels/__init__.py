@@ -114,7 +114,9 @@ async def try_channel(name: str, channel: Channel, gateway: str, now: Instant) -
 def read_secret(value: SecretStr | None, file: Path | None) -> str | None:
     """Read a secret from the settings, or from the file that they name. Raises Unavailable."""
     if file is None:
-        return None if value is None else value.get_secret_value()
+        if value is None:
+            return None
+        return value.get_secret_value()
     try:
         return read_text(file).strip()
     except UnusableFile as error:

@@ -62,7 +62,9 @@ class WebhookChannel(Channel):
                 if not 200 <= response.status < 300:
                     text = f"{host} responded with status {response.status}"
                     delay = retry_after(response.headers.get("Retry-After", ""), time.time())
-                    raise TryLater(f"{text}: {output}" if output else text, retry_after=delay)
+                    if output:
+                        raise TryLater(f"{text}: {output}", retry_after=delay)
+                    raise TryLater(text, retry_after=delay)
         except TimeoutError as error:
             raise Unavailable(f"{host} did not respond within {self.settings.timeout:g} s") from error
         except (aiohttp.ClientError, OSError, ValueError) as error:
