@@ -115,4 +115,6 @@ def with_query(path: str, query: str) -> str:
     """Add `query` to a request target that may have one already."""
     if not query:
         return path
-    return f"{path}{'&' if '?' in path else '?'}{query}"
+    if "?" in path:
+        return f"{path}&{query}"
+    return f"{path}?{query}"

@@ -19,7 +19,8 @@ class NodegateError(Exception):
     exit_code = 1
 
     def __init_subclass__(cls, *, code: int | None = None, exit_code: int | None = None) -> None:
-        cls.code, cls.exit_code = code or cls.code, exit_code or cls.exit_code
+        cls.code = code or cls.code
+        cls.exit_code = exit_code or cls.exit_code
 
 
 class Unavailable(NodegateError, code=503, exit_code=4):
@@ -82,7 +83,10 @@ class Fault:
     message: str
 
     def __str__(self) -> str:
-        location = f"{self.file}:{self.line}" if self.line is not None else self.file
+        if self.line is not None:
+            location = f"{self.file}:{self.line}"
+        else:
+            location = self.file
         if self.key:
             return f"{location}: {self.key}: {self.message}"
         return f"{location}: {self.message}"

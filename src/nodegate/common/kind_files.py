@@ -39,7 +39,9 @@ def kind_folder(config: Path | None, environ: Mapping[str, str]) -> Path | None:
 def kind_paths(folder: Path | None) -> dict[str, Path]:
     """The kind files in `folder`, by kind. Hidden files are those of editors."""
     try:
-        paths = [] if folder is None else sorted(folder.glob("[!.]*.toml"))
+        paths = []
+        if folder is not None:
+            paths = sorted(folder.glob("[!.]*.toml"))
     except OSError:
         return {}
     return {path.stem: path for path in paths}

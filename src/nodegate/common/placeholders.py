@@ -53,7 +53,10 @@ def dig(value: Any, path: str) -> Any:
     """The value at a path such as `blocks.0.hash`; None if there is none. The empty path is the value itself."""
     for name in path.split(".") if path else ():
         if isinstance(value, list) and name.isdecimal():
-            value = value[int(name)] if int(name) < len(value) else None
+            if int(name) < len(value):
+                value = value[int(name)]
+            else:
+                value = None
         else:
             value = value.get(name) if isinstance(value, dict) else None
     return value

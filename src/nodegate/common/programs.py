@@ -120,4 +120,7 @@ async def _terminate(process: asyncio.subprocess.Process, signals: Sequence[sign
 def _read_output(handle: int, count: int, *, from_end: bool = False) -> bytes:
     """Read at most `count` bytes of the program's output; it shares the file offset with this process."""
     end = os.lseek(handle, 0, os.SEEK_CUR)
-    return os.pread(handle, min(count, end), max(0, end - count) if from_end else 0)
+    offset = 0
+    if from_end:
+        offset = max(0, end - count)
+    return os.pread(handle, min(count, end), offset)

@@ -111,7 +111,9 @@ def _shown(before: str, argument: str) -> str:
     if equals and name in _SECRET_OPTIONS:
         return f"{name}=…"
     if before in _SECRET_OPTIONS:
-        return argument if argument.startswith((ENV_KEY_PREFIX, "file:")) else "…"
+        if argument.startswith((ENV_KEY_PREFIX, "file:")):
+            return argument
+        return "…"
     # A URL may lack its scheme; a leading slash or dot marks a file path.
     if "/" not in argument or argument.startswith(("/", ".", "~")):
         return argument
@@ -193,7 +195,10 @@ def secret_values(text: str) -> tuple[str, ...]:
     for match in _NAMED_SECRET.finditer(text):
         if not _HARMLESS.search(match["name"]) and _is_secret(match["value"]):
             value = match["value"]
-            found += re.findall(r'"(?:\\.|[^"\\])*"|\'[^\']*\'', value) if value.startswith("[") else [value]
+            if value.startswith("["):
+                found += re.findall(r'"(?:\\.|[^"\\])*"|\'[^\']*\'', value)
+            else:
+                found.append(value)
     return tuple(value.strip("\"'") for value in found)
 
 

@@ -35,11 +35,15 @@ def _has_numbers_of(typed: str, name: str) -> bool:
 def suggest_url(typed: str) -> str | None:
     """Fix a mistyped scheme: `http://HOST` for `http:/HOST` or `htp://HOST`. None if it is correct or absent."""
     found = _SCHEME.match(typed)
-    close = difflib.get_close_matches(found[1].lower(), ("http", "https"), n=1) if found else []
+    close = []
+    if found:
+        close = difflib.get_close_matches(found[1].lower(), ("http", "https"), n=1)
     if not found or not close:
         return None
     fixed = f"{close[0]}://{typed[found.end() :]}"
-    return None if fixed.lower() == typed.lower() else fixed
+    if fixed.lower() == typed.lower():
+        return None
+    return fixed
 
 
 def suggest_address(typed: str, usual: str) -> str:

@@ -59,7 +59,9 @@ def dotted(key: Sequence[str | int]) -> str:
         else:
             quoted = json.dumps(part, ensure_ascii=False).encode(errors="backslashreplace").decode()
             word = part if re.fullmatch(r"[A-Za-z0-9_-]+", part) else quoted
-            text += f".{word}" if text else word
+            if text:
+                text += "."
+            text += word
     return text
 
 
@@ -70,7 +72,10 @@ def parse(text: str, *, file: str) -> Document:
         return Document(file=file, data=tomllib.loads(text), lines=key_lines(text), text=text)
     except tomllib.TOMLDecodeError as error:
         position = _TOML_POSITION.search(str(error))
-        line = int(position.group(1)) if position else len(text.rstrip().split("\n"))
+        if position:
+            line = int(position.group(1))
+        else:
+            line = len(text.rstrip().split("\n"))
         message = _TOML_POSITION.sub("", str(error)).removesuffix("(at end of document)").strip()
         raise _not_toml(file, line, message + _lookalike(text.split("\n")[line - 1])) from error
     except RecursionError as error:
@@ -141,7 +146,9 @@ def _key_path(loc: KeyPath, data: object, *, missing: bool) -> KeyPath:
             isinstance(data, Sequence) and isinstance(part, int) and part < len(data)
         )
         if not inside:
-            return (*path, part) if missing and position == len(loc) - 1 else path
+            if missing and position == len(loc) - 1:
+                return (*path, part)
+            return path
         data = data[part]  # type: ignore[index]  # narrowed by `inside`
         path = (*path, part)
     return path
@@ -174,7 +181,9 @@ def _format_error(item: ErrorDetails) -> str:
         r"^(Input|String|Value|Tuple|List) (?=should )", "", item["msg"]
     )
     value = item["input"]
-    found = f", not {json.dumps(value)[:80]}" if isinstance(value, str | int | float) else ""
+    found = ""
+    if isinstance(value, str | int | float):
+        found = f", not {json.dumps(value)[:80]}"
     return message[:1].lower() + message[1:] + found
 
 
@@ -183,7 +192,9 @@ def _merge_messages(messages: list[str]) -> str:
     if len(messages) == 1:
         return messages[0]
     ends = {message.partition(", not ")[2] for message in messages}
-    end = f", not {ends.copy().pop()}" if len(ends) == 1 and "" not in ends else ""
+    end = ""
+    if len(ends) == 1 and "" not in ends:
+        end = f", not {ends.copy().pop()}"
     stems = dict.fromkeys(message.removesuffix(end).removeprefix("should be ") for message in messages)
     return f"should be {' or '.join(stems)}{end}"
 
@@ -194,10 +205,14 @@ def _names_at(model: type[BaseModel], key: KeyPath) -> list[str]:
     for part in key:
         if isinstance(here, type) and issubclass(here, BaseModel):
             field = here.model_fields.get(str(part))
-            here = _unwrap_optional(field.annotation) if field is not None else None
+            here = None
+            if field is not None:
+                here = _unwrap_optional(field.annotation)
         else:  # an element of a list or of a mapping: its type is the last argument
             arguments = [argument for argument in get_args(here) if argument is not Ellipsis]
-            here = arguments[-1] if arguments else None
+            here = None
+            if arguments:
+                here = arguments[-1]
     if isinstance(here, type) and issubclass(here, BaseModel):
         return list(here.model_fields)
     return []
@@ -207,4 +222,6 @@ def _unwrap_optional(annotation: object) -> object:
     """Unwrap `Model | None` to `Model`."""
     arguments = [argument for argument in get_args(annotation) if argument is not type(None)]
     optional = len(arguments) == 1 and type(None) in get_args(annotation)
-    return arguments[0] if optional else annotation
+    if optional:
+        return arguments[0]
+    return annotation

@@ -51,7 +51,9 @@ class _Lines:
         return self.lines
 
     def _next(self) -> str:
-        return self._left[-1].text if self._left else "\n"
+        if self._left:
+            return self._left[-1].text
+        return "\n"
 
     def _header(self) -> KeyPath:
         line = self._left.pop().line
@@ -86,7 +88,10 @@ class _Lines:
         parts = []
         while (text := self._left.pop().text) != end:
             if text != ".":
-                parts.append(tomllib.loads(f"text = {text}")["text"] if text[0] in "\"'" else text)
+                if text[0] in "\"'":
+                    parts.append(tomllib.loads(f"text = {text}")["text"])
+                else:
+                    parts.append(text)
         return parts
 
     def _value(self, path: KeyPath) -> None:

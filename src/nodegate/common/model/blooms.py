@@ -25,7 +25,9 @@ def parse_bloom(text: object) -> int | None:
     if not isinstance(text, str) or not _BLOOM.fullmatch(text):
         return None
     bloom = int(text, 16)
-    return None if bloom == _SATURATED else bloom
+    if bloom == _SATURATED:
+        return None
+    return bloom
 
 
 def parse_entry(text: object) -> bytes | None:
@@ -40,7 +42,9 @@ def entries_of(logs: Iterable[object]) -> frozenset[bytes]:
     found: set[bytes | None] = set()
     for log in logs:
         if isinstance(log, dict):
-            topics = log["topics"] if isinstance(log.get("topics"), list) else []
+            topics = []
+            if isinstance(log.get("topics"), list):
+                topics = log["topics"]
             found.update(map(parse_entry, (log.get("address"), *topics)))
     return frozenset(entry for entry in found if entry is not None)
 

@@ -183,7 +183,9 @@ class Snapshot:
     @property
     def nodes(self) -> tuple[Node, ...]:
         """The inventory's nodes; empty until the first registry read."""
-        return () if self.inventory is None else self.inventory.nodes
+        if self.inventory is None:
+            return ()
+        return self.inventory.nodes
 
     @property
     def judgement(self) -> FleetHealth:

@@ -96,7 +96,9 @@ class Node:
     @property
     def transactions_only(self) -> bool:
         """True for an endpoint such as a sequencer or a private relay: all its `provider.methods` send transactions."""
-        methods = self.provider.methods if self.provider is not None else ()
+        if self.provider is None:
+            return False
+        methods = self.provider.methods
         return bool(methods) and all(each.lower().startswith("eth_send") for each in methods)
 
 

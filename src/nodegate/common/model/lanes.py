@@ -100,10 +100,14 @@ BACKEND_PREFIX = "pool_"
 
 def backend_name(pool: str, lane: str = MAIN_LANE) -> str:
     """`pool_POOL` for the main lane, else `pool_POOL:LANE`. Pool names have no colon, so these cannot collide."""
-    return BACKEND_PREFIX + pool + ("" if lane == MAIN_LANE else f":{lane}")
+    if lane == MAIN_LANE:
+        return BACKEND_PREFIX + pool
+    return f"{BACKEND_PREFIX}{pool}:{lane}"
 
 
 def pool_and_lane(backend: str) -> tuple[str, str]:
     """The inverse of `backend_name`."""
     pool, colon, lane = backend.removeprefix(BACKEND_PREFIX).partition(":")
-    return pool, lane if colon else MAIN_LANE
+    if colon:
+        return pool, lane
+    return pool, MAIN_LANE

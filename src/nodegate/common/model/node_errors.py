@@ -88,7 +88,9 @@ def with_occurrences(
     """Add `counts`. Beyond the bounds the rarest errors go, so that texts which a client makes up displace no others."""
     merged = dict(known)
     for error, count in counts.items():
-        earlier = known[error].count if error in known else 0
+        earlier = 0
+        if error in known:
+            earlier = known[error].count
         merged[error] = Occurrences(count=earlier + count, last=now)
     kept: dict[UnmatchedError, Occurrences] = {}
     by_node = Counter[str]()

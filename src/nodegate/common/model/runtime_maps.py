@@ -20,7 +20,9 @@ SECRETS = "provider_secrets"
 REWRITE_HOST_SUFFIX = ":0"
 """Suffix of the node id in the Host header for the rewriting frontend. No node has port 0, so it cannot collide."""
 
-PLAIN, UNVERIFIED, VERIFIED = "plain", "unverified", "verified"
+PLAIN = "plain"
+UNVERIFIED = "unverified"
+VERIFIED = "verified"
 """Transports to nodes; a pool with its own CA uses `verified:POOL`."""
 
 WHOLE_PATH = "whole"
@@ -31,7 +33,8 @@ NO_NAME = "."
 MAX_PATH_SEGMENTS = 8
 """Maximum number of segments in the path of a pool's other nodes."""
 
-TERMS, QUOTA = ":terms", ":quota"
+TERMS = ":terms"
+QUOTA = ":quota"
 """Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. Not valid header names."""
 
 GUARDED_POOL = ":pool"
@@ -58,7 +61,9 @@ def mask_entries(node_id: str, forms: Iterable[str]) -> dict[str, str]:
             kept.append(form)
             size += length
     value = ",".join(map(quote, sorted(kept, key=len, reverse=True)))
-    return {f"{node_id}/{MASK_KEY}": value} if value else {}
+    if not value:
+        return {}
+    return {f"{node_id}/{MASK_KEY}": value}
 
 
 def issuer_key(issuer: str, pool: str) -> str:
@@ -77,7 +82,14 @@ def header_key(node: str, header: str) -> str:
 
 def transport_name(*, tls: bool, verify: bool, pool: str | None, http2: bool) -> str:
     """The name of a transport; `pool` is the pool whose CA applies, None for the system's CAs."""
-    name = (
-        PLAIN if not tls else UNVERIFIED if not verify else VERIFIED if pool is None else f"{VERIFIED}:{pool}"
-    )
-    return f"{name}:h2" if http2 else name
+    if not tls:
+        name = PLAIN
+    elif not verify:
+        name = UNVERIFIED
+    elif pool is None:
+        name = VERIFIED
+    else:
+        name = f"{VERIFIED}:{pool}"
+    if http2:
+        return f"{name}:h2"
+    return name

@@ -54,7 +54,9 @@ class Provider:
 def provider_of(fields: Mapping[str, Any]) -> Provider | None:
     """The provider with these fields; None if all have their defaults."""
     found = Provider(**fields)
-    return None if found == Provider() else found
+    if found == Provider():
+        return None
+    return found
 
 
 def probe_interval(provider: Provider | None, usual: Seconds) -> Seconds:
@@ -87,7 +89,9 @@ class Usage:
         if day <= self.day <= day + 1:
             return self
         same_month = _month(day) == _month(self.day)
-        return Usage(day=day, this_month=self.this_month if same_month else 0)
+        if not same_month:
+            return Usage(day=day, this_month=0)
+        return Usage(day=day, this_month=self.this_month)
 
     def plus(self, calls: int, now: Instant) -> Usage:
         usage = self.at(now)

@@ -64,7 +64,8 @@ def _changes(path: tuple[str, ...], old: object, new: object) -> Iterator[Settin
             if key in old and key in new:
                 yield from _changes((*path, key), old[key], new[key])
             else:
-                yield SettingChange(".".join((*path, key)), "added" if key in new else "removed")
+                change = "added" if key in new else "removed"
+                yield SettingChange(".".join((*path, key)), change)
     elif path[0] in _PUBLIC_TABLES or all(isinstance(each, int | float | None) for each in (old, new)):
         yield SettingChange(".".join(path), f"{_shown(old)} -> {_shown(new)}")
     else:
@@ -72,4 +73,6 @@ def _changes(path: tuple[str, ...], old: object, new: object) -> Iterator[Settin
 
 
 def _shown(value: object) -> str:
-    return "none" if value is None else json.dumps(value, default=str)
+    if value is None:
+        return "none"
+    return json.dumps(value, default=str)

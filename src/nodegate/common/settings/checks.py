@@ -93,10 +93,12 @@ def checked_url(text: str) -> str:
     except ValueError as error:
         raise ValueError(f"{shown!r} is not a URL: {without_secrets(str(error))}") from error
     if parts.scheme not in {"http", "https"} or not parts.hostname or port == 0:
-        suggestion = suggest_url(text) or (
-            f"http://{text}" if re.fullmatch(r"[\w.-]+:[0-9]{2,5}(/\S*)?", text) else None
-        )
-        hint = f"; did you mean {without_secrets(suggestion)!r}?" if suggestion else ""
+        suggestion = suggest_url(text)
+        if not suggestion and re.fullmatch(r"[\w.-]+:[0-9]{2,5}(/\S*)?", text):
+            suggestion = f"http://{text}"
+        hint = ""
+        if suggestion:
+            hint = f"; did you mean {without_secrets(suggestion)!r}?"
         raise ValueError(f"{shown!r} is not a URL such as http://192.0.2.1:14265{hint}")
     if not re.fullmatch(r"[^?#@\"'\\\s]*", text) or not text.isascii() or not text.isprintable():
         raise ValueError(
@@ -107,7 +109,10 @@ def checked_url(text: str) -> str:
     written = parts.netloc.lower()
     if not written.startswith(url_host) or not re.fullmatch(r"(:[0-9]*)?", written[len(url_host) :]):
         raise ValueError(f"{shown!r} is not a URL such as http://192.0.2.1:14265")
-    url = f"{parts.scheme}://{url_host}{'' if port is None else f':{port}'}{parts.path}".rstrip("/")
+    authority = url_host
+    if port is not None:
+        authority += f":{port}"
+    url = f"{parts.scheme}://{authority}{parts.path}".rstrip("/")
     if not url.endswith("/v1/chain/evm/ws"):
         return url
     return url.removesuffix("/ws")
@@ -120,7 +125,9 @@ def checked_node_url(text: str) -> str:
         raise ValueError(
             f"the query of {without_secrets(base)!r} has a character that must be percent-encoded"
         )
-    return checked_url(base) + (f"?{query}" if query else "")
+    if query:
+        return f"{checked_url(base)}?{query}"
+    return checked_url(base)
 
 
 def checked_path(text: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal, get_args, get_origin
@@ -30,8 +30,12 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
     `main`; lists are written with commas. Paths in the file are relative to the file, those in variables
     to the working directory. Raises BadDocument with every error; with `try_files`, also those in referenced files.
     """
-    document = documents.load(path) if path is not None else Document(file="defaults", data={}, lines={})
-    base = Path(os.path.expanduser(path)).absolute().parent if path is not None else Path.cwd()
+    if path is None:
+        document = Document(file="defaults", data={}, lines={})
+        base = Path.cwd()
+    else:
+        document = documents.load(path)
+        base = Path(os.path.expanduser(path)).absolute().parent
     variables = _variables(environ)
     data = _apply_variables(_resolved(document.data, base), variables, environ)
     merged = replace(document, data=data)
@@ -41,10 +45,10 @@ def load_settings(path: Path | None, environ: Mapping[str, str], *, try_files: b
         faults = faults_of(error, merged, Settings)
         raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults]) from error
     kinds = installed_kinds() | kind_paths(kind_folder(path, environ)).keys()
-    if faults := [
-        *cross_faults(settings, merged, kinds),
-        *(file_faults(settings, merged) if try_files else []),
-    ]:
+    faults = list(cross_faults(settings, merged, kinds))
+    if try_files:
+        faults += file_faults(settings, merged)
+    if faults:
         raise BadDocument([_attribute_to_variable(fault, document, variables) for fault in faults])
     return settings
 
@@ -92,9 +96,7 @@ def _resolve(table: Any, model: type[Section], base: Path) -> None:
         if field is None:
             continue
         if inner := section_in(field):
-            many = get_origin(field.annotation) in {Mapping, tuple}
-            below = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-            for each in below if many else (value,):
+            for each in _tables(field, value):
                 _resolve(each, inner, base)
         elif isinstance(value, str) and _is_file(field, value):
             table[key] = str(base / os.path.expanduser(value))
@@ -107,6 +109,17 @@ def _resolve(table: Any, model: type[Section], base: Path) -> None:
             table[key] = FILE_KEY_PREFIX + str(
                 base / os.path.expanduser(value.removeprefix(FILE_KEY_PREFIX).strip())
             )
+
+
+def _tables(field: FieldInfo, value: object) -> Iterable[object]:
+    """The tables in the value of a section: the value itself, or the elements of a list or a mapping of sections."""
+    if get_origin(field.annotation) not in {Mapping, tuple}:
+        return (value,)
+    if isinstance(value, dict):
+        return value.values()
+    if isinstance(value, list):
+        return value
+    return ()
 
 
 def _is_file(field: FieldInfo, text: str) -> bool:
@@ -125,7 +138,9 @@ def _field(path: tuple[str, ...]) -> FieldInfo | None:
     field = None
     steps = iter(path)
     for name in steps:
-        field = model.model_fields.get(name) if model else None
+        field = None
+        if model:
+            field = model.model_fields.get(name)
         if field is None:
             return None
         model = section_in(field)
@@ -158,7 +173,9 @@ def _variable_value(path: tuple[str, ...], text: str) -> object:
     if field is not None and any(get_origin(each) is tuple for each in _types(field)):
         return [item.strip() for item in text.split(",") if item.strip()]
     if field is not None and _is_file(field, text):
-        return os.path.abspath(os.path.expanduser(text)) if text else None
+        if not text:
+            return None
+        return os.path.abspath(os.path.expanduser(text))
     return text
 
 

@@ -154,7 +154,10 @@ class PoolSettings(Section):
 
 def routes_of(name: str, pool: PoolSettings) -> tuple[str, ...]:
     """The `host/path` prefixes that lead to a pool, host empty for any; the bare "/" is the catch-all."""
-    paths = (
-        pool.paths if pool.paths is not None else (("",) if name == "main" or pool.hosts else (f"/{name}",))
-    )
+    if pool.paths is not None:
+        paths = pool.paths
+    elif name == "main" or pool.hosts:
+        paths = ("",)
+    else:
+        paths = (f"/{name}",)
     return tuple(f"{host}{path or '/'}" for host in (pool.hosts or ("",)) for path in paths)

@@ -34,20 +34,20 @@ def _checked_registry_url(text: str) -> str:
             "letters, digits and dashes"
         )
     parts = urlsplit(text)
-    if (
-        parts.scheme not in {*SCHEMES, GATEWAYS}
-        or not parts.netloc
-        or parts.path.strip("/")
-        or parts.query
-        or parts.fragment
-    ):
+    has_more_than_address = parts.path.strip("/") or parts.query or parts.fragment
+    if parts.scheme not in {*SCHEMES, GATEWAYS} or not parts.netloc or has_more_than_address:
         raise ValueError(f'{text!r} is neither "sqlite" nor an address such as consul://127.0.0.1:8500')
     if "@" in parts.netloc:
         raise ValueError("the URL must not contain a user name or token; use token_file")
-    default_port = (
-        "14269" if parts.scheme == GATEWAYS else "8500" if SCHEMES[parts.scheme] == "http" else "8501"
-    )
-    port = "" if re.search(r":[0-9]+$", parts.netloc) else f":{default_port}"
+    if parts.scheme == GATEWAYS:
+        default_port = "14269"
+    elif SCHEMES[parts.scheme] == "http":
+        default_port = "8500"
+    else:
+        default_port = "8501"
+    port = ""
+    if not re.search(r":[0-9]+$", parts.netloc):
+        port = f":{default_port}"
     checked_address(parts.netloc + port)
     return f"{parts.scheme}://{parts.netloc}{port}"
 
@@ -145,9 +145,8 @@ class RegistrySettings(Section):
         if len(self.url) > 1 and self.kubernetes:
             raise ValueError("url: kubernetes:// cannot be combined with other URLs")
         if not self.kubernetes and (self.migrate_from or self.kubeconfig):
-            raise ValueError(
-                f"{'migrate_from' if self.migrate_from else 'kubeconfig'}: needs a kubernetes:// URL"
-            )
+            key = "migrate_from" if self.migrate_from else "kubeconfig"
+            raise ValueError(f"{key}: needs a kubernetes:// URL")
         if len(self.former_gateways) != len(self.migrate_from):
             raise ValueError("migrate_from: only gateways:// URLs are possible")
         if self.gateways and self.consul_urls:

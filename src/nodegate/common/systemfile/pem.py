@@ -76,7 +76,10 @@ def check_plain(path: Path, reader: str = "HAProxy") -> None:
 
 def client_context(ca_file: Path | None, certificate: Path | None = None) -> ssl.SSLContext:
     """A TLS client context with a CA bundle (None: the system's) and optional certificate. Raises UnusableFile."""
-    context = ssl.create_default_context(cadata=None if ca_file is None else read_ca_bundle(ca_file))
+    ca_data = None
+    if ca_file is not None:
+        ca_data = read_ca_bundle(ca_file)
+    context = ssl.create_default_context(cadata=ca_data)
     # Python 3.13 rejects certificates without an Authority Key Identifier, which many private CAs issue.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if certificate is not None:

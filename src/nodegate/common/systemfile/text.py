@@ -27,7 +27,10 @@ class UnusableFile(ValueError):
     """A file cannot be used. `line` counts from 1; None for the whole file."""
 
     def __init__(self, message: str, line: int | None = None) -> None:
-        super().__init__(message if line is None else f"line {line}: {message}")
+        if line is None:
+            super().__init__(message)
+        else:
+            super().__init__(f"line {line}: {message}")
         self.message = message
         self.line = line
 
@@ -73,7 +76,12 @@ def decoded(raw: bytes, *, errors: str = "strict") -> tuple[str, TextFormat]:
         problem = "not UTF-8" if encoding == "utf-8" else "not UTF-16, as its byte-order mark says"
         raise UnusableFile(f"{problem}; save the file as UTF-8", line) from error
     ends = text.count("\n")
-    newline = "\r\n" if ends and text.count("\r\n") == ends else "\r" if not ends and "\r" in text else "\n"
+    if ends and text.count("\r\n") == ends:
+        newline = "\r\n"
+    elif not ends and "\r" in text:
+        newline = "\r"
+    else:
+        newline = "\n"
     return text.replace(newline, "\n"), TextFormat(mark=mark, encoding=encoding, newline=newline)
 
 
