@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from nodegate.common.model import clients
+from nodegate.core.policy.reasons import REFUSED_UNITS
 from nodegate.haproxy.contract import decision, headers, limits
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Part, Route, Rules
 from nodegate.haproxy.contract.variables import Var
@@ -39,6 +41,12 @@ def zig() -> str:
         f"pub const pending_block = {decision.PENDING_BLOCK:_};",
         f"pub const required_block = {decision.REQUIRED_BLOCK:_};",
         f"pub const max_part_calls = {limits.MAX_PART_CALLS};",
+        f"pub const hits_per_unit = {limits.HITS_PER_UNIT};",
+        f"pub const refused_units = {REFUSED_UNITS};",
+        f'pub const over_limit_rule = "{limits.OVER_LIMIT_RULE}";',
+        f'pub const key_client_prefix = "{clients.KEY_CLIENT_PREFIX}";',
+        f'pub const all_policies = "{clients.ALL_POLICIES}";',
+        f"pub const max_client_id_bytes = {clients.MAX_CLIENT_ID_BYTES};",
     ]
     sections = [
         f"//! {NOTICE}",

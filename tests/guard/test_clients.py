@@ -71,7 +71,7 @@ def test_a_denied_network_is_refused(guard: Guard, peer: str) -> None:
 
 def test_a_key_has_an_account_limits_and_methods_of_its_own(guard: Guard) -> None:
     found = decide(guard, "198.51.100.1", (KEY, b"secret"))
-    assert (found.key, found.account, found.limits.budget_10s) == ("reader", "evm|key:reader", 5)
+    assert (found.key, found.account, found.limits.budget_10s) == ("reader", "*|key:reader", 5)
     assert rule_of(decide(guard, "198.51.100.1", (KEY, b"secret"), body=OTHER)) == "key-method"
     assert rule_of(decide(guard, "198.51.100.1", (KEY, b"guess"))) == "key-unknown"
     batch = b"[" + CALL + b"," + OTHER + b"]"

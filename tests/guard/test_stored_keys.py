@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import time
+from collections import Counter
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -59,7 +60,11 @@ def publish(directory: Path, *records: KeyRecord) -> None:
 def decide(target: str = "/", body: object = NONCE, guard: Guard = EVM, **headers: str) -> Decision:
     sent = [(name.replace("_", "-"), value.encode()) for name, value in headers.items()]
     return guard.validate(
-        "POST", target.encode(), [("content-type", b"application/json"), *sent], encoded(body)
+        "POST",
+        target.encode(),
+        [("content-type", b"application/json"), *sent],
+        encoded(body),
+        peer="192.0.2.1",
     )
 
 
@@ -101,6 +106,62 @@ def test_the_old_secret_works_only_during_the_grace_period_and_never_after_revoc
     assert rules(record(secret=OLD), time.time()) == ["", ""]
     assert rules(record(secret=OLD), time.time() - 1001) == ["key-expired", ""]
     assert rules(record(secret=OLD).changed(revoked_at=1.0), time.time()) == ["key-unknown", ""]
+
+
+def test_stored_keys_and_a_policys_keys_are_checked_alike(tmp_path: Path) -> None:
+    publish(tmp_path, record())
+    assert [key_refusal(each, "", "", WITH_KEY) for each in (SECRET, GENERATED, OLD)] == [
+        "",
+        "",
+        "key-unknown",
+    ]
+    assert key_refusal(GENERATED, "", "", EVM) == "key-unknown"
+
+
+@pytest.mark.parametrize(
+    ("settings", "account"),
+    [
+        ({}, "evm|key:acme"),
+        ({"per_10s": 500}, "*|key:acme"),
+        ({"per_1m": 500}, "*|key:acme"),
+        ({"expires_at": "2001-01-01T00:00:00Z"}, "evm|192.0.2.1"),
+        ({"origins": ["https://a.example"]}, "evm|192.0.2.1"),
+    ],
+)
+def test_only_a_valid_key_is_charged_and_its_own_rate_limit_spans_all_policies(
+    tmp_path: Path, settings: dict[str, Any], account: str
+) -> None:
+    publish(tmp_path, record(**settings))
+    decision = decide(f"/{SECRET}")
+    assert (decision.key, decision.account) == ("acme", account)
+
+
+@pytest.mark.parametrize(
+    ("setting", "scope"),
+    [
+        ("per_10s", "in 10 seconds"),
+        ("per_1m", "in one minute"),
+        ("address_per_10s", "per address in 10 seconds"),
+        ("address_per_1m", "per address in one minute"),
+    ],
+)
+def test_a_request_that_costs_more_than_a_whole_limit_is_refused_with_both_numbers(
+    tmp_path: Path, setting: str, scope: str
+) -> None:
+    publish(tmp_path, record(**{setting: 3}))
+    call = rpc("net_version")
+    assert decide(f"/{SECRET}", [call] * 3).allowed
+    refusal = decide(f"/{SECRET}", [call] * 4).refusal
+    assert refusal is not None
+    assert (refusal.rule, refusal.status) == ("cost-over-limit", 200)
+    assert f"4 units, but the rate limit is 3 units {scope}" in refusal.reason
+
+
+def test_no_part_of_a_split_batch_costs_more_than_the_keys_limit(tmp_path: Path) -> None:
+    publish(tmp_path, record(per_10s=2))
+    body = encoded([rpc("net_version")] * 5)
+    calls = EVM.validate_calls([("x-api-key", SECRET.encode())], body, peer="192.0.2.1")
+    assert list(Counter(call.group for call in calls).values()) == [2, 2, 1]
 
 
 def test_a_truncated_or_missing_file_leaves_the_keys_as_they_are(tmp_path: Path) -> None:

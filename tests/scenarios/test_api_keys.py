@@ -165,10 +165,10 @@ async def test_restrictions_apply_at_once_and_also_to_cache_hits_and_websockets(
             await socket.send_json([NONCE, rpc("eth_chainId", call_id=2)])
             assert ["result" in each for each in await socket.receive_json()] == [True, False]
 
-        await change("--method", "none", "--origin", "none", "--per-10s", "1")
-        assert await outcome(session, url) == "budget-10s"
+        await change("--method", "none", "--origin", "none", "--per-1m", "1")
+        assert "budget-1m" in [await outcome(session, url) for _ in range(3)]
         assert await outcome(session, other) == ""
-        await change("--per-10s", "none", "--expires", "2020-01-01")
+        await change("--per-1m", "none", "--expires", "2020-01-01")
         assert await outcome(session, url) == "key-expired"
         assert (await gateway.cli("keys", "show", "acme", "--json")).json["state"] == "expired"
         assert all(each.path == "/" for each in node.requests)

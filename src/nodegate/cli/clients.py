@@ -69,7 +69,9 @@ def ban(
 @clients.command("unban")
 def unban(
     *,
-    address: Annotated[str | None, Argument(help="IP address of the client.")] = None,
+    address: Annotated[
+        str | None, Argument(help="IP address of the client, or key:NAME as `clients` lists it.")
+    ] = None,
     everybody: Annotated[bool, Option("--all", help="Lift all bans.")] = False,
     options: JsonOptions,
 ) -> None:

@@ -119,6 +119,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "reserved": reserved_methods(policy),
         "proxies": client.trusted_proxies,
         "key_required": client.key_required,
+        "ban_after": policy.budget.ban_after,
         **client.networks,
     }
     if keyless_pools is not None:  # otherwise the program, and so its version, is that of the policy alone
@@ -127,7 +128,8 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
     for name, key in policy.keys.items():
         if not key.disabled:
             identity = {"name": name, "hash": key.hash, "methods": key.methods, "quorum": key.quorum}
-            yield {"t": "key", **identity, "numbers": _account_limits(policy, name)}
+            limits = {"numbers": _account_limits(policy, name), "has_rate_limit": key.bounded}
+            yield {"t": "key", **identity, **limits}
     for name, rule in RULES.items():
         refusal = {"status": status_of(name, policy.form), "code": rule.code, "say": _hex(rule.text)}
         yield {"t": "text", "rule": name, **refusal}

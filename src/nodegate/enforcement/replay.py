@@ -21,7 +21,7 @@ from nodegate.core.policy.values import Policy, Price
 from nodegate.core.policy.windows import LimitSimulator
 from nodegate.enforcement.dry_run import DryRunResult, GuardRequest, validate_body, validate_request
 
-SIMULATED_RULES = frozenset({"rate", "rate-overall", "budget-10s", "budget-1m"})
+SIMULATED_RULES = frozenset({"rate", "rate-overall", "budget-10s", "budget-1m", "cost-over-limit"})
 """Rules whose counters are simulated."""
 BODYLESS_RULES = frozenset({
     "network-denied", "network-not-allowed", "key-method", "key-required", "method-denied", "method-unknown", "cost",
@@ -100,13 +100,13 @@ class Replay:
             return LineResult(identified.rule, 0)
         client = identified.client.counted_as or line.client
         is_trusted = identified.client.trusted
-        if not is_trusted and limits.banned(client, line.at):
+        if not is_trusted and limits.banned(client, line.at, line.key):
             return LineResult("banned", 0)
         rule, name, cost = self._validate(line, policy, caveats)
         if rule is not None and rule in RULES and not is_trusted:
             limits.refused(line.at, client, line.key, rule)
         if rule is None and name is not None and not is_trusted:
-            rule = limits.judge(line.at, client, line.key, name, cost)
+            rule = limits.check(line.at, client, line.key, name, cost)
         return LineResult(rule, cost)
 
     def _validate(

@@ -1,4 +1,4 @@
-"""Ends long-lived connections whose stored API key is no longer valid. `Admission` does that for the keys of policies."""
+"""Ends long-lived connections whose API key is no longer valid, whether it is stored or a policy declares it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from aiohttp import web
 
 from nodegate.common.model.api_keys import KEY_PREFIX
 from nodegate.haproxy.contract.headers import ROUTE
-from nodegate.haproxy.guard.library import key_refusal, refresh_keys
+from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
+from nodegate.relay.guards import Guards
 
 CHECK_INTERVAL = 0.2
 """Seconds. A check takes about 5 µs for each key in use."""
@@ -25,13 +26,15 @@ class _Use(NamedTuple):
     secret: str
     pool: str
     origin: str
+    opened_under: Guard | None
 
 
 class Revocations:
-    """`file` has the stored keys. They are polled only while a connection uses one."""
+    """`file` has the stored keys, and `guards` those of policies. They are polled only while a connection uses a key."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, guards: Guards) -> None:
         self._file = file
+        self._guards = guards
         self._open: dict[_Use, set[Close]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
@@ -41,10 +44,11 @@ class Revocations:
         headers = request.headers
         transport = request.transport
         secret = headers.get("x-api-key", "")
-        if not secret.startswith(KEY_PREFIX) or transport is None:
+        if not secret or transport is None:
             yield
             return
-        use = _Use(secret, headers[ROUTE].partition("/")[0], headers.get("origin", ""))
+        pool = headers[ROUTE].partition("/")[0]
+        use = _Use(secret, pool, headers.get("origin", ""), self._guards.for_pool(pool))
         close = close or (lambda _: transport.abort())
         self._open.setdefault(use, set()).add(close)
         self._schedule()
@@ -63,7 +67,16 @@ class Revocations:
         self._timer = None
         self._schedule()
         refresh_keys(self._file)
+        guards = {pool: self._guards.for_pool(pool) for pool in {use.pool for use in self._open}}
         for use, connections in self._open.items():
-            if rule := key_refusal(*use):
+            if rule := _refusal(use, guards[use.pool]):
                 for close in connections:
                     close(f"the API key is no longer valid (rule {rule})")
+
+
+def _refusal(use: _Use, guard: Guard | None) -> str:
+    """A policy's key is checked only under a later policy: HAProxy may have admitted it before the relay knew of it."""
+    has_new_policy = guard is not None and guard is not use.opened_under
+    if has_new_policy or use.secret.startswith(KEY_PREFIX):
+        return key_refusal(use.secret, use.pool, use.origin, guard)
+    return ""

@@ -110,7 +110,7 @@ class Server:
         self._gateway = CompatibleClient(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
-        self._revocations = Revocations(paths.api_keys)
+        self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
         self._admission = Admission(paths, self._connections.values, self._recheck)
         self.http = HttpServer(self._handle, self._take_over)
         self._streams = web.Server(
@@ -166,7 +166,7 @@ class Server:
         return {"version": __version__, "revision": REVISION, "pid": os.getpid(), "pools": pools}
 
     def clients(self) -> list[dict[str, Any]]:
-        counts = count_open(self._open(), self._calls.filters, "pool", "network")
+        counts = count_open(self._open(), self._calls.filters, "pool", "client_id")
         return [{"pool": pool, "client": client, **numbers} for (pool, client), numbers in counts.items()]
 
     async def maintain(self) -> None:
@@ -229,7 +229,7 @@ class Server:
             socket=socket,
             transport=request.transport,
             budget=self._budget,
-            network=compat.value_of(request.headers, CLIENT_NETWORK),
+            client_id=compat.value_of(request.headers, CLIENT_NETWORK),
             pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2],
             worker=request.headers[WORKER],
@@ -286,7 +286,7 @@ class Server:
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
-                network=headers[CLIENT_NETWORK],
+                client_id=headers[CLIENT_NETWORK],
                 client=headers[CLIENT],
                 pool=headers[POOL],
                 max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),

@@ -175,7 +175,9 @@ def _verdict(policy: Policy, calls: Calls, client: Client) -> DryRunResult:
     )
     if calls.together and fits:
         _check_key(policy, client, [call.name for call in accepted])
-        return DryRunResult(outcome=Outcome.ALLOWED, facts=facts_of(policy, accepted), client=client)
+        facts = facts_of(policy, accepted)
+        _check_rate_limit(policy, client, facts.cost, None if many else accepted[0].asked)
+        return DryRunResult(outcome=Outcome.ALLOWED, facts=facts, client=client)
     verdicts = tuple(_alone(policy, call, client) for call in calls.validated)
     return DryRunResult(outcome=Outcome.SPLIT, calls=verdicts, client=client)
 
@@ -187,6 +189,19 @@ def _alone(policy: Policy, call: Call | Refusal, client: Client) -> DryRunResult
         return _verdict(policy, Calls((call,)), client)
     except Refusal as refusal:
         return refused(policy, refusal, client)
+
+
+def _check_rate_limit(policy: Policy, client: Client, cost: int, method: str | None) -> None:
+    """Refuse what costs more than the lower of the client's two rate limits."""
+    if client.address is None or client.trusted:
+        return
+    budget = policy.budget_of(client.key)
+    limits = [(budget.per_10s, "in 10 seconds"), (budget.per_1m, "in one minute")]
+    if exceeded := [(limit, window) for limit, window in limits if limit is not None and cost > limit]:
+        limit, window = min(exceeded)
+        raise Refusal(
+            "cost-over-limit", f"{cost} units, but the rate limit is {limit} units {window}", method=method
+        )
 
 
 def _check_size(policy: Policy, body: bytes) -> None:

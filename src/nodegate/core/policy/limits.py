@@ -50,6 +50,8 @@ def _describe(policy: Policy, rule: str, method: str | None) -> str | None:
         return describe_range(method or "", called.range.max)
     if rule in {"old-state", "old-blocks", "old-receipts"}:
         return "no node has that data any more; `nodegate nodes show` lists each node's history"
+    if rule == "cost-over-limit":
+        return "a request may cost no more than the client's whole rate limit, which an API key can override"
     if text == "{}":
         return f"an argument of {method or 'the method'} violates its rules"
     if key.startswith(("head.max_", "body.max_")):
@@ -110,6 +112,8 @@ def _gateway_limit(policy: Policy, rule: str, name: str, method: Method, key: st
 
 
 _RULES_WITHOUT_SETTING = {
+    "address-10s": "one address has used its share of the API key; `nodegate keys set NAME --address-per-10s` changes it",
+    "address-1m": "one address has used its share of the API key; `nodegate keys set NAME --address-per-1m` changes it",
     "key-quota-day": "the API key's daily quota is used up; `nodegate keys set NAME --per-day` changes it",
     "key-quota-month": "the API key's monthly quota is used up; `nodegate keys set NAME --per-month` changes it",
     "no-node": "no node of the pool is serving; `nodegate nodes list` shows why",

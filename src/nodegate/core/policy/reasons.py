@@ -129,6 +129,10 @@ RULES: Mapping[str, Rule] = {
     "old-blocks": _call(503, "no node here has blocks before {}", SERVER_ERROR),
     "old-receipts": _call(404, "no node here has receipts and logs of blocks before {}", SERVER_ERROR),
     "cost": _call(403, "the request costs more than {} units", INVALID_PARAMS, "body.max_cost"),
+    # Neither 429 nor LIMIT_EXCEEDED, which client libraries retry.
+    "cost-over-limit": _call(
+        413, "the request costs {}, so a retry cannot succeed", INVALID_PARAMS, "budget"
+    ),
 }
 
 
@@ -149,7 +153,7 @@ BANNABLE_RULES = (
     "banned", "concurrent", "budget-10s", "budget-1m", "rate", "key-unknown", "body-utf8",
     "body-pattern", "json-syntax", "json-trailing", "json-depth", "json-values", "json-duplicate", "json-name",
     "json-string", "json-number", "json-escape", "json-shape", "arg-escape", "arg-case", "path-form",
-    "path-encoding", "content-encoding", "user-agent",
+    "path-encoding", "content-encoding", "user-agent", "address-10s", "address-1m", "cost-over-limit",
 )  # fmt: skip
 """Refusals that count towards a ban: policy limits, and input that no client sends by mistake. A missing header, a
 closed method or an argument out of range do not count, because honest clients make such mistakes."""
@@ -167,6 +171,12 @@ LIMITS: Mapping[str, GatewayResponse] = {
     "concurrent": GatewayResponse(429, "too many concurrent requests from this client", 1),
     "budget-10s": GatewayResponse(429, "rate limit exceeded: too many units in 10 seconds", 10),
     "budget-1m": GatewayResponse(429, "rate limit exceeded: too many units in one minute", 30),
+    "address-10s": GatewayResponse(
+        429, "rate limit exceeded: too many units from this address in 10 seconds", 10
+    ),
+    "address-1m": GatewayResponse(
+        429, "rate limit exceeded: too many units from this address in one minute", 30
+    ),
     "rate": GatewayResponse(429, "rate limit exceeded for this method", 10),
     "rate-overall": GatewayResponse(429, "global rate limit exceeded for this method", 10),
 }

@@ -609,7 +609,7 @@ class ClientRules(Section):
     key_required: bool = False
     """Refuse requests without an API key. A browser's `OPTIONS` request needs none."""
     max_connections: int | None = Field(None, ge=1)
-    """Maximum number of concurrent connections per client. If unset, there is no limit until half of
+    """Maximum number of concurrent connections per address. If unset, there is no limit until half of
     `gateway.maxconn` is in use, and then it is 300."""
     max_concurrent: int | None = Field(None, ge=1)
     """Maximum number of concurrent requests per client. If unset, it is 2,000, and exceeding that does not lead to a
@@ -646,7 +646,8 @@ class ApiKey(Rate):
     """An API key that is stored in the policy. For customers, prefer the keys that
     [`nodegate keys`](guides/api-keys.md) manages.
 
-    `per_10s` and `per_1m` are the key's own budget in compute units. If unset, those of [`[budget]`](#budget) apply.
+    `per_10s` and `per_1m` are the key's own budget in compute units, for all pools together. If unset, those of
+    [`[budget]`](#budget) apply.
     """
 
     hash: KeyHash

@@ -9,6 +9,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 
 from nodegate.common.model import Instant
+from nodegate.common.model.clients import KEY_CLIENT_PREFIX
 from nodegate.core.policy.reasons import REFUSED_UNITS, bannable_rules
 from nodegate.core.policy.values import Policy, Rate
 
@@ -44,7 +45,9 @@ class Window:
             self.current = 0.0
             self.past = 0.0
         elif passed >= self.period:
-            self.start, self.past, self.current = self.start + self.period, self.current, 0.0
+            self.start += self.period
+            self.past = self.current
+            self.current = 0.0
 
 
 @dataclass(slots=True)
@@ -69,6 +72,10 @@ class _Counter:
         return None
 
 
+def _account(client: str, key: str | None) -> str:
+    return client if key is None else KEY_CLIENT_PREFIX + key
+
+
 class LimitSimulator:
     """The counters of one policy. Calls must be fed in chronological order."""
 
@@ -77,22 +84,27 @@ class LimitSimulator:
         self._counters: dict[Hashable, _Counter] = {}
         self._banned: dict[str, float] = {}
 
-    def banned(self, client: str, now: Instant) -> bool:
-        until = self._banned.get(client)
+    def banned(self, client: str, now: Instant, key: str | None = None) -> bool:
+        account = _account(client, key)
+        until = self._banned.get(account)
         if until is not None and until <= now:
-            del self._banned[client]
+            del self._banned[account]
             return False
         return until is not None
 
-    def judge(self, at: Instant, client: str, key: str | None, name: str, cost: int) -> str | None:
+    def check(self, at: Instant, client: str, key: str | None, name: str, cost: int) -> str | None:
         """Apply the limits to a call that the guard allowed. Return the refusing rule, or count the call and return
         None. `client` is normalised as HAProxy counts it, `cost` is in units. A refused call spends nothing."""
-        account = f"key:{key}" if key is not None else client
+        account = _account(client, key)
         method = self._policy.method(name)
+        budget = self._policy.budget_of(key)
+        if any(limit is not None and cost > limit for limit in (budget.per_10s, budget.per_1m)):
+            self._count_towards_ban(at, account, "cost-over-limit")
+            return "cost-over-limit"
         limits = [
             (self._counter(subject), amount, bounds, rules)
             for subject, amount, bounds, rules in (
-                (("budget", account), cost, self._policy.budget_of(key), ("budget-10s", "budget-1m")),
+                (("budget", account), cost, budget, ("budget-10s", "budget-1m")),
                 (("rate", account, name), 1, method.rate, ("rate", "rate")),
                 (("overall", name), 1, method.rate_overall, ("rate-overall", "rate-overall")),
             )
@@ -100,7 +112,7 @@ class LimitSimulator:
         ]
         for counter, amount, bounds, rules in limits:
             if (broken := counter.exceeded_rule(at, amount, bounds, rules)) is not None:
-                self._count_towards_ban(at, client, broken)
+                self._count_towards_ban(at, account, broken)
                 return broken
         for counter, amount, _, _ in limits:
             counter.add(at, amount)
@@ -108,9 +120,9 @@ class LimitSimulator:
 
     def refused(self, at: Instant, client: str, key: str | None, rule: str) -> None:
         """Count a request that the guard refused: it has a cost, and some rules lead to bans."""
-        account = f"key:{key}" if key is not None else client
+        account = _account(client, key)
         self._counter(("budget", account)).add(at, REFUSED_UNITS)
-        self._count_towards_ban(at, client, rule)
+        self._count_towards_ban(at, account, rule)
 
     def _count_towards_ban(self, at: Instant, client: str, rule: str) -> None:
         after = self._policy.budget.ban_after

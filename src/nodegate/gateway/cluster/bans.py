@@ -23,7 +23,7 @@ from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.context import Firewall
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
 from nodegate.gateway.cluster.shared_probes import owner
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_network
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_id
 from nodegate.monitoring.alerting.bans import AuditedBans
 from nodegate.monitoring.telemetry.audit import acting, current_reason
 
@@ -113,7 +113,7 @@ class SharedBans:
 
     async def unban(self, client: str) -> bool:
         """Lift a ban on all gateways; False if none had it. Raises like the local firewall."""
-        client = client_network(client)
+        client = client_id(client)
         async with self._lock:
             own = (await self._local_bans()).get(client)
             await self.local.unban(client)

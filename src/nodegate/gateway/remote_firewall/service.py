@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nodegate.common.addresses import split_host_port
 from nodegate.common.errors import BadDocument, Malformed, Refused
 from nodegate.common.model import Instant
+from nodegate.common.model.clients import is_key_client
 from nodegate.common.ports import system_clock
 from nodegate.context import GatewayContext
 from nodegate.gateway.remote_firewall.rules import (
@@ -94,6 +95,7 @@ class RemoteFirewall:
                     source_address=ban.client, destination_port=port, ttl=max(1, round(ban.until - now))
                 )
                 for ban in bans
+                if not is_key_client(ban.client)
             )
         )
 
@@ -103,7 +105,11 @@ class RemoteFirewall:
         for client, span in seconds.items():
             if span > 0 and (client not in bans or bans[client].until < now + span - EXPIRY_TOLERANCE):
                 self._check_limit(node, client, bans)
-                bans[client] = await self._context.firewall.ban(client, span, node=node)
+                # An operator's ban stays one, because a node's does not apply to API keys.
+                is_operators = client in bans and bans[client].is_by_operator
+                bans[client] = await self._context.firewall.ban(
+                    client, span, node=None if is_operators else node
+                )
                 log.info("%s is banned for %g s, because %s blocks it", client, span, node)
 
     def _check_limit(self, node: str, client: str, bans: dict[str, Ban]) -> None:

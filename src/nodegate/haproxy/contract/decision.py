@@ -8,7 +8,8 @@ The text has six lines, with fixed offsets so that HAProxy's rules can extract f
 3. The call's fields in the access log: a JSON object without its braces.
 4. The client's address.
 5. The `Route`.
-6. The account that is charged: POLICY|CLIENT, POLICY|key:NAME, or nothing for trusted clients.
+6. The account that is charged: POLICY|ADDRESS, POLICY|key:NAME, *|key:NAME, or nothing for trusted clients
+   (`guard/accounts.zig`).
 
 During an upgrade, decisions pass between releases. So offsets and letters never change, and a new line goes before the
 account, which readers find from the end.
@@ -152,6 +153,7 @@ class Part(StrEnum):
     CLIENT = auto()  # line 4
     ROUTE = auto()  # line 5
     ACCOUNT = auto()  # line 6
+    CLIENT_ID = auto()  # derived from lines 4 and 6: see `nodegate.common.model.clients`
     API_KEY = auto()  # this and the next three: the fields of line 3, in their order
     METHOD = auto()
     CLASS = auto()
@@ -163,6 +165,7 @@ class Part(StrEnum):
     CACHED = auto()  # it is plain and cacheable
     READY = auto()  # it is plain, not cacheable, and has no `ENCODING`
     ONLY_KEYED = auto()  # `KEY`, if it needs only the rules for its API key
+    KEY_CLIENT_ID = auto()  # `CLIENT_ID`, if it has a valid API key and is not trusted
     ENCODING = auto()  # it may accept br or zstd, which the guard cannot inflate
     SPLITTABLE = auto()  # it is a batch of reads with cacheable calls
     IDEMPOTENT = auto()  # it may be retried

@@ -25,10 +25,10 @@ CHARGED = "x-nodegate-charged"
 """Whether the request that the call came with was charged to its API key (`firewall.api_keys`)."""
 
 CLIENT_NETWORK = "x-nodegate-client-network"
-"""What the client's limits and bans apply to: its address, or its /64 for IPv6."""
+"""The client id (`nodegate.common.model.clients`): the client's network, unless it has a valid API key."""
 
 ACCOUNT = "x-nodegate-account"
-"""In the response to a gRPC call from the relay: the account that is charged for it."""
+"""In the response to a gRPC call from the relay: the client id that its streams count for; absent if trusted."""
 
 POOL = "x-nodegate-pool"
 """The pool that the request is for."""

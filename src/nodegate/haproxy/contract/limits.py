@@ -9,5 +9,8 @@ MAX_PART_CALLS = 100
 HITS_PER_UNIT = 10
 """Cache hits that cost a client one unit."""
 
+OVER_LIMIT_RULE = "cost-over-limit"
+"""Refuses a request that costs more than a whole rate limit. That refusal is free: it would use up so small a limit."""
+
 EVIDENCE_TIMEOUT = 30
 """Seconds that a node may take for one of the cache's own requests."""

@@ -12,9 +12,7 @@ class Var(StrEnum):
 
     # `listeners` and `pool_lookup`: the client and the pool.
     SESS_CLIENT = "sess.client"  # the connection's address, as a string
-    SESS_CLIENT_NETWORK = (
-        "sess.client_network"  # what limits and bans apply to: that address, or its /64 for IPv6
-    )
+    SESS_CLIENT_NETWORK = "sess.client_network"  # that address, or its /64 for IPv6
     CLIENT = "txn.client"  # the connection's address, or the one that trusted proxies report
     ROUTE = "txn.route"  # the value from a routes map: POOL/DEPTH/KIND
     POOL = "txn.pool"
@@ -94,7 +92,8 @@ class Var(StrEnum):
     RETRY = "txn.retry"  # seconds for Retry-After
     ID = "txn.id"  # the JSON-RPC call's id as JSON, or `[` for a batch
     ERROR = "txn.error"  # the JSON-RPC error as JSON, or the gRPC message
-    REFUSALS = "txn.refusals"  # the account's refusals in the last minute that count towards a ban
+    KEY_CLIENT_ID = "txn.key_client_id"  # the client, if it has a valid API key
+    REFUSALS = "txn.refusals"  # the client's refusals in the last minute that count towards a ban
     PENALTY = "txn.penalty"  # seconds of the ban to impose
     BANNED = "txn.banned"  # the end of an existing ban
     UNTIL = "txn.until"  # the end of the new ban

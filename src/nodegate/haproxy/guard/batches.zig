@@ -26,7 +26,7 @@ pub const Group = struct {
         const policy = validator.policy;
         const batchable = call.isBatchable() and !validator.client.hasMethodAllowlist();
         const is_at_split = policy.split > 0 and self.calls >= policy.split;
-        const is_full = self.calls >= max_part_calls or is_at_split or self.cost + call.cost > policy.cost;
+        const is_full = self.calls >= max_part_calls or is_at_split or self.cost + call.cost > validator.maxCost();
         if (!self.is_open or !batchable or is_full) self.end();
         self.calls += 1;
         self.cost += call.cost;

@@ -2,6 +2,7 @@
 //! config/backend/affinity.py, the Lua part in `block_routing.lua`.
 
 const std = @import("std");
+const accounts = @import("accounts.zig");
 const api = @import("lua.zig");
 const blocks = @import("blocks.zig");
 const cache = @import("cache/lookup.zig");
@@ -29,6 +30,7 @@ const Request = struct {
     client: []const u8,
     affinity: []const u8,
     last_server: u64,
+    decision: []const u8 = "",
     is_batch: bool = false,
 };
 
@@ -54,7 +56,7 @@ fn serverWith(request: Request, at: i64) []const u8 {
     if (height == 0 or (height <= pool.level and !has_rewound and !needs_branch)) return "";
     var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
     var count: usize = 0;
-    const own = if (request.last_server != 0) request.last_server else homeOf(pool, request.pool, request.client, at);
+    const own = ownServer(pool, request, at);
     for (pool.nodes()) |*node| {
         if (needs_branch and !pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
         const is_own = is_sticky and node.id == own;
@@ -68,6 +70,12 @@ fn serverWith(request: Request, at: i64) []const u8 {
     }
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(at), request.affinity);
     return if (count == 0) "" else copy(found[hash % count].name());
+}
+
+/// An API key's account does not tell: its last server may be that of another address, or in another pool.
+fn ownServer(pool: *node_heights.Pool, request: Request, at: i64) u64 {
+    if (request.last_server != 0 and !accounts.hasKey(request.decision)) return request.last_server;
+    return homeOf(pool, request.pool, request.client, at);
 }
 
 /// The id of the server that load balancing last chose for a client, trusted ones included; 0 if unknown.
@@ -105,6 +113,7 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
         .client = decisions.extract(decision, .client),
         .affinity = affinity,
         .last_server = @intCast(@max(0, last_server)),
+        .decision = decision,
         .is_batch = (decisions.numberPart(decision, .batch_size) orelse 1) > 1,
     }, clock.monotonic());
 }

@@ -1,10 +1,10 @@
-//! Client identification: the address behind trusted proxies, network allowlists and denylists, the API key, and the
-//! account whose counters and limits apply.
+//! Client identification: the address behind trusted proxies, network allowlists and denylists, and the API key.
+//! `accounts.zig` derives from these who the request counts for.
 
 const std = @import("std");
 const credentials = @import("keys/credentials.zig");
 const json = @import("json.zig");
-const stored_keys = @import("keys/table.zig");
+const key_table = @import("keys/table.zig");
 const policies = @import("policy.zig");
 const Headers = @import("headers.zig").Headers;
 const Error = json.Error;
@@ -73,18 +73,18 @@ pub const Address = struct {
     }
 
     /// The address that is counted as one client. For IPv6 that is the /64, which one household gets.
-    fn accountPrefix(self: Address) Address {
+    pub fn network(self: Address) Address {
         var found = self;
         if (!self.v4) @memset(found.bytes[8..], 0);
         return found;
     }
 };
 
-const AddressString = struct {
+pub const AddressString = struct {
     buffer: [max_address_bytes + 1]u8 = undefined,
     length: usize = 0,
 
-    fn of(address: Address) AddressString {
+    pub fn of(address: Address) AddressString {
         var text: AddressString = .{};
         if (!address.v4) {
             _ = inet_ntop(inet6, &address.bytes, &text.buffer, text.buffer.len) orelse return text;
@@ -138,16 +138,27 @@ pub fn longestPrefix(networks: []const Network, address: Address) i16 {
     return found;
 }
 
+/// Callback with a client's network, whether the key that it sent is wrong, and how many wrong ones it may send in a
+/// minute: is this attempt admitted?
+pub const AdmitGuess = *const fn ([]const u8, bool, i64) bool;
+
 pub const Client = struct {
     address: AddressString = .{},
-    account: AddressString = .{},
+    /// The address as it is counted: see `Address.network`.
+    network: AddressString = .{},
     trusted: bool = false,
-    key: ?*const policies.Key = null,
+    admit_guess: ?AdmitGuess = null,
+    /// Set only if the key is valid for this request. Anybody could send one that is not, at its owner's expense.
+    key: ?*const key_table.Key = null,
+    /// For the access log, also if the key is refused.
+    key_name: []const u8 = "-",
     /// The key as it was sent.
     secret: ?[]const u8 = null,
-    /// What `key` points to for a stored key.
-    stored: policies.Key = undefined,
-    /// Methods that no `*` of the key matches.
+    /// Defined if there is a `key`.
+    key_limits: policies.AccountLimits = undefined,
+    /// The key's method allowlist.
+    methods: ?[]const []const u8 = null,
+    /// Methods that no `*` of the allowlist matches.
     reserved: []const []const u8 = &.{},
     /// The key opens restricted methods. A stored one, which may be any customer's, does so only if it lists methods.
     is_privileged: bool = false,
@@ -155,15 +166,15 @@ pub const Client = struct {
     /// `peer` is the connection's address; without it, network rules are skipped.
     pub fn identify(self: *Client, policy: *const policies.Policy, peer: ?Address, headers: *const Headers, reason: *json.Reason) Error!void {
         const rules = &policy.client;
-        if (peer) |peer_address| {
-            const address = forwardedClient(rules.proxies, peer_address, headers);
-            self.address = .of(address);
-            self.account = if (address.v4) self.address else .of(address.accountPrefix());
-            const denied, const trusted, const allowed = .{ longestPrefix(rules.denied, address), longestPrefix(rules.trusted, address), longestPrefix(rules.allowed, address) };
-            self.trusted = trusted > denied and trusted >= allowed;
-            if (denied >= 0 and denied >= @max(trusted, allowed)) return reason.refuse("network-denied", .none);
-            if (rules.allowed.len > 0 and @max(trusted, allowed) < 0) return reason.refuse("network-not-allowed", .none);
-        }
+        const address = forwardedClient(rules.proxies, peer orelse return, headers);
+        self.address = .of(address);
+        self.network = if (address.v4) self.address else .of(address.network());
+        const denied = longestPrefix(rules.denied, address);
+        const trusted = longestPrefix(rules.trusted, address);
+        const allowed = longestPrefix(rules.allowed, address);
+        self.trusted = trusted > denied and trusted >= allowed;
+        if (denied >= 0 and denied >= @max(trusted, allowed)) return reason.refuse("network-denied", .none);
+        if (rules.allowed.len > 0 and @max(trusted, allowed) < 0) return reason.refuse("network-not-allowed", .none);
     }
 
     /// Find and check the API key: `in_url`, or else one in the headers. A CORS `preflight` needs none, because browsers
@@ -172,26 +183,45 @@ pub const Client = struct {
         var keys = headers.values("x-api-key");
         const in_header = keys.next();
         if (in_header != null and keys.next() != null) return reason.refuse("header-repeated", .{ .text = "x-api-key" });
-        const secret = in_url orelse credentials.fromAuthorization(policy, headers) orelse in_header orelse
-            return if (requiresKey(policy, pool) and !preflight) reason.refuse("key-required", .none);
-        self.secret = secret;
-        const match = stored_keys.find(secret) orelse {
-            self.key = credentials.policyKey(policy, secret) orelse return reason.refuse("key-unknown", .none);
-            self.is_privileged = true;
+        const secret = in_url orelse credentials.fromAuthorization(policy, headers) orelse in_header orelse {
+            if (requiresKey(policy, pool) and !preflight) return reason.refuse("key-required", .none);
             return;
         };
-        self.stored = match.key.under(policy);
-        self.key = &self.stored;
-        self.reserved = policy.client.reserved;
-        self.is_privileged = match.key.methods.len > 0;
+        self.secret = secret;
+        const found = key_table.find(policy, secret);
+        if (credentials.isGuessable(secret) and !self.mayGuess(policy, found == null)) return reason.refuse("key-unknown", .none);
+        const match = found orelse return reason.refuse("key-unknown", .none);
+        self.key_name = match.key.name;
         var origins = headers.values("origin");
-        if (match.refusal(stored_keys.clock(), pool, origins.next())) |rule| return reason.refuse(rule, .none);
+        if (match.refusal(pool, origins.next())) |rule| return reason.refuse(rule, .none);
+        self.accept(policy, match.key);
+    }
+
+    fn mayGuess(self: *const Client, policy: *const policies.Policy, is_wrong: bool) bool {
+        const admit = self.admit_guess orelse return true;
+        if (self.trusted or policy.client.ban_after == 0 or policy.keys.isEmpty()) return true;
+        return admit(self.network.slice(), is_wrong, policy.client.ban_after);
+    }
+
+    fn accept(self: *Client, policy: *const policies.Policy, key: *const key_table.Key) void {
+        self.key = key;
+        self.key_limits = policy.client.numbers.withKey(key);
+        self.methods = key.methods;
+        self.is_privileged = key.source == .policy or key.methods != null;
+        if (key.source == .store and policy.client.reserved.len > 0) {
+            self.reserved = policy.client.reserved;
+            self.methods = key.methods orelse &.{"*"};
+        }
+    }
+
+    pub inline fn limits(self: *const Client, policy: *const policies.Policy) *const policies.AccountLimits {
+        if (self.trusted) return &policies.trusted;
+        return if (self.key != null) &self.key_limits else &policy.client.numbers;
     }
 
     /// True if the API key has a method allowlist that lacks `method`. An entry that ends in `*` is a prefix.
     pub fn isMethodBlocked(self: *const Client, method: *const policies.Method) bool {
-        const key = self.key orelse return false;
-        const names = key.methods orelse return false;
+        const names = self.methods orelse return false;
         const whole = method.part_of orelse method.name;
         for (names) |name| if (std.mem.eql(u8, name, method.name) or std.mem.eql(u8, name, whole)) return false;
         for (self.reserved) |name| if (std.mem.eql(u8, name, method.name)) return true;
@@ -204,7 +234,7 @@ pub const Client = struct {
     }
 
     pub fn hasMethodAllowlist(self: *const Client) bool {
-        return if (self.key) |key| key.methods != null else false;
+        return self.methods != null;
     }
 };
 

@@ -6,6 +6,12 @@ pub const any_block = 999_999_999_999_998;
 pub const pending_block = 999_999_999_999_999;
 pub const required_block = 1_000_000_000_000_000;
 pub const max_part_calls = 100;
+pub const hits_per_unit = 10;
+pub const refused_units = 20;
+pub const over_limit_rule = "cost-over-limit";
+pub const key_client_prefix = "key:";
+pub const all_policies = "*";
+pub const max_client_id_bytes = 112;
 
 pub const Outcome = enum(u16) {
     allowed = 'o' | 'k' << 8,
@@ -75,6 +81,7 @@ pub const Part = enum(usize) {
     client,
     route,
     account,
+    client_id,
     api_key,
     method,
     class,
@@ -84,6 +91,7 @@ pub const Part = enum(usize) {
     cached,
     ready,
     only_keyed,
+    key_client_id,
     encoding,
     splittable,
     idempotent,

@@ -78,6 +78,24 @@ pub inline fn isAllowed(decision: []const u8) bool {
     return decision.len > key_offset and decision[0] == comptime contract.Outcome.allowed.letters()[0];
 }
 
+pub fn isRefused(decision: []const u8) bool {
+    return std.mem.startsWith(u8, decision, &comptime contract.Outcome.refused.letters());
+}
+
+pub fn isRefusedBy(decision: []const u8, comptime rule: []const u8) bool {
+    return std.mem.startsWith(u8, decision[@min(limits_end, decision.len)..], "|" ++ rule ++ "|");
+}
+
+/// True for an allowed request that the relay has yet to handle.
+pub fn isForRelay(decision: []const u8) bool {
+    return isAllowed(decision) and hasOutcome(decision, .fan_out);
+}
+
+/// True for an allowed request that needs no further rules, which implies that it has no API key.
+pub inline fn isPlain(decision: []const u8) bool {
+    return isAllowed(decision) and !hasOutcome(decision, .fan_out) and !hasOutcome(decision, .extra_rules);
+}
+
 /// True for a batch with both cacheable and uncacheable calls.
 pub fn isMixed(decision: []const u8) bool {
     return isCachedFor(decision, .some);
@@ -109,7 +127,7 @@ pub fn hasCallId(decision: []const u8) bool {
 pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     const allowed = isAllowed(decision);
     const needs_relay = allowed and hasOutcome(decision, .fan_out);
-    const is_plain = allowed and !needs_relay and !hasOutcome(decision, .extra_rules);
+    const is_plain = isPlain(decision);
     if (comptime isNumber(part)) {
         const field = @field(fields, @tagName(part));
         return if (allowed or (decision.len > limits_end and field.start < limits_end)) span(decision, field) else "";
@@ -195,22 +213,34 @@ pub fn numberPart(decision: []const u8, comptime part: Part) ?i64 {
     return @bitCast(number *% 100_000_000 +% eight);
 }
 
+/// Stands for no limit in the decision.
+pub const unlimited = 9_999_999_999;
+
+/// What an account has used. `concurrent` includes the current request.
+pub const Usage = struct { concurrent: i64 = 0, units_10s: i64 = 0, units_1m: i64 = 0 };
+
 /// The account's limits and the request's cost.
 pub const Limits = struct {
-    max: [3]i64,
+    concurrent: i64,
+    per_10s: i64,
+    per_1m: i64,
     cost: i64,
 
-    pub fn of(decision: []const u8) Limits {
-        var limits: Limits = .{ .max = undefined, .cost = @max(1, numberPart(decision, .cost) orelse 0) };
-        inline for (&limits.max, [_]Part{ .concurrent, .budget_10s, .budget_1m }) |*max, part| max.* = numberPart(decision, part) orelse 0;
-        return limits;
+    pub inline fn of(decision: []const u8) Limits {
+        return .{
+            .concurrent = numberPart(decision, .concurrent) orelse 0,
+            .per_10s = numberPart(decision, .budget_10s) orelse 0,
+            .per_1m = numberPart(decision, .budget_1m) orelse 0,
+            .cost = @max(1, numberPart(decision, .cost) orelse 0),
+        };
     }
 
-    /// The rule that refuses the request, given the account's usage. The concurrency in `used[0]` includes this request.
-    pub fn exceeded(self: Limits, used: [3]i64) ?[]const u8 {
-        if (used[0] > self.max[0]) return "concurrent";
-        if (used[1] + self.cost > self.max[1]) return "budget-10s";
-        return if (used[2] + self.cost > self.max[2]) "budget-1m" else null;
+    /// The rule that refuses the request, if any.
+    pub inline fn exceeded(self: Limits, used: Usage) ?[]const u8 {
+        if (used.concurrent > self.concurrent) return "concurrent";
+        if (used.units_10s +| self.cost > self.per_10s) return "budget-10s";
+        if (used.units_1m +| self.cost > self.per_1m) return "budget-1m";
+        return null;
     }
 };
 

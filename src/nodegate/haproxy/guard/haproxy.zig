@@ -4,6 +4,8 @@
 //! the Lua binding is used instead.
 
 const std = @import("std");
+const accounts = @import("accounts.zig");
+const address_limits = @import("keys/address_limits.zig");
 const block_routing = @import("block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
@@ -39,9 +41,30 @@ fn luaSetenv(lua: *Lua) callconv(.c) c_int {
 
 /// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): the limit that the request would exceed, if any.
 fn luaLimit(lua: *Lua) callconv(.c) c_int {
-    const used: [3]i64 = .{ api.toInteger(lua, 2), api.toInteger(lua, 3), api.toInteger(lua, 4) };
-    const found = decisions.Limits.of(api.toString(lua, 1)).exceeded(used) orelse return 0;
-    return api.pushString(lua, found);
+    const used: decisions.Usage = .{
+        .concurrent = api.toInteger(lua, 2),
+        .units_10s = api.toInteger(lua, 3),
+        .units_1m = api.toInteger(lua, 4),
+    };
+    return api.pushString(lua, admit(api.toString(lua, 1), used) orelse return 0);
+}
+
+/// The rule of the limit that refuses a request, if any.
+inline fn admit(decision: []const u8, used: decisions.Usage) ?[]const u8 {
+    const limits: decisions.Limits = .of(decision);
+    const exceeded = limits.exceeded(used);
+    if (decisions.isPlain(decision)) return exceeded;
+    const key = accounts.publicKey(decision) orelse return exceeded;
+    return address_limits.admit(key, decision, limits, exceeded);
+}
+
+/// A part of a decision. Those that identify the client also depend on the stored keys.
+inline fn partOf(decision: []const u8, comptime part: decisions.Part) []const u8 {
+    return switch (part) {
+        .client_id => accounts.clientId(decision),
+        .key_client_id => accounts.keyClientId(decision),
+        else => decisions.extract(decision, part),
+    };
 }
 
 /// queue_delay(DECISION, UNITS_10S): see `decisions.queueDelay`.
@@ -54,7 +77,7 @@ fn luaQueueDelay(lua: *Lua) callconv(.c) c_int {
 fn luaCut(lua: *Lua) callconv(.c) c_int {
     const part = std.meta.stringToEnum(decisions.Part, api.toString(lua, 2)) orelse return 0;
     const found = switch (part) {
-        inline else => |known| decisions.extract(api.toString(lua, 1), known),
+        inline else => |known| partOf(api.toString(lua, 1), known),
     };
     if (found.len == 0) return 0;
     return api.pushString(lua, found);
@@ -122,8 +145,8 @@ var native = false;
 var string_type: c_int = 0;
 var number_type: c_int = 0;
 var fetches: struct { body: *const Fetch, size: *const Fetch, headers: *const Fetch, target: *const Fetch, method: *const Fetch, client: *const Fetch } = undefined;
-/// The account's concurrent requests, and its units in 10 s and in 1 m.
-var counters: [3]*const Fetch = undefined;
+/// The fetches for `decisions.Usage`.
+var counters: struct { concurrent: *const Fetch, units_10s: *const Fetch, units_1m: *const Fetch } = undefined;
 /// The id of the server that the account last used.
 pub var last_server: *const Fetch = undefined;
 const verbs = [_][]const u8{ "GET", "POST", "OPTIONS", "HEAD", "PUT", "DELETE", "TRACE", "CONNECT" };
@@ -151,7 +174,11 @@ fn findConverter(name: []const u8) error{Unknown}!*const Converter {
 /// Verify the struct layouts by inspecting adjacent keyword entries and running two built-in converters.
 fn verifyLayout() error{Unknown}!void {
     fetches = .{ .body = try findFetch("req.body"), .size = try findFetch("req.body_size"), .headers = try findFetch("req.hdrs"), .target = try findFetch("pathq"), .method = try findFetch("method"), .client = try findFetch("src") };
-    for (&counters, [_][]const u8{ "sc1_conn_cur", "sc1_gpc0_rate", "sc2_gpc0_rate" }) |*counter, name| counter.* = try findTableFetch(name);
+    counters = .{
+        .concurrent = try findTableFetch("sc1_conn_cur"),
+        .units_10s = try findTableFetch("sc1_gpc0_rate"),
+        .units_1m = try findTableFetch("sc2_gpc0_rate"),
+    };
     last_server = try findTableFetch("sc1_get_gpt0");
     const distance = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body); // req.body_len lies between them
     if (distance < 2 * @sizeOf(Fetch) or distance > 4 * @sizeOf(Fetch) or distance % 16 != 0) return error.Unknown;
@@ -270,7 +297,8 @@ fn formatTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
 fn formatSecond(seconds: u64) void {
     // Counting years from March puts the leap day last.
     const days = seconds / 86_400 + 719_468;
-    const era, const in_era = .{ days / 146_097, days % 146_097 };
+    const era = days / 146_097;
+    const in_era = days % 146_097;
     const years = (in_era - in_era / 1460 + in_era / 36_524 - in_era / 146_096) / 365;
     const in_year = in_era - (365 * years + years / 4 - years / 100);
     const from_march = (5 * in_year + 2) / 153;
@@ -293,18 +321,18 @@ fn formatSecond(seconds: u64) void {
 
 /// Converter: decision to the limit that the request would exceed, if any.
 fn exceededLimit(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const limits = decisions.Limits.of(sample.bytes());
-    var used: [counters.len]i64 = @splat(0);
-    for (counters, &used) |counter, *count| if (counter.of(sample)) {
-        count.* = sample.value.number;
-    };
-    setString(sample, limits.exceeded(used) orelse return 0);
+    const decision = sample.bytes(); // stays valid: fetching a counter uses no buffer
+    var used: decisions.Usage = .{};
+    if (counters.concurrent.of(sample)) used.concurrent = sample.value.number;
+    if (counters.units_10s.of(sample)) used.units_10s = sample.value.number;
+    if (counters.units_1m.of(sample)) used.units_1m = sample.value.number;
+    setString(sample, admit(decision, used) orelse return 0);
     return 1;
 }
 
 /// Converter: decision to the request's queue delay in ms.
 fn queueDelay(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const counted = decisions.extract(sample.bytes(), .account).len > 0 and counters[1].of(sample);
+    const counted = decisions.extract(sample.bytes(), .account).len > 0 and counters.units_10s.of(sample);
     sample.value = .{ .number = decisions.queueDelay(if (counted) sample.value.number else null) };
     sample.type = number_type;
     return 1;
@@ -320,7 +348,7 @@ fn Cut(comptime part: decisions.Part) type {
                 sample.type = number_type;
                 return 1;
             }
-            const found = decisions.extract(sample.bytes(), part);
+            const found = partOf(sample.bytes(), part);
             sample.value.text.area = @constCast(found.ptr);
             sample.value.text.data = found.len;
             sample.value.text.size = 0;

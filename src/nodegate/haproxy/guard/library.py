@@ -110,7 +110,7 @@ def _library() -> ctypes.CDLL:
     library.guard_refresh_keys.restype = None
     library.guard_refresh_keys.argtypes = [ctypes.c_char_p]
     library.guard_key_refusal.restype = ctypes.c_size_t
-    library.guard_key_refusal.argtypes = [_Slice, _Slice, _Slice, ctypes.c_char_p]
+    library.guard_key_refusal.argtypes = [ctypes.c_void_p, _Slice, _Slice, _Slice, ctypes.c_char_p]
     return library
 
 
@@ -119,11 +119,13 @@ def refresh_keys(file: Path) -> None:
     _library().guard_refresh_keys(bytes(file))
 
 
-def key_refusal(secret: str, pool: str, origin: str) -> str:
-    """The rule that now refuses this use of a stored API key; empty if it is allowed. Raises GuardUnavailable."""
+def key_refusal(secret: str, pool: str, origin: str, guard: Guard | None = None) -> str:
+    """The rule that now refuses this use of an API key, which is stored or in the policy of `guard`; empty if it is
+    allowed. Raises GuardUnavailable."""
+    policy = None if guard is None else guard._policy
     rule = ctypes.create_string_buffer(32)
     strings = (_slice(text.encode(errors="replace")) for text in (secret, pool, origin))
-    length = _library().guard_key_refusal(*strings, rule)
+    length = _library().guard_key_refusal(policy, *strings, rule)
     return rule.raw[:length].decode()
 
 

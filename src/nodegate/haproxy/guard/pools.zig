@@ -11,6 +11,7 @@ const node_heights = @import("node_heights.zig");
 const writes = @import("writes.zig");
 const validation = @import("validator.zig");
 const Lua = api.Lua;
+const address_limits = @import("keys/address_limits.zig");
 const admission = @import("cache/admission.zig");
 const verify = @import("assertions.zig").verify;
 const Policy = @import("policy.zig").Policy;
@@ -80,6 +81,7 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     request.is_new = new_hashes.contains;
     request.on_write = addWriter;
     request.is_repeated = admission.isRepeated;
+    request.admit_guess = address_limits.admitGuess;
     return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
 }
 

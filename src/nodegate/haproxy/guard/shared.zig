@@ -1,10 +1,12 @@
-//! The state behind the consistency guarantees: what nodes have, and what clients have seen and written.
+//! The state behind the consistency guarantees: what nodes have, and what clients have seen and written. Also the
+//! counters of `keys/address_limits.zig`.
 //!
 //! All threads share it, and so do the old and the new worker of a reload, because both serve clients for a while. It
 //! is a System V segment that is marked for removal at once, so the kernel frees it when the last worker exits. Until
 //! then Linux lets further processes attach it by its id. Nothing in it may be a pointer.
 
 const std = @import("std");
+const address_limits = @import("keys/address_limits.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
 const floors = @import("floors.zig");
@@ -26,6 +28,8 @@ pub const State = struct {
     sightings: Table(sightings.Sighting, 1 << 16),
     writes: Table(writes.Write, 1 << 16),
     new_hashes: Table(new_hashes.NewHash, 1 << 17),
+    address_usage: Table(address_limits.Usage, 1 << 16),
+    key_users: Table(address_limits.Users, 1 << 12),
     /// The hash of each pool's name, or 0.
     pool_keys: [max_pools]u64,
     pools: [max_pools]node_heights.Pool,

@@ -3,6 +3,7 @@
 
 const std = @import("std");
 const access = @import("access.zig");
+const accounts = @import("accounts.zig");
 const arguments = @import("arguments.zig");
 const batches = @import("batches.zig");
 const blocks = @import("blocks.zig");
@@ -13,10 +14,12 @@ const finalized = @import("finalized.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Client = @import("client.zig").Client;
+const AdmitGuess = @import("client.zig").AdmitGuess;
 const Address = @import("client.zig").Address;
 const Headers = @import("headers.zig").Headers;
 const Leaks = @import("keys/leaks.zig").Leaks;
 const target = @import("target.zig");
+const trace = @import("trace.zig");
 const Output = @import("decision.zig").Output;
 const Tally = @import("keys/usage.zig").Tally;
 const Outcome = contract.Outcome;
@@ -34,6 +37,7 @@ const default_lane = "read";
 /// Lanes whose requests need further HAProxy rules to select a backend.
 const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
 const max_id_bytes = 1024;
+threadlocal var over_limit_text: [128]u8 = undefined;
 
 /// `headers` has the format that `Headers` parses. `size` is the body size known so far, and `body` may be only the
 /// part received; `size` is null if the body is known to be complete. `peer` is the connection's address. Without it
@@ -53,6 +57,7 @@ pub const Request = struct {
     on_write: ?*const fn ([]const u8, []const u8) void = null,
     /// Callback for state reads, with the method and its arguments: may the cache admit this call?
     is_repeated: ?*const fn ([]const u8, []const u8) bool = null,
+    admit_guess: ?AdmitGuess = null,
 };
 
 pub const Call = struct {
@@ -148,6 +153,7 @@ pub const Validator = struct {
     /// Returns the request's target without the API key.
     pub fn identify(self: *Validator, request: Request) Error![]const u8 {
         self.peer = request.peer;
+        self.client.admit_guess = request.admit_guess;
         if (request.peer == null and !request.check_key) return request.target;
         try self.client.identify(self.policy, request.peer, &self.headers, &self.reason);
         const url = credentials.splitTarget(self.policy, request.target);
@@ -229,17 +235,16 @@ pub const Validator = struct {
     /// Write the outcome and the account's limits.
     inline fn writePrefix(self: *Validator, outcome: Outcome) void {
         self.out.put(&outcome.letters());
-        const limits = if (self.client.trusted) &policies.trusted else if (self.client.key) |key| &key.numbers else &self.policy.client.numbers;
-        self.out.put(&limits.digits);
+        self.out.put(&self.client.limits(self.policy).digits);
     }
 
     /// Write the remaining lines: id, log fields, client, route and account.
     fn writeTail(self: *Validator, method: []const u8, class: []const u8, lane: []const u8, cost: i64, route: Route) void {
         const out = &self.out;
         const client = &self.client;
-        const key = if (client.key) |key| key.name else "-";
-        inline for (.{ "\n", self.id, "\n\"key\":\"", key, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane }) |part| out.put(part);
+        inline for (.{ "\n", self.id, "\n\"key\":\"", client.key_name, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane }) |part| out.put(part);
         if (client.key != null and class[0] != '-') self.tally.write(out);
+        trace.writeField(out, &self.headers);
         out.put("\",\"cost\":");
         out.number(cost);
         out.put("\n");
@@ -247,11 +252,7 @@ pub const Validator = struct {
         switch (route) {
             inline else => |known| out.put("\n" ++ @tagName(known) ++ "\n"),
         }
-        if (client.trusted or client.address.length == 0) return;
-        out.put(self.policy.name);
-        out.put("|");
-        if (client.key != null) out.put("key:");
-        out.put(if (client.key != null) key else client.account.slice());
+        accounts.write(out, client, self.policy.name);
     }
 
     /// Write a decision that neither refuses the request nor forwards it unchanged.
@@ -358,6 +359,7 @@ pub const Validator = struct {
         if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome(.single);
         if (totals.cost > self.policy.cost) return if (totals.count > 1) self.writeOutcome(.split) else self.refuseWithLimit("cost", self.policy.cost);
         if (self.client.isMethodBlocked(method)) return self.refuse("key-method", method.name);
+        if (totals.cost > self.client.limits(self.policy).max_cost) try self.refuseOverLimit(totals);
         const lane = totals.blocks.lane orelse method.lane;
         const out = &self.out;
         const rated = method.rates.any;
@@ -385,6 +387,27 @@ pub const Validator = struct {
         out.put(method.name);
         self.writeTail(method.name, method.class, lane, totals.cost, route);
         if (self.on_write) |notify| if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
+    }
+
+    /// The most that the calls of one request to a node may cost together.
+    pub fn maxCost(self: *const Validator) i64 {
+        return @min(self.policy.cost, self.client.limits(self.policy).max_cost);
+    }
+
+    /// Refuse a request that costs more than a whole rate limit, so that waiting would not help.
+    noinline fn refuseOverLimit(self: *Validator, totals: *const Totals) Error!void {
+        const rule = contract.over_limit_rule;
+        // A body alone has no account, and the program of an earlier release lacks the rule.
+        if (self.client.address.length == 0 or self.policy.refusal(rule) == null) return;
+        const limits = self.client.limits(self.policy);
+        var text: Output = .{ .buffer = &over_limit_text };
+        text.number(totals.cost);
+        text.put(" units, but the rate limit is ");
+        text.number(limits.max_cost);
+        text.put(" units ");
+        text.put(limits.max_cost_scope);
+        if (totals.count > 1) self.method_name = null;
+        return self.refuse(rule, over_limit_text[0..text.used]);
     }
 
     inline fn outcomeOf(self: *const Validator, route: Route, needs_rules: bool, other_lane: bool) Outcome {

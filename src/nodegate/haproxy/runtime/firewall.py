@@ -14,8 +14,9 @@ from pydantic import TypeAdapter
 
 from nodegate.common.errors import Malformed, Refused, Unavailable
 from nodegate.common.model import Instant
+from nodegate.common.model.clients import is_key_client
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
-from nodegate.haproxy.config.firewall.counters import BANS, CLIENTS_1M
+from nodegate.haproxy.config.firewall.counters import BANS, BY_NODE, CLIENTS_1M, KEY_BANS
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime import tables
@@ -26,6 +27,8 @@ log = logging.getLogger("nodegate.dataplane")
 
 WRITE_BACKOFF_FACTOR = 20.0
 """After a write, wait this many times its duration: 100,000 constantly changing bans are 8 MB per write."""
+
+_NO_TABLE = "No such table"
 
 _BANS = TypeAdapter(dict[str, tuple[Ban, ...]])
 
@@ -122,8 +125,8 @@ class HaproxyFirewall:
             return
         await self.file.load()
         if bans := self.file.bans(Instant(time.time())):
-            (reply,) = await self._runtime.send([wire.show_table(BANS)])
-            known = tables.read_counter(reply, "gpt0")
+            replies = await self._show((BANS, KEY_BANS))
+            known = {client for reply in replies.values() for client in tables.read_counter(reply, "gpt0")}
             lost = [_ban_command(ban) for ban in bans if ban.client not in known]
             for reply in await self._runtime.send(lost):
                 wire.check_reply(reply)
@@ -138,7 +141,7 @@ class HaproxyFirewall:
         return await self._read(tables.REFUSALS)
 
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
-        """Ban a client at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused if
+        """Ban an address at the request of `node` (None: an operator). Raises Malformed for an invalid address, Refused if
         no policy is active, Unavailable if HAProxy does not respond."""
         key = tables.client_network(client)
         if not self._guarded().used:
@@ -154,17 +157,19 @@ class HaproxyFirewall:
         return found
 
     async def unban(self, client: str) -> bool:
-        """Lift a ban; False when there was none. Raises as `ban`."""
-        key = tables.client_network(client)
+        """Lift the ban of an address or a key; False when there was none. Raises as `ban`."""
+        key = tables.client_id(client)
         if all(ban.client != key for ban in (await self.tables()).bans):
             return False
         # Clear its refusals too, or the next one within the minute would ban it again.
         sharing = self._guarded().sharing
-        accounts = [f"{policy.name}|{key}{sharing.own_suffix}" for policy in self._guarded().used]
+        strikes = [f"{policy.name}|{key}" for policy in self._guarded().used]
+        if is_key_client(key):
+            strikes = [key]
         # Peers replicate updates, but not deletions.
-        lift = wire.set_table(BANS, key, {"gpt0": 0, "gpc0": 0})
-        forget = [lift if sharing.listen else wire.clear_table(BANS, key)]
-        forget += [wire.clear_table(CLIENTS_1M, account) for account in accounts]
+        lift = wire.set_table(_table_of(key), key, {"gpt0": 0, "gpc0": 0})
+        forget = [lift if sharing.listen else wire.clear_table(_table_of(key), key)]
+        forget += [wire.clear_table(CLIENTS_1M, entry + sharing.own_suffix) for entry in strikes]
         replies = await self._runtime.send(forget)
         wire.check_reply(replies[0])
         self._changes += 1
@@ -177,9 +182,11 @@ class HaproxyFirewall:
             return Tables()
         changes = self._changes
         now = Instant(time.time())
-        replies = await self._runtime.send([wire.show_table(name) for name in names])
+        replies = await self._show(names)
+        kinds = {policy.kind for policy in self._guarded().used}
+        only_kind = kinds.pop() if len(kinds) == 1 else None
         try:
-            found = await asyncio.to_thread(tables.read_tables, dict(zip(names, replies, strict=True)), now)
+            found = await asyncio.to_thread(tables.read_tables, replies, now, only_kind=only_kind)
         except (Malformed, Refused) as error:
             raise Unavailable(str(error)) from error
         found = replace(found, bans=self.file.with_nodes(found.bans, now))
@@ -188,6 +195,17 @@ class HaproxyFirewall:
             await self.file.save(now)
         return found
 
+    async def _show(self, names: Sequence[str]) -> dict[str, str]:
+        """The replies to `show table`, by name. An HAProxy that an earlier release has started lacks `KEY_BANS`."""
+        replies = await self._runtime.send([wire.show_table(name) for name in names])
+        pairs = zip(names, replies, strict=True)
+        return {name: reply for name, reply in pairs if name != KEY_BANS or _NO_TABLE not in reply}
+
+
+def _table_of(client: str) -> str:
+    return KEY_BANS if is_key_client(client) else BANS
+
 
 def _ban_command(ban: Ban) -> str:
-    return wire.set_table(BANS, ban.client, {"gpt0": int(ban.until), "gpc0": int(ban.automatic)})
+    origin = BY_NODE if ban.node is not None else int(ban.automatic)
+    return wire.set_table(_table_of(ban.client), ban.client, {"gpt0": int(ban.until), "gpc0": origin})

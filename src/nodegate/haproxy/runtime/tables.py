@@ -10,13 +10,22 @@ from dataclasses import dataclass
 from nodegate.common.addresses import limit_key_of
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Instant
-from nodegate.haproxy.config.firewall.counters import BANS, CLIENTS, CLIENTS_1M, METHODS, RULES
+from nodegate.common.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client
+from nodegate.haproxy.config.firewall.counters import (
+    BANS,
+    BY_NODE,
+    CLIENTS,
+    CLIENTS_1M,
+    KEY_BANS,
+    METHODS,
+    RULES,
+)
 from nodegate.haproxy.config.firewall.policies import POOL_SEPARATOR
 from nodegate.haproxy.config.firewall.sharing import strip_suffix
 from nodegate.haproxy.protocol import wire
 
 _ENTRY = re.compile(r"0x[0-9a-f]+: key=(?P<key>\S+) use=\d+ exp=(?P<exp>-?\d+)(?P<rest>.*)")
-_KEY = "key:"
+_KEY_CLIENT = re.compile(rf"{KEY_CLIENT_PREFIX}[A-Za-z0-9_.:-]{{1,64}}")
 _POOL_POLICY = re.compile(rf"^([^/|{POOL_SEPARATOR}]+){POOL_SEPARATOR}[^/|]+")
 """Matches the name of a pool-specific policy at the start of a key."""
 
@@ -48,7 +57,7 @@ class RuleCount:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientCount:
     """Counters of one client (IPv6 by /64) or API key of a kind: requests (total, in 10 s, in flight), units spent in 10 s
-    and in a minute, and refusals in a minute that count towards a ban."""
+    and in a minute, and refusals in a minute that count towards a ban. `kind` may be `ALL_POLICIES`."""
 
     kind: str
     client: str
@@ -63,12 +72,16 @@ class ClientCount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ban:
-    """A ban of a client. `node` is the node that requested it, if any; only `runtime.firewall` stores that, not HAProxy."""
+    """A ban of a client id. `node` is the node that requested it, if any; only `runtime.firewall` stores that, not HAProxy."""
 
     client: str
     until: Instant
     automatic: bool
     node: str | None = None
+
+    @property
+    def is_by_operator(self) -> bool:
+        return not self.automatic and self.node is None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,32 +95,38 @@ class Tables:
     lifted: frozenset[str] = frozenset()
 
 
-REFUSALS = (RULES, BANS)
+REFUSALS = (RULES, BANS, KEY_BANS)
 """The tables of rules and bans, which stay small regardless of the number of clients."""
 ALL = (*REFUSALS, METHODS, CLIENTS, CLIENTS_1M)
 
 
-def read_tables(replies: Mapping[str, str], now: Instant) -> Tables:
-    """Parse the replies to `show table`, by table name. Raises Malformed."""
+def read_tables(replies: Mapping[str, str], now: Instant, *, only_kind: str | None = None) -> Tables:
+    """Parse the replies to `show table`, by table name. If all pools are of `only_kind`, so are the accounts that span all
+    pools. Raises Malformed."""
+
+    def by_kind(key: str) -> str:
+        """Pool-specific policies have their own counters, which are summed by kind."""
+        if only_kind is not None and key.startswith(f"{ALL_POLICIES}|"):
+            return only_kind + key.removeprefix(ALL_POLICIES)
+        return _POOL_POLICY.sub(r"\1", key)
+
     # With shared limits, each account has one entry per gateway.
     counted = {
         name: _summed((strip_suffix(key), row) for key, row in _entries(reply))
         for name, reply in replies.items()
     }
-    bans = counted.pop(BANS)
-    # Pool-specific policies have their own counters, which are summed by kind.
-    by_kind = {
-        name: _summed((_POOL_POLICY.sub(r"\1", key), row) for key, row in each.items())
+    bans = counted.pop(BANS) | counted.pop(KEY_BANS, {})
+    rows = {
+        name: sorted(_summed((by_kind(key), row) for key, row in each.items()).items())
         for name, each in counted.items()
     }
-    rows = {name: sorted(each.items()) for name, each in by_kind.items()}
     long = dict(rows.get(CLIENTS_1M, ()))
     return Tables(
         methods=tuple(_method(key, row) for key, row in rows.get(METHODS, ())),
         rules=tuple(_rule(key, row) for key, row in rows[RULES]),
         clients=tuple(_client(key, row, long.get(key, {})) for key, row in rows.get(CLIENTS, ())),
         bans=tuple(
-            Ban(client=key, until=Instant(row["gpt0"]), automatic=row["gpc0"] > 0)
+            Ban(client=key, until=Instant(row["gpt0"]), automatic=row["gpc0"] not in {0, BY_NODE})
             for key, row in sorted(bans.items())
             if row["gpt0"] > now
         ),
@@ -120,8 +139,20 @@ def read_counter(reply: str, name: str) -> dict[str, int]:
     return {key: _counter(row, name) for key, row in _entries(reply)}
 
 
+def client_id(client: str) -> str:
+    """The normal form of an address, `key:NAME` or `key:NAME/ADDRESS`. Raises Malformed."""
+    if not is_key_client(client):
+        return client_network(client)
+    key, slash, address = client.partition("/")
+    if not _KEY_CLIENT.fullmatch(key):
+        raise Malformed(f"{client!r} does not name an API key")
+    if not slash:
+        return key
+    return f"{key}/{client_network(address)}"
+
+
 def client_network(client: str) -> str:
-    """What a client's counters and bans apply to: its IPv4 address, or its /64's first address. Raises Malformed."""
+    """What an address's counters and bans apply to: its IPv4 address, or its /64's first address. Raises Malformed."""
     try:
         network = ipaddress.ip_network(client.strip(), strict=False)
     except ValueError as error:
@@ -189,7 +220,7 @@ def _client(key: str, row: Mapping[str, int], long: Mapping[str, int]) -> Client
     return ClientCount(
         kind=kind,
         client=client,
-        key=client.removeprefix(_KEY) if client.startswith(_KEY) else None,
+        key=client.removeprefix(KEY_CLIENT_PREFIX) if is_key_client(client) else None,
         requests=_counter(row, "http_req_cnt"),
         rate=_counter(row, "http_req_rate"),
         concurrent=_counter(row, "conn_cur"),

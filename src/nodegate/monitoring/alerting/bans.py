@@ -7,7 +7,7 @@ from typing import Protocol
 
 from nodegate.common.ports import Clock
 from nodegate.core.views.formats import iso
-from nodegate.haproxy.runtime.tables import Ban, Tables, client_network
+from nodegate.haproxy.runtime.tables import Ban, Tables, client_id
 from nodegate.monitoring.alerting.changes import ban_event
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.telemetry.audit import audit_event, current_actor, current_reason
@@ -33,7 +33,7 @@ class AuditedBans:
     async def ban(self, client: str, seconds: float, *, node: str | None = None) -> Ban:
         previous = await self._current(client)
         if previous is None:
-            self.alerting.claim(Kind.BANNED, f"client/{client_network(client)}")
+            self.alerting.claim(Kind.BANNED, f"client/{client_id(client)}")
         ban = await self.inner.ban(client, seconds, node=node)
         entry = ban_event(ban, self.clock.now(), previous=previous, reason=current_reason())
         self.alerting.emit(replace(entry, actor=current_actor()))
@@ -41,7 +41,7 @@ class AuditedBans:
 
     async def unban(self, client: str) -> bool:
         previous = await self._current(client)
-        key = client_network(client)
+        key = client_id(client)
         if previous is not None:
             self.alerting.claim(Kind.UNBANNED, f"client/{key}")
         if lifted := await self.inner.unban(client):
@@ -51,5 +51,5 @@ class AuditedBans:
         return lifted
 
     async def _current(self, client: str) -> Ban | None:
-        key = client_network(client)
+        key = client_id(client)
         return next((ban for ban in (await self.inner.refusals()).bans if ban.client == key), None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import aiohttp
 
+from nodegate.common.model.clients import is_key_client
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions.connection import Connection
 
@@ -29,16 +30,39 @@ MAX_CONCURRENT_RECHECKS = 20
 
 RELOADED = "HAProxy was reloaded, connect again"
 
-_KEY = re.compile(r"key=(\S+) ")
+_BAN = re.compile(r"key=(?P<client>\S+) .* gpc0=(?P<origin>\d+)")
+_BAN_TABLES = ("st_bans", "st_key_bans")
 _PID = re.compile(r"^Pid: (\d+)$", re.MULTILINE)
 
 
 class AdmissionState(NamedTuple):
-    """The inputs to HAProxy's decision on a connection: its policy's version, and whether its client is in the ban
-    table. Trusted clients are served even then."""
+    """The inputs to HAProxy's decision on a connection: its policy's version, and whether a ban concerns it.
+    Trusted clients are served even then."""
 
     version: str
     banned: bool
+
+
+class Bans(NamedTuple):
+    """The banned client ids, and the addresses among them that an operator has banned, which also applies to API keys."""
+
+    clients: frozenset[str]
+    by_operator: frozenset[str]
+
+    @classmethod
+    def parse(cls, reply: str) -> Bans:
+        found = _BAN.findall(reply)
+        by_operator = frozenset(client for client, origin in found if origin == "0")
+        return cls(frozenset(client for client, _ in found), by_operator)
+
+    def concern(self, connection: Connection) -> bool:
+        if connection.client_id in self.clients:
+            return True
+        return (
+            bool(self.by_operator)
+            and is_key_client(connection.client_id)
+            and connection.network in self.by_operator
+        )
 
 
 def count_to_drop(connections: int, seconds_left: float) -> int:
@@ -74,11 +98,12 @@ class Admission:
         await self._exporter.close()
 
     async def _check(self, connections: list[Connection]) -> None:
-        commands = ("show info", f"show table st_bans data.gpt0 gt {int(time.time())}")
+        commands = ["show info"]
+        commands += (f"show table {table} data.gpt0 gt {int(time.time())}" for table in _BAN_TABLES)
         reply = await _run_commands(self.paths.runtime_socket, "; ".join(commands))
         if worker := _PID.search(reply):
             self._leave_old_workers([each for each in connections if each.worker != worker[1]])
-        changed = await self._changed(connections, banned=set(_KEY.findall(reply)))
+        changed = await self._changed(connections, Bans.parse(reply))
         for start in range(0, len(changed), MAX_CONCURRENT_RECHECKS):
             await asyncio.gather(
                 *(self._readmit(*each) for each in changed[start : start + MAX_CONCURRENT_RECHECKS])
@@ -97,19 +122,17 @@ class Admission:
                 + OLD_WORKER_SPREAD_SECONDS
                 - now
             )
-            for each in (
-                old[: count_to_drop(len(old), seconds_left)]
-                if seconds_left < OLD_WORKER_SPREAD_SECONDS
-                else ()
-            ):
+            if seconds_left >= OLD_WORKER_SPREAD_SECONDS:
+                continue
+            for each in old[: count_to_drop(len(old), seconds_left)]:
                 each.drop(RELOADED, code=aiohttp.WSCloseCode.SERVICE_RESTART)
 
     async def _changed(
-        self, connections: list[Connection], banned: Collection[str]
+        self, connections: list[Connection], bans: Bans
     ) -> list[tuple[Connection, AdmissionState]]:
         """The connections whose state has changed since HAProxy admitted them."""
         versions = {policy: await self._version(policy) for policy in {each.policy for each in connections}}
-        states = {each: AdmissionState(versions[each.policy], each.network in banned) for each in connections}
+        states = {each: AdmissionState(versions[each.policy], bans.concern(each)) for each in connections}
         self._admitted = {
             each: self._admitted.get(each) or self._first_state(each, state) for each, state in states.items()
         }

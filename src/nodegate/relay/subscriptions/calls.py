@@ -71,10 +71,10 @@ _FILTER_TOPICS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """The origin of a call. `network` is what the client's limits apply to, `client` its address. `connection` is its WebSocket, if that
+    """The origin of a call. `client_id` is what the client's limits apply to, `client` its address. `connection` is its WebSocket, if that
     is still open in this process. `call` calls another method on its behalf."""
 
-    network: str
+    client_id: str
     client: str
     pool: str
     max_subscriptions: int
@@ -203,7 +203,12 @@ class SubscriptionCalls:
         name = f"0x{token_hex(16)}"
         now = asyncio.get_running_loop().time()
         new = Filter(
-            pool=caller.pool, network=caller.network, topic=topic, criteria=criteria, used=now, charge=charge
+            pool=caller.pool,
+            client_id=caller.client_id,
+            topic=topic,
+            criteria=criteria,
+            used=now,
+            charge=charge,
         )
         self._filters[name] = new
         await self._add(caller, follower, new, lambda: self._drop(name))
@@ -247,18 +252,18 @@ class SubscriptionCalls:
         """The pool's follower, once it knows the head. Raises CallFailed if the client is at its limit."""
         follower = self._follower(caller.pool)
         await follower.ready()
-        if self._count[caller.network] >= caller.max_subscriptions:
+        if self._count[caller.client_id] >= caller.max_subscriptions:
             text = f"too many subscriptions and filters: one client may have {caller.max_subscriptions} (client.max_subscriptions)"
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
         return follower
 
-    def _new_charge(self, network: str) -> Charge:
-        return Charge(*(budget.reserve(network) for budget in self._budgets))
+    def _new_charge(self, client_id: str) -> Charge:
+        return Charge(*(budget.reserve(client_id) for budget in self._budgets))
 
     @contextmanager
     def _charged_topic(self, caller: Caller, params: object) -> Iterator[tuple[Topic, Charge]]:
         """Parse a topic, and reserve its memory until `_forget` or until the block fails. Raises CallFailed, Malformed."""
-        charge = self._new_charge(caller.network)
+        charge = self._new_charge(caller.client_id)
         if not charge.try_resize(memory_of(params)):
             raise CallFailed(OVER_BUDGET)
         try:
@@ -270,7 +275,7 @@ class SubscriptionCalls:
     async def _add(
         self, caller: Caller, follower: Follower, new: Subscriber, undo: Callable[[], object]
     ) -> None:
-        self._count[caller.network] += 1
+        self._count[caller.client_id] += 1
         is_notified = caller.client in follower.feed.notified_clients
         follower.feed.add(new)
         if new.topic.shows_blocks and not is_notified:
@@ -285,9 +290,9 @@ class SubscriptionCalls:
     def _forget(self, owner: Connection | Filter, removed: Subscriber) -> None:
         self._follower(owner.pool).feed.remove(removed)
         removed.charge.try_resize(0)
-        self._count[owner.network] -= 1
-        if not self._count[owner.network]:
-            del self._count[owner.network]
+        self._count[owner.client_id] -= 1
+        if not self._count[owner.client_id]:
+            del self._count[owner.client_id]
 
 
 async def _connection(caller: Caller) -> Connection:

@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
+from nodegate.common.addresses import limit_key_of
+from nodegate.haproxy.contract.headers import CLIENT
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
@@ -44,7 +46,7 @@ _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Connection:
-    """`network` is what the client's limits apply to, `worker` the HAProxy process that carries the connection.
+    """`client_id` is what the client's limits apply to, `worker` the HAProxy process that carries the connection.
     Its calls have the path `target`, and `headers`: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
     id; `queries` are those of `queries.py`. `held` has the notifications that wait until a response with their key has been
     sent. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
@@ -52,7 +54,7 @@ class Connection:
     socket: web.WebSocketResponse
     transport: asyncio.Transport
     budget: MemoryBudget
-    network: str
+    client_id: str
     pool: str
     policy: str
     worker: str
@@ -70,8 +72,13 @@ class Connection:
     _large_response: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __post_init__(self) -> None:
-        self._channel = Channel(self.transport, self.budget, self.network, self.drop)
-        self._held_memory = self.budget.reserve(self.network)
+        self._channel = Channel(self.transport, self.budget, self.client_id, self.drop)
+        self._held_memory = self.budget.reserve(self.client_id)
+
+    @property
+    def network(self) -> str:
+        """The client's address as bans name it, also if it has an API key."""
+        return limit_key_of(self.headers[CLIENT]).removesuffix("/64")
 
     def notify(self, subscription: str, frame: bytes) -> None:
         if self.dropped:
@@ -144,7 +151,7 @@ class Connection:
             await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
         await self._channel.drain()
         ids = await ids_in(body)
-        reservation = self.budget.reserve(self.network)
+        reservation = self.budget.reserve(self.client_id)
         try:
             await reservation.grow(REQUEST_BYTES + len(body) + BYTES_PER_ID * len(ids))
         except OverBudget:

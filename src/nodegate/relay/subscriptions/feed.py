@@ -57,7 +57,7 @@ class Filter:
     the time of the last poll, in seconds of the loop's clock. A filter is `lost` once a change did not fit."""
 
     pool: str
-    network: str
+    client_id: str
     topic: Topic
     used: float
     criteria: bytes = b""

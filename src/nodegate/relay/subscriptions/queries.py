@@ -139,7 +139,7 @@ class QuerySubscriptions:
             raise CallFailed(error_object(SERVER_ERROR, "the connection is closed"))
         if query in connection.queries:
             raise _node_error("already subscribed")
-        if self._count[connection.network] >= max_subscriptions:
+        if self._count[connection.client_id] >= max_subscriptions:
             text = (
                 f"too many subscriptions: one client may have {max_subscriptions} (client.max_subscriptions)"
             )
@@ -150,7 +150,7 @@ class QuerySubscriptions:
 
     def _add(self, connection: Connection, query: str, call_id: str) -> _Upstream:
         upstream = self._upstreams.get(_key(connection, query))
-        charge = self._new_charge(connection.network)
+        charge = self._new_charge(connection.client_id)
         if not charge.try_resize(SUBSCRIPTION_BYTES + (0 if upstream else SOCKET_BYTES)):
             raise CallFailed(OVER_BUDGET)
         if upstream is None:
@@ -159,7 +159,7 @@ class QuerySubscriptions:
         upstream.subscriptions[connection] = _Subscription(call_id, confirmation, charge)
         connection.held.setdefault(confirmation, [])
         connection.queries.add(query)
-        self._count[connection.network] += 1
+        self._count[connection.client_id] += 1
         return upstream
 
     def _withdraw(self, connection: Connection, upstream: _Upstream) -> None:
@@ -172,9 +172,9 @@ class QuerySubscriptions:
         upstream = self._upstreams[_key(connection, query)]
         upstream.subscriptions.pop(connection).charge.try_resize(0)
         connection.queries.remove(query)
-        self._count[connection.network] -= 1
-        if not self._count[connection.network]:
-            del self._count[connection.network]
+        self._count[connection.client_id] -= 1
+        if not self._count[connection.client_id]:
+            del self._count[connection.client_id]
         if not upstream.subscriptions:
             del self._upstreams[_key(connection, query)]
             upstream.task.cancel()

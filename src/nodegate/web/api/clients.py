@@ -6,19 +6,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Response
 from pydantic import Field
 
 from nodegate.common.errors import BadDocument, Malformed, NotFound, Unavailable
+from nodegate.common.model.clients import ALL_POLICIES, KEY_CLIENT_PREFIX, is_key_client, without_address
 from nodegate.context import GatewayContext
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import OpenCounts
 from nodegate.core.views.policy import BanRow, BansDocument, BansLifted, ClientRow, ClientsDocument, refused
-from nodegate.core.views.requests import KEY_PREFIX, Account, RecentUse, recent_use
-from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_network
+from nodegate.core.views.requests import Account, RecentUse, recent_use
+from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables, client_id, client_network
 from nodegate.monitoring.telemetry.access_log import newest
 from nodegate.monitoring.telemetry.audit import acting, current_actor
 from nodegate.web.api.bodies import Body, StrictRoute
@@ -91,7 +92,7 @@ async def read_open(context: GatewayContext) -> Open | None:
     kinds = {pool: policy.kind for policy in context.policies.in_use() for pool in policy.pools}
     of_client: dict[tuple[str, str], list[OpenCounts]] = {}
     for (pool, client), counts in found.items():
-        of_client.setdefault((kinds.get(pool, ""), client), []).append(counts)
+        of_client.setdefault((kinds.get(pool, ""), without_address(client)), []).append(counts)
     return {client: OpenCounts.sum_of(counts) for client, counts in of_client.items()}
 
 
@@ -101,7 +102,7 @@ def clients_document(
     """The `top` clients, sorted descending by cost, requests, refusals or open streams, and all bans."""
     until = {ban.client: iso(ban.until) for ban in tables.bans}
     counts = open_ or {}
-    clients = tables.clients
+    clients = _with_kinds(tables.clients, counts, recent)
     # Invalid HTTP is refused before any policy applies, so it has no kind.
     with_errors = (client for client, use in recent.items() if client[0] and (use.refused or use.failed))
     others = {*counts, *with_errors}
@@ -139,12 +140,25 @@ def clients_document(
     )
 
 
+def _with_kinds(clients: tuple[ClientCount, ...], open_: Open, recent: Recent) -> tuple[ClientCount, ...]:
+    """List a key whose counters span all kinds under the kind that it uses most."""
+    by_use = [*open_, *sorted(recent, key=lambda account: recent[account].requests)]
+    kinds = {client: kind for kind, client in by_use if kind}
+
+    def with_kind(count: ClientCount) -> ClientCount:
+        if count.kind != ALL_POLICIES:
+            return count
+        return replace(count, kind=kinds.get(count.client, ALL_POLICIES))
+
+    return tuple(map(with_kind, clients))
+
+
 def _untracked(kind: str, client: str) -> ClientCount:
     """A client that HAProxy does not track: it is trusted, or has long only received notifications."""
     return ClientCount(
         kind=kind,
         client=client,
-        key=client.removeprefix(KEY_PREFIX) if client.startswith(KEY_PREFIX) else None,
+        key=client.removeprefix(KEY_CLIENT_PREFIX) if is_key_client(client) else None,
         requests=0,
         rate=0,
         concurrent=0,
@@ -162,9 +176,9 @@ async def list_bans(context: Context) -> BansDocument:
 
 @router.post("/bans", summary="Ban a client", status_code=201, responses=_responses(403, 422, 503))
 async def ban(context: Context, response: Response, new: NewBan) -> BanRow:
-    """Refuse all requests of a client for a while. Trusted networks are exempt from bans."""
+    """Refuse all requests from an address for a while, with or without an API key. Trusted networks are exempt from bans."""
     with acting(current_actor(), new.reason):
-        found = await context.bans.ban(_table_key(new.client), new.seconds)
+        found = await context.bans.ban(_parsed(client_network, new.client), new.seconds)
     log_intent(f"{found.client} is banned for {new.seconds:g} s", client=found.client, reason=new.reason)
     await warn_of_unconfirmed(response, context, f"client/{found.client}")
     return ban_row(found)
@@ -172,8 +186,8 @@ async def ban(context: Context, response: Response, new: NewBan) -> BanRow:
 
 @router.delete("/bans/{client:path}", summary="Lift a ban", responses=_responses(404, 422, 503))
 async def unban(context: Context, client: str) -> BansLifted:
-    """Unban a client immediately."""
-    client = _table_key(client)
+    """Unban a client immediately: an address, `key:NAME`, or `key:NAME/ADDRESS`."""
+    client = _parsed(client_id, client)
     if not await context.bans.unban(client):
         raise NotFound(f"{client} is not banned; `nodegate clients` lists the bans")
     log_intent(f"{client} is no longer banned", client=client)
@@ -189,10 +203,10 @@ async def unban_all(context: Context) -> BansLifted:
     return BansLifted(lifted=lifted)
 
 
-def _table_key(client: str) -> str:
+def _parsed(parse: Callable[[str], str], client: str) -> str:
     """The client's key in HAProxy's tables. Raises BadDocument for an invalid address."""
     try:
-        return client_network(client)
+        return parse(client)
     except Malformed as error:
         raise BadDocument.at("request", str(error), key="client") from error
 

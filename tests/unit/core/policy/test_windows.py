@@ -51,40 +51,48 @@ def test_a_clock_that_steps_back_does_not_blow_a_window_up():
 
 def test_a_budget_is_spent_refills_and_what_is_refused_spends_nothing():
     budget = limits("[budget]\nper_10s = 100\nper_1m = 1000")
-    assert [budget.judge(**call(at)) for at in (0, 1, 2, 3)] == [None, None, "budget-10s", "budget-10s"]
-    assert budget.judge(**call(2, client="192.0.2.2")) is None
-    assert budget.judge(**call(25)) is None
+    assert [budget.check(**call(at)) for at in (0, 1, 2, 3)] == [None, None, "budget-10s", "budget-10s"]
+    assert budget.check(**call(2, client="192.0.2.2")) is None
+    assert budget.check(**call(25)) is None
     long = limits("[budget]\nper_10s = 1000\nper_1m = 100")
-    assert [long.judge(**call(at)) for at in (0, 1, 2)] == [None, None, "budget-1m"]
+    assert [long.check(**call(at)) for at in (0, 1, 2)] == [None, None, "budget-1m"]
 
 
 def test_a_key_has_a_budget_of_its_own_wherever_it_is_used():
     toml = f'[budget]\nper_10s = 100\n[keys.bob]\nhash = "{KEY}"\nper_10s = 50'
     both = limits(toml)
-    assert both.judge(**call(0, key="bob")) is None
-    assert both.judge(**call(1, key="bob", client="192.0.2.9")) == "budget-10s"
-    assert both.judge(**call(1)) is None
+    assert both.check(**call(0, key="bob")) is None
+    assert both.check(**call(1, key="bob", client="192.0.2.9")) == "budget-10s"
+    assert both.check(**call(1)) is None
 
 
 def test_a_rate_is_per_client_and_method_and_the_overall_one_is_shared():
     toml = '[methods.getTips]\nrate = "2/10s"\nrate_overall = "3/10s"'
     rates = limits(toml)
-    first = [rates.judge(**call(at)) for at in (0, 1, 2)]
+    first = [rates.check(**call(at)) for at in (0, 1, 2)]
     assert first == [None, None, "rate"]
-    others = [rates.judge(**call(3, client=f"192.0.2.{n}")) for n in (2, 3)]
+    others = [rates.check(**call(3, client=f"192.0.2.{n}")) for n in (2, 3)]
     assert others == [None, "rate-overall"]
-    assert rates.judge(**call(4, name="getTrytes")) is None
+    assert rates.check(**call(4, name="getTrytes")) is None
 
 
 def test_refusals_lead_to_a_ban_that_ends():
     banning = limits("[budget]\nper_10s = 10\nban_after = 3\nban_seconds = 30")
     for at in (0, 1):
-        assert banning.judge(**call(at)) == "budget-10s"
+        assert banning.check(**call(at)) == "cost-over-limit"
         assert not banning.banned("192.0.2.1", Instant(at))
-    assert banning.judge(**call(2)) == "budget-10s"
+    assert banning.check(**call(2)) == "cost-over-limit"
     assert banning.banned("192.0.2.1", Instant(3))
     assert not banning.banned("192.0.2.2", Instant(3))
     assert not banning.banned("192.0.2.1", Instant(33))
+
+
+def test_refusals_with_a_key_ban_that_key_and_not_its_address():
+    banning = limits("[budget]\nban_after = 1")
+    banning.refused(Instant(0), "192.0.2.1", "bob", "json-duplicate")
+    assert banning.banned("192.0.2.2", Instant(1), "bob")
+    assert not banning.banned("192.0.2.1", Instant(1), "eve")
+    assert not banning.banned("192.0.2.1", Instant(1))
 
 
 def test_careless_refusals_cost_units_but_do_not_ban():
@@ -93,7 +101,7 @@ def test_careless_refusals_cost_units_but_do_not_ban():
     for at in range(3):
         careless.refused(Instant(at), "192.0.2.1", None, "method-denied")
     assert not careless.banned("192.0.2.1", Instant(3))
-    assert careless.judge(**call(3, cost=1)) == "budget-10s"
+    assert careless.check(**call(3, cost=1)) == "budget-10s"
     hostile = limits(toml)
     hostile.refused(Instant(0), "192.0.2.1", None, "json-duplicate")
     hostile.refused(Instant(1), "192.0.2.1", None, "json-duplicate")
@@ -104,5 +112,5 @@ def test_counters_are_forgotten_before_they_fill_the_memory(monkeypatch):
     monkeypatch.setattr(windows, "MAX_COUNTERS", 50)
     many = limits("")
     for number in range(500):
-        many.judge(**call(number / 100, client=f"c{number}", cost=1))
+        many.check(**call(number / 100, client=f"c{number}", cost=1))
         assert len(many._counters) <= 50

@@ -72,7 +72,9 @@ async def test_a_node_never_shortens_a_ban(daemon: DaemonDouble, node: httpx.Asy
     assert (ban.until, ban.node) == (T0 + 600, None)
     await node.post("/block_addresses", json=block("203.0.113.5", ttl=2**64 - 1))
     (ban,) = daemon.firewall.counts.bans
-    assert (ban.until, ban.node) == (T0 + 3600, "n1")
+    assert (ban.until, ban.node) == (T0 + 3600, None), (
+        "it stays the operator's, so it still applies to API keys"
+    )
 
 
 async def test_a_node_that_tries_to_block_the_gateway_is_logged_once_and_blocks_nobody(

@@ -22,19 +22,21 @@ class Haproxy:
     def __init__(self) -> None:
         self.worker = "1"
         self.banned: tuple[str, ...] = ()
+        self.origin = 1
         self.version: str | None = "a"
         self.looks = 0
         self.statuses: dict[str, int | None] = {}
         self.asked: list[str] = []
         self.connections: list[Mock] = []
 
-    def connect(self, network: str, policy_version: str = "") -> Mock:
+    def connect(self, client_id: str, policy_version: str = "") -> Mock:
         """A new connection, which HAProxy would take again."""
-        self.statuses[network] = 204
+        self.statuses[client_id] = 204
         self.connections.append(
             Mock(
                 spec=Connection,
-                network=network,
+                client_id=client_id,
+                network="192.0.2.1",
                 policy="evm",
                 worker="1",
                 policy_version=policy_version,
@@ -46,7 +48,7 @@ class Haproxy:
 
     async def runtime(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readline()
-        bans = "".join(f"0x1: key={network} use=0 exp=9 gpt0=9\n" for network in self.banned)
+        bans = "".join(f"0x1: key={each} use=0 exp=9 gpt0=9 gpc0={self.origin}\n" for each in self.banned)
         writer.write(f"Name: HAProxy\nPid: {self.worker}\n\n# table: st_bans\n{bans}".encode())
         writer.close()
 
@@ -55,8 +57,8 @@ class Haproxy:
         return web.Response(status=404) if self.version is None else web.Response(text=self.version)
 
     async def ask_again(self, connection: Connection) -> int:
-        self.asked.append(connection.network)
-        if (status := self.statuses[connection.network]) is None:
+        self.asked.append(connection.client_id)
+        if (status := self.statuses[connection.client_id]) is None:
             raise ClientConnectionError
         return status
 
@@ -135,6 +137,16 @@ async def test_a_ban_ends_the_connections_of_those_whom_it_concerns(haproxy: Hap
     await haproxy.pass_looks()
     trusted.drop.assert_not_called()
     assert haproxy.asked.count("trusted") == 1
+
+
+async def test_only_an_operators_ban_of_its_address_ends_a_connection_with_a_key(haproxy: Haproxy) -> None:
+    connection = haproxy.connect("key:acme")
+    haproxy.statuses["key:acme"] = 429  # it may just be over its rate limit
+    haproxy.banned = ("192.0.2.1",)
+    await haproxy.pass_looks()
+    connection.drop.assert_not_called()
+    haproxy.origin = 0
+    await until(lambda: connection.drop.called)
 
 
 async def test_a_connection_that_was_admitted_just_before_a_policy_change_is_rechecked(

@@ -46,7 +46,7 @@ class Socket:
     """A client's WebSocket, of which only its subscriptions count here."""
 
     def __init__(self) -> None:
-        self.network = "x"
+        self.client_id = "x"
         self.pool = "main"
         self.dropped = False
         self.held: dict[str, list[bytes]] = {}
@@ -65,7 +65,7 @@ async def ask(method: str, params: list[Any]) -> Any:
 
 
 CALLER = Caller(
-    network="x",
+    client_id="x",
     client="192.0.2.1",
     pool="main",
     max_subscriptions=2,
@@ -121,7 +121,7 @@ async def test_only_a_filter_of_logs_has_logs_of_the_past(calls: SubscriptionCal
 async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: SubscriptionCalls) -> None:
     first, _ = [await answer(calls, "eth_newBlockFilter") for _ in range(2)]
     assert await answer(calls, "eth_newBlockFilter") == LIMIT_EXCEEDED
-    assert isinstance(await answer(calls, "eth_newBlockFilter", caller=replace(CALLER, network="y")), str)
+    assert isinstance(await answer(calls, "eth_newBlockFilter", caller=replace(CALLER, client_id="y")), str)
     await answer(calls, "eth_uninstallFilter", first)
     assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
 
@@ -173,7 +173,7 @@ def addresses(count: int) -> dict[str, list[str]]:
 async def test_filters_of_many_clients_take_only_a_part_of_the_memory_budget(
     calls: SubscriptionCalls, budget: MemoryBudget
 ) -> None:
-    callers = [replace(CALLER, network=str(number)) for number in range(1000)]
+    callers = [replace(CALLER, client_id=str(number)) for number in range(1000)]
     names = [await answer(calls, "eth_newFilter", addresses(10), caller=each) for each in callers]
     assert names[-1] == LIMIT_EXCEEDED
     assert budget.total * BUDGET_FRACTION / 2 < budget.used <= budget.total * BUDGET_FRACTION

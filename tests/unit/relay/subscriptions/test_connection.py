@@ -52,7 +52,7 @@ class Service:
             socket=socket,
             transport=request.transport,
             budget=self.budget,
-            network="x",
+            client_id="x",
             pool="main",
             policy="evm",
             worker="1",

@@ -79,7 +79,7 @@ def test_nothing_is_left_of_who_has_gone() -> None:
     feed = Feed()
     client = Client()
     topic = parse_topic(["logs", {"address": ONE}])
-    filter_ = Filter(pool="main", network="x", topic=topic, used=0)
+    filter_ = Filter(pool="main", client_id="x", topic=topic, used=0)
     subscription = client.wish(topic)
     feed.add(subscription)
     feed.add(filter_)
@@ -92,7 +92,7 @@ def test_nothing_is_left_of_who_has_gone() -> None:
 
 def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
     feed = Feed()
-    filter_ = Filter(pool="main", network="x", topic=Topic("syncing"), used=0)
+    filter_ = Filter(pool="main", client_id="x", topic=Topic("syncing"), used=0)
     feed.add(filter_)
     for _ in range(MAX_FILTER_ITEMS):
         feed.publish(Topic("syncing"), b"false")

@@ -34,7 +34,7 @@ async def follower(tmp_path: Path) -> AsyncIterator[Follower]:
 
 def wish(follower: Follower, *topic: object) -> Filter:
     """A filter for what `eth_subscribe` calls so."""
-    filter_ = Filter(pool="main", network="x", topic=parse_topic([*topic]), used=0)
+    filter_ = Filter(pool="main", client_id="x", topic=parse_topic([*topic]), used=0)
     follower.feed.add(filter_)
     return filter_
 

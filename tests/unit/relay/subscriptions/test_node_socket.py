@@ -40,7 +40,7 @@ async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_
     async def offer(*_: Any) -> None:
         """No head comes."""
 
-    wish = Filter(pool="main", network="x", topic=pending, used=0)
+    wish = Filter(pool="main", client_id="x", topic=pending, used=0)
     feed.add(wish)
     loop = asyncio.get_running_loop()
     async with await loop.create_unix_server(web.Server(nodes), tmp_path / "reads"), reads.session:
@@ -95,7 +95,7 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
     async def offer(*_: Any) -> None:
         """No head comes."""
 
-    wish = Filter(pool="main", network="x", topic=topic, used=0)
+    wish = Filter(pool="main", client_id="x", topic=topic, used=0)
     feed.add(wish)
     loop = asyncio.get_running_loop()
     async with await loop.create_unix_server(web.Server(nodes), tmp_path / "reads"), reads.session:

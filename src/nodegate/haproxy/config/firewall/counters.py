@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from nodegate.common.model.clients import MAX_CLIENT_ID_BYTES
 from nodegate.haproxy.config.firewall.policies import LIMITS, PROXY, UNLIMITED, policy_map
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.frontend.client_address import connection_rule, is_trusted_proxy
@@ -35,6 +36,9 @@ TRACK_BACKLOG = TRACK_RULE
 TRACK_TUNNEL = TRACK_BAN
 """Tracks a WebSocket or event stream with an API key (`api_keys`). The slot is free: it is neither refused nor coalesced."""
 
+TRACK_STRIKES = TRACK_METHOD
+"""Tracks the refusals of a client with an API key. The slot is free: a refused request does not count for its method."""
+
 THROUGHPUT_SECONDS = 3
 """The window in which a lane's completed requests are counted."""
 
@@ -45,6 +49,7 @@ METHODS = "st_methods"
 RATES = "st_rates"
 RULES = "st_rules"
 BANS = "st_bans"
+KEY_BANS = "st_key_bans"
 FIRST = "st_first"
 BACKLOGS = "st_backlogs"
 TUNNELS = "st_tunnels"
@@ -63,12 +68,18 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     RATES: (192, "200k", "10m", "gpc0,gpc0_rate(10s),gpc1,gpc1_rate(1m)"),
     RULES: (128, "10k", "24h", "gpc0,gpc0_rate(1m)"),
     BANS: (48, "100k", "595h", "gpt0,gpc0"),
+    KEY_BANS: (MAX_CLIENT_ID_BYTES, "100k", "595h", "gpt0,gpc0"),
     FIRST: (24, "50k", "10m", "conn_cur,gpt0,gpc0"),
     TUNNELS: (128, "200k", "10s", "conn_cur"),
     BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
 """Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed
-time after its creation: bans last at most 24 days, and HAProxy supports at most 596 hours."""
+time after its creation: bans last at most 24 days, and HAProxy supports at most 596 hours.
+
+A ban has its end in `gpt0`. Its `gpc0` is 0 if an operator has set it, `BY_NODE` if a node has, and otherwise counts the
+automatic bans. Keys have their own table, because peers of earlier releases share `BANS` only with its key length."""
+
+BY_NODE = 1_000_000_000
 
 PER_PROCESS_TABLES = (CONNECTIONS, FIRST, TUNNELS, BACKLOGS)
 """Tables of one process's in-flight work, which are not handed to its successor."""
@@ -81,7 +92,7 @@ def tables(gateway: GatewaySpec) -> tuple[Backend, ...]:
     if not gateway.policies:
         return ()
     sharing = gateway.guarded.sharing
-    shared = {BANS, *(RATE_LIMIT_TABLES if sharing.limits else ())}
+    shared = {BANS, KEY_BANS, *(RATE_LIMIT_TABLES if sharing.limits else ())}
 
     def peer_words(name: str) -> Words:
         if name in PER_PROCESS_TABLES:
@@ -99,8 +110,8 @@ BUSY_CONNECTION_LIMIT = 300
 
 
 def connection_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Per-client connection limits, applied before the request is read. Its policy is still unknown, so the highest limit
-    of all policies applies. Without any, a client is limited only as `maxconn` fills up: its idle connections could
+    """Connection limits per address, applied before the request is read. Its policy and its API key are still unknown, so the
+    highest limit of all policies applies. Without any, a client is limited only as `maxconn` fills up: its idle connections could
     otherwise lock everyone else out."""
     if not gateway.policies:
         return ()

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 from nodegate.common.model.refusals import LIMIT_EXCEEDED, SERVER_ERROR
 from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.firewall.counters import (
-    BANS,
-    RULES,
-    TRACK_BAN,
-    TRACK_LONG,
-    TRACK_RULE,
-    TRACK_SHORT,
-)
-from nodegate.haproxy.config.firewall.policies import MESSAGES, EnforcedPolicy, limit
-from nodegate.haproxy.config.frontend.client_address import may_be_banned
+from nodegate.haproxy.config.firewall import bans
+from nodegate.haproxy.config.firewall.counters import RULES, TRACK_LONG, TRACK_RULE, TRACK_SHORT
+from nodegate.haproxy.config.firewall.policies import MESSAGES, EnforcedPolicy
 from nodegate.haproxy.config.frontend.health import empty_get_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -28,7 +21,8 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.contract import errors
-from nodegate.haproxy.contract.decision import NO_ID, Outcome, RefusalField
+from nodegate.haproxy.contract.decision import BATCH_ID, NO_ID, Outcome, RefusalField
+from nodegate.haproxy.contract.limits import OVER_LIMIT_RULE
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -48,19 +42,13 @@ def refusals(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 
 def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
-    client_network = gateway.client_network
     refused = if_outcome(Outcome.REFUSED)
-    speaks_grpc = any(gateway.guarded.names.get(pool) == policy.name for pool in gateway.grpc)
-    tracked = cond(from_guard("account"), "-m", "found")
-    # Requests during a ban do not extend it.
-    suspect = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
-    units = policy.refused_units
-    bound = limit(f"str({policy.name}/ban/after)", Var.REFUSALS)
-    shorter = cond(f"date,add({Var.PENALTY}),sub({Var.BANNED})", "gt", 0)
     by_guard = if_found(Var.BY_GUARD)
     by_rule = unless_found(Var.BY_GUARD)
+    is_charged = (*by_guard, "!", *if_equals(Var.RULE, OVER_LIMIT_RULE))
     return (
         *_preflight(policy),
+        *bans.key_lines(),
         set_var(Var.BY_GUARD, "bool(true)", *refused, *unless_found(Var.RULE)),
         set_var(Var.STATUS, f"{_field(RefusalField.STATUS)},add(0)", *by_guard),
         set_var(Var.CODE, _field(RefusalField.CODE), *by_guard),
@@ -74,11 +62,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
         set_var(Var.REASON, f"var({Var.REASON}),field(3,|)", *by_rule),
         set_var(Var.RULE, "str(policy)", *unless_found(Var.RULE)),
         set_var(Var.REASON, "str(the gateway could not validate the request)", *unless_found(Var.REASON)),
-        set_var(
-            Var.RETRY,
-            f"var({client_network}),table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL}),div(1000)",
-            *if_equals(Var.RULE, "banned"),
-        ),
+        *bans.retry_after_lines(gateway),
         set_var(Var.VERDICT, "str(refused)"),
         # A Lua service's response counts as a node's, and would be logged as "served".
         words(
@@ -92,38 +76,22 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
             RULES,
         ),
         words("http-request", f"sc-inc-gpc0({TRACK_RULE})"),
-        words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", units, "if", *tracked, *if_found(Var.BY_GUARD)),
-        words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", units, "if", *tracked, *if_found(Var.BY_GUARD)),
-        words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *tracked, *suspect),
-        set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *tracked, *suspect),
-        set_var(
-            Var.PENALTY,
-            limit(f"str({policy.name}/ban/seconds)"),
-            *cond(bound, "le", 0),
-            *may_be_banned(gateway),
-        ),
-        words(
-            "http-request",
-            f"track-sc{TRACK_BAN}",
-            f"var({client_network})",
-            "table",
-            BANS,
-            "if",
-            *if_found(Var.PENALTY),
-        ),
-        # An operator may have set a longer ban while this request was in flight.
-        set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *if_found(Var.PENALTY)),
-        set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *if_found(Var.PENALTY), *shorter),
-        words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL)),
-        words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL)),
+        # Trusted clients track no counters, so these rules do nothing for them.
         *(
-            _grpc_responses()
-            if speaks_grpc
-            else _rpc_responses()
-            if policy.style is errors.Style.JSON_RPC
-            else _responses(policy.style)
+            words("http-request", f"sc-add-gpc(0,{tracked})", policy.refused_units, "if", *is_charged)
+            for tracked in (TRACK_SHORT, TRACK_LONG)
         ),
+        *bans.strike_lines(gateway, policy),
+        *_response_lines(gateway, policy),
     )
+
+
+def _response_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
+    if any(gateway.guarded.names.get(pool) == policy.name for pool in gateway.grpc):
+        return _grpc_responses()
+    if policy.style is errors.Style.JSON_RPC:
+        return _rpc_responses()
+    return _responses(policy.style)
 
 
 def _responses(style: errors.Style) -> tuple[Words, ...]:
@@ -147,7 +115,8 @@ def _rpc_responses() -> tuple[Words, ...]:
     arrives here on its own, because the relay splits such batches (`nodegate.relay.requests.batches`)."""
     style = errors.Style.JSON_RPC
     error = errors.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
-    is_batch, no_id = (if_equals(Var.ID, own_id) for own_id in ("[", NO_ID))
+    is_batch = if_equals(Var.ID, BATCH_ID)
+    no_id = if_equals(Var.ID, NO_ID)
     text = f'{{"jsonrpc":"2.0","id":%[var({Var.ID})],"error":%[var({Var.ERROR})]}}'
     return (
         set_var(
@@ -240,7 +209,7 @@ def _response(style: errors.Style, status: int, text: str, *when: str) -> Words:
     )
 
 
-_GATEWAY_HEADERS = "authorization,cache-control,x-api-key"
+_GATEWAY_HEADERS = "authorization,cache-control,traceparent,tracestate,x-api-key"
 """Headers addressed to the gateway itself. Browsers may send them under any policy."""
 
 

@@ -10,9 +10,8 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.common.redaction import COOKIE_PREFIX
-from nodegate.haproxy.config.firewall import api_keys, cache, failover, tokens, trailers
+from nodegate.haproxy.config.firewall import api_keys, bans, cache, failover, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
-    BANS,
     CLIENTS,
     CLIENTS_1M,
     METHODS,
@@ -54,12 +53,13 @@ def validation_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]
     if gateway.proxied:
         yield set_var(Var.CLIENT, from_guard("client"))
         yield set_var(Var.CLIENT_NETWORK, f"var({Var.CLIENT}),ipmask(32,64),concat()")
+    yield from bans.acl_lines(gateway)
     if gateway.services is not None:  # then all requests are about to get forwarding headers
         yield _mark_proxied()
 
 
 def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Count the request for its account, and refuse it if it exceeds a limit or the client is banned. Trusted clients have
+    """Count the request for its account, and refuse it if it exceeds a limit or its address is banned. Trusted clients have
     no account. A refused request skips all further rules."""
     sharing = gateway.guarded.sharing
     account = own_key(from_guard("account"), sharing)
@@ -67,18 +67,8 @@ def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield words("http-request", f"track-sc{TRACK_LONG}", account, "table", CLIENTS_1M)
     yield set_var(Var.RULE, LIMIT)
     yield from _shared_budgets(sharing)
-    yield set_var(Var.RULE, "str(banned)", *is_banned(gateway))
+    yield set_var(Var.RULE, "str(banned)", *bans.if_address_banned(gateway))
     yield stop_if_refused()
-
-
-def is_banned(gateway: GatewaySpec) -> Words:
-    """The condition that the client is banned and not trusted. Valid after `validation_lines`."""
-    who = f"var({gateway.client_network})"
-    return (
-        *cond(f"{who},in_table({BANS})"),
-        *cond(f"{who},table_gpt0({BANS}),mul(1000),sub({Var.ARRIVAL})", "gt", 0),
-        *cond(from_guard("account"), "-m", "found"),
-    )
 
 
 def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
@@ -91,8 +81,10 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield words("http-request", "allow", "if", *if_guard("plain"))
     if not returned:
         yield words("http-request", "allow", "if", *_IF_PLAIN_FINALIZED)
-        yield from api_keys.moving_lines()
+        yield from api_keys.extraction_lines()
     yield from _keyed_exit(gateway, returned=returned)
+    if not returned:
+        yield from api_keys.header_lines()
     yield from tokens.issuer_lines(gateway.guarded)
     further = if_outcome(Outcome.EXTRA_RULES)
     yield api_keys.redaction_line()
@@ -126,7 +118,8 @@ _IF_CACHEABLE = (
 def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """A second early exit, for most requests with an API key. The rules that it skips cost 12,000 instructions."""
     keyed = if_found(Var.ONLY_KEYED)
-    yield set_var(Var.ONLY_KEYED, from_guard("only_keyed"))
+    yield set_var(Var.RULE, "str(banned)", *bans.if_key_banned())
+    yield set_var(Var.ONLY_KEYED, from_guard("only_keyed"), *unless_found(Var.RULE))
     yield from api_keys.charging_lines(gateway, *keyed, returned=returned)
     yield stop_if_refused()
     yield words("http-request", "del-header", api_keys.HEADER, "if", *keyed)

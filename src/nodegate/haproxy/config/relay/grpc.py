@@ -12,8 +12,8 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.haproxy.config.backend.error_responses import http_errors
+from nodegate.haproxy.config.firewall import bans
 from nodegate.haproxy.config.firewall.policies import limit
-from nodegate.haproxy.config.firewall.rules import is_banned
 from nodegate.haproxy.config.frontend.client_address import UNMAPPED
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
@@ -21,6 +21,7 @@ from nodegate.haproxy.config.language.conditions import (
     from_guard,
     if_equals,
     if_found,
+    if_guard,
     if_outcome,
     set_var,
     unless_found,
@@ -29,7 +30,7 @@ from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, wo
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.relay.subscriptions import limit_key
 from nodegate.haproxy.contract import compat
-from nodegate.haproxy.contract.decision import Outcome, RefusalField
+from nodegate.haproxy.contract.decision import Outcome, Part, RefusalField
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
@@ -101,7 +102,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
         # The size limit applies to the decoded body: base64 is a third larger.
         too_large = cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", "body-size")
         yield words(*keep, *if_outcome(Outcome.REFUSED), "!", *too_large)
-        yield words(*keep, *is_banned(gateway))
+        yield words(*keep, *bans.if_address_banned(gateway))
+        yield words(*keep, *bans.if_key_banned())
     yield words("http-request", "set-log-level", "silent", "if", *handed)
     yield words("http-request", "allow", "if", *handed)
 
@@ -110,7 +112,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     """The relay's backend. It needs no real timeout: the call's second trip through HAProxy has one."""
     if not gateway.grpc:
         return ()
-    lines = (
+    lines: tuple[Words, ...] = (
         words("timeout", "server", "1d"),
         words("http-reuse", "always"),
         NO_DELAY,
@@ -123,18 +125,25 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
         # headers, and is validated by them.
         CLIENT: f"%[src,concat(),{UNMAPPED}]",
     }
+    if gateway.policies:  # some pools may have none, and so no decision that names the client
+        client_id = f"%[{from_guard(Part.KEY_CLIENT_ID)}]"
+        lines += (
+            words(
+                "http-request", "set-header", CLIENT_NETWORK, client_id, "if", *if_guard(Part.KEY_CLIENT_ID)
+            ),
+        )
     return (relay_backend(BACKEND, gateway, headers, *lines),)
 
 
 def return_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Read whether a returning call is for the history lane. Report to the relay which account the call counts for, and its
+    """Read whether a returning call is for the history lane. Report to the relay which client the call counts for, and its
     stream limit. Trusted clients have no account."""
     for name in compat.names_of(HISTORY_RETRY):
         yield set_var(Var.GRPC, f"req.hdr({name})")
     rule = ("http-after-response", "set-header")
     counted = cond(from_guard("account"), "-m", "found")
     if gateway.policies:
-        yield words(*rule, ACCOUNT, f"%[{from_guard('account')}]", "if", *counted)
+        yield words(*rule, ACCOUNT, f"%[{from_guard(Part.CLIENT_ID)}]", "if", *counted)
     for policy in gateway.policies:
         maximum = limit(f"str({limit_key(policy.name)})")
         yield words(*rule, SUBSCRIPTION_LIMIT, f"%[{maximum}]", "if", *counted, *gateway.under(policy))

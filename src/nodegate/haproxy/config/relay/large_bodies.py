@@ -12,11 +12,11 @@ from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.firewall import failover
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond
+from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.config.relay.handover import relay_backend
-from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.decision import Outcome, Part
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,
     CLIENT_NETWORK,
@@ -46,7 +46,7 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     headers = {
-        CLIENT_NETWORK: f"%[var({gateway.client_network})]",
+        CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
         HEIGHTS: f"%[var({Var.POOL}),lua.nodegate_heights]",
         FLOOR: f"%[var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_floor_for_relay]",
         RATED: f"%[var({Var.RATED})]",

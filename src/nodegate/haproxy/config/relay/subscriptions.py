@@ -26,7 +26,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.contract import compat
-from nodegate.haproxy.contract.decision import Outcome, internal_call_line
+from nodegate.haproxy.contract.decision import Outcome, Part, internal_call_line
 from nodegate.haproxy.contract.headers import (
     ANNOUNCED,
     ANSWERED,
@@ -79,7 +79,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     trusted = ("!", *cond(from_guard("account"), "-m", "found"))
     version = f"%[lua.nodegate_policy({policy.name})]"
     headers = {
-        CLIENT_NETWORK: f"%[var({gateway.client_network})]",
+        CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
         POOL: f"%[var({Var.POOL})]",
         WORKER: "%pid",
         SUBSCRIPTION_LIMIT: f"%[{limit(f'str({limit_key(policy.name)})')}]",

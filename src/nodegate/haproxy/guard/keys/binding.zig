@@ -106,10 +106,19 @@ export fn guard_refresh_keys(path: [*:0]const u8) void {
     table.refresh(path);
 }
 
-/// Write the rule that refuses a stored key now to `out`, which holds 32 bytes, and return its length; 0 if it is valid.
-export fn guard_key_refusal(secret: guard.String, pool: guard.String, origin: guard.String, out: [*]u8) usize {
+/// Write the rule that refuses a key now to `out`, which holds 32 bytes, and return its length; 0 if it is valid. Without a
+/// policy, only stored keys are known.
+export fn guard_key_refusal(
+    loaded: ?*const guard.LoadedPolicy,
+    secret: guard.String,
+    pool: guard.String,
+    origin: guard.String,
+    out: [*]u8,
+) usize {
+    const policy = if (loaded) |found| &found.policy else null;
     const sent = if (origin.length > 0) origin.slice() else null;
-    const rule = if (table.find(secret.slice())) |match| match.refusal(table.clock(), pool.slice(), sent) orelse "" else "key-unknown";
+    var rule: []const u8 = "key-unknown";
+    if (table.find(policy, secret.slice())) |match| rule = match.refusal(pool.slice(), sent) orelse "";
     @memcpy(out[0..rule.len], rule);
     return rule.len;
 }

@@ -19,17 +19,13 @@ pub const generated_length = 43;
 const min_random_length = 20;
 const query_names = [_][]const u8{ "apikey", "api_key", "api-key" };
 
-pub fn digestOf(secret: []const u8) [32]u8 {
-    var digest: [32]u8 = undefined;
-    std.crypto.hash.sha2.Sha256.hash(secret, &digest, .{});
-    return digest;
+pub fn isPolicyKey(policy: *const Policy, text: []const u8) bool {
+    return policy.keys.find(text) != null;
 }
 
-pub fn policyKey(policy: *const Policy, secret: []const u8) ?*const policies.Key {
-    if (policy.keys.len == 0) return null;
-    const hex = std.fmt.bytesToHex(digestOf(secret), .lower);
-    for (policy.keys) |*key| if (std.mem.eql(u8, key.hash, &hex)) return key;
-    return null;
+/// True for a secret that is shorter than any that nodegate generates, and than any that a URL may have.
+pub fn isGuessable(secret: []const u8) bool {
+    return secret.len < min_random_length;
 }
 
 fn isNear(length: usize, expected: usize) bool {
@@ -66,7 +62,7 @@ fn isRandom(text: []const u8) bool {
 }
 
 fn resemblesGenerated(policy: *const Policy, text: []const u8) bool {
-    return policy.keys.len > 0 and hasGeneratedShape(text);
+    return !policy.keys.isEmpty() and hasGeneratedShape(text);
 }
 
 fn hasGeneratedShape(text: []const u8) bool {
@@ -76,8 +72,8 @@ fn hasGeneratedShape(text: []const u8) bool {
 /// A path segment is a policy's key only if `maskPath` hides it.
 fn isKeySegment(policy: *const Policy, segment: []const u8, is_first: bool) bool {
     if (resemblesStored(segment)) return true;
-    if (!is_first or policy.keys.len == 0 or !isRandom(segment)) return false;
-    return resemblesGenerated(policy, segment) or policyKey(policy, segment) != null;
+    if (!is_first or policy.keys.isEmpty() or !isRandom(segment)) return false;
+    return resemblesGenerated(policy, segment) or isPolicyKey(policy, segment);
 }
 
 /// The key in a query parameter, `NAME=VALUE`. Where a query may reach nodes, `apikey` can also be a node's own.
@@ -87,7 +83,7 @@ fn keyOfParameter(policy: *const Policy, parameter: []const u8) ?[]const u8 {
     if (resemblesStored(value)) return value;
     if (!compare.containsIgnoreCase(&query_names, parameter[0..equals])) return null;
     const forwards_queries = policy.form == .rest or policy.query;
-    return if (!forwards_queries or hasGeneratedShape(value) or policyKey(policy, value) != null) value else null;
+    return if (!forwards_queries or hasGeneratedShape(value) or isPolicyKey(policy, value)) value else null;
 }
 
 /// The first key in a request's target, and the target without any key.
@@ -139,7 +135,7 @@ pub fn fromAuthorization(policy: *const Policy, headers: *const Headers) ?[]cons
         for (0..2) |_| {
             const part = parts.next() orelse break;
             if (isJwt(part)) continue;
-            if (resemblesStored(part) or policyKey(policy, part) != null) return part;
+            if (resemblesStored(part) or isPolicyKey(policy, part)) return part;
             if (resemblesGenerated(policy, part) and !headers.has("x-api-key")) return part;
         }
     }
@@ -152,7 +148,8 @@ pub fn isJwt(text: []const u8) bool {
 }
 
 fn decodeLogin(text: []const u8) ?[]const u8 {
-    const decoder, const digits = .{ std.base64.standard_no_pad.Decoder, std.mem.trimEnd(u8, text, "=") };
+    const decoder = std.base64.standard_no_pad.Decoder;
+    const digits = std.mem.trimEnd(u8, text, "=");
     const length = decoder.calcSizeForSlice(digits) catch return null;
     if (length > login.len) return null;
     decoder.decode(login[0..length], digits) catch return null;

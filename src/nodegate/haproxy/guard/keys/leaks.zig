@@ -31,7 +31,7 @@ pub const Leaks = struct {
     pub fn init(policy: *const Policy, headers: *const Headers, secret: ?[]const u8) Leaks {
         const block = headers.block;
         // Most requests have no key. Two searches through all their headers at once are enough to clear them.
-        const is_clear = secret == null and policy.keys.len == 0 and find(block, 0, '%') == null and !hasStoredKey(block);
+        const is_clear = secret == null and policy.keys.isEmpty() and find(block, 0, '%') == null and !hasStoredKey(block);
         return .{ .policy = policy, .headers = headers, .secret = secret, .rest = if (is_clear) "" else block };
     }
 
@@ -82,7 +82,7 @@ fn hasStoredKey(text: []const u8) bool {
 
 /// A policy has only its keys' hashes, so each candidate costs a hash. Candidates are the words of a generated key's length.
 fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
-    if (policy.keys.len == 0) return false;
+    if (policy.keys.isEmpty()) return false;
     const length = credentials.generated_length;
     var start: usize = 0;
     while (start + length <= text.len) {
@@ -95,7 +95,7 @@ fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
         }
         var end = start + length;
         while (end < text.len and isWordChar(text[end])) end += 1;
-        if (end - start == length and credentials.policyKey(policy, text[start..end]) != null) return true;
+        if (end - start == length and credentials.isPolicyKey(policy, text[start..end])) return true;
         start = end;
     }
     return false;

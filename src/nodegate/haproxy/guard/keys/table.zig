@@ -3,8 +3,8 @@
 //! Every process that validates requests polls that file, so a change needs no reload, and also reaches replaced workers.
 
 const std = @import("std");
-const compare = @import("../compare.zig");
 const credentials = @import("credentials.zig");
+const keys = @import("key.zig");
 const policies = @import("../policy.zig");
 const allocator = std.heap.c_allocator;
 
@@ -12,63 +12,18 @@ extern "c" fn open(path: [*:0]const u8, flags: std.c.O, ...) c_int;
 extern "c" fn close(file: c_int) c_int;
 extern "c" fn pread(file: c_int, buffer: [*]u8, length: usize, offset: i64) isize;
 
-/// Times are seconds since the epoch. For all numbers, 0 means none.
-pub const StoredKey = struct {
-    name: []const u8,
-    revoked: i64,
-    expires: i64,
-    /// When the secret that was replaced by rotation stops working.
-    previous_expires: i64,
-    per_10s: i64,
-    per_1m: i64,
-    calls_per_day: i64,
-    calls_per_month: i64,
-    quorum: i64,
-    hashes: []const []const u8,
-    pools: []const []const u8,
-    methods: []const []const u8,
-    origins: []const policies.Glob,
-    /// Calls on `Table.day`, and in its month, that this gateway's counters for that day do not include.
-    other_calls_of_day: i64,
-    other_calls_of_month: i64,
+pub const Key = keys.Key;
+pub const clock = keys.clock;
 
-    /// This key as one of the policy's. Budgets that it lacks are those of other clients.
-    pub fn under(self: *const StoredKey, policy: *const policies.Policy) policies.Key {
-        const unlimited: ?[]const []const u8 = if (policy.client.reserved.len > 0) &.{"*"} else null;
-        var key: policies.Key = .{ .name = self.name, .hash = "", .methods = if (self.methods.len > 0) self.methods else unlimited, .numbers = policy.client.numbers, .quorum = if (policy.form == .jsonrpc) self.quorum else 1 };
-        if (self.per_10s > 0) key.numbers.digits[10..20].* = policies.fixed(10, self.per_10s);
-        if (self.per_1m > 0) key.numbers.digits[20..30].* = policies.fixed(10, self.per_1m);
-        return key;
-    }
+/// The file's columns, which fill the fields of `Key`. Only `hashes` is none: the secret's, and that of the previous one.
+const columns = .{
+    "name",          "revoked",         "expires",            "previous_expires",     "per_10s", "per_1m",
+    "calls_per_day", "calls_per_month", "quorum",             "hashes",               "pools",   "methods",
+    "origins",       "other_calls_of_day", "other_calls_of_month",
 };
-
-/// A key, and whether it was found by its previous secret.
-pub const Match = struct {
-    key: *const StoredKey,
-    is_previous: bool,
-
-    /// The rule that refuses this use of the key. An empty `pool` is not checked.
-    pub fn refusal(self: Match, now: i64, pool: []const u8, origin: ?[]const u8) ?[]const u8 {
-        const key = self.key;
-        if (key.revoked != 0) return "key-revoked";
-        if (key.expires != 0 and now >= key.expires) return "key-expired";
-        if (self.is_previous and now >= key.previous_expires) return "key-expired";
-        if (key.pools.len > 0 and pool.len > 0) for (key.pools) |name| {
-            if (std.mem.eql(u8, name, pool)) break;
-        } else return "key-pool";
-        if (key.origins.len > 0 and !compare.matchesAnyGlob(key.origins, origin orelse return "key-origin", true)) return "key-origin";
-        return null;
-    }
-};
-
-const DigestContext = struct {
-    pub fn hash(_: DigestContext, digest: [32]u8) u64 {
-        return std.mem.readInt(u64, digest[0..8], .little);
-    }
-
-    pub fn eql(_: DigestContext, a: [32]u8, b: [32]u8) bool {
-        return std.mem.eql(u8, &a, &b);
-    }
+/// Further columns, which a file of release 0.4.0 lacks.
+const optional_columns = .{
+    "units_per_day", "units_per_month", "other_units_of_day", "other_units_of_month", "address_per_10s", "address_per_1m",
 };
 
 pub const Table = struct {
@@ -78,8 +33,9 @@ pub const Table = struct {
     /// Days since the epoch: when the file was written, and the first of the next month.
     day: i64 = 0,
     next_month: i64 = 0,
-    by_digest: std.HashMapUnmanaged([32]u8, Match, DigestContext, 80) = .empty,
-    by_name: std.StringHashMapUnmanaged(*const StoredKey) = .empty,
+    index: keys.Index = .{},
+    by_name: std.StringHashMapUnmanaged(*const Key) = .empty,
+    has_public_keys: bool = false,
 
     fn parse(self: *Table, text: []const u8) !void {
         const memory = self.arena.allocator();
@@ -90,24 +46,32 @@ pub const Table = struct {
         self.day = try read(i64, memory, header.next());
         self.next_month = try read(i64, memory, header.next());
         const count = try read(u32, memory, header.next());
-        try self.by_digest.ensureTotalCapacity(memory, count);
+        try self.index.by_digest.ensureTotalCapacity(memory, count);
         try self.by_name.ensureTotalCapacity(memory, count);
-        for (try memory.alloc(StoredKey, count)) |*key| {
-            var fields = std.mem.splitScalar(u8, lines.next() orelse return error.Invalid, '\t');
-            inline for (comptime std.meta.fieldNames(StoredKey)) |name| @field(key, name) = try read(@FieldType(StoredKey, name), memory, fields.next());
-            try self.by_name.put(memory, key.name, key);
-            for (key.hashes, 0..) |hex, index| {
-                var digest: [32]u8 = undefined;
-                if ((try std.fmt.hexToBytes(&digest, hex)).len != digest.len) return error.Invalid;
-                try self.by_digest.put(memory, digest, .{ .key = key, .is_previous = index > 0 });
+        for (try memory.alloc(Key, count)) |*key| try self.parseKey(key, lines.next() orelse return error.Invalid);
+    }
+
+    fn parseKey(self: *Table, key: *Key, line: []const u8) !void {
+        const memory = self.arena.allocator();
+        var fields = std.mem.splitScalar(u8, line, '\t');
+        key.* = .{ .source = .store, .name = "" };
+        inline for (columns) |name| {
+            if (@hasField(Key, name)) {
+                @field(key, name) = try read(@FieldType(Key, name), memory, fields.next());
+            } else for (try read([]const []const u8, memory, fields.next()), 0..) |hex, number| {
+                try self.index.add(memory, hex, .{ .key = key, .is_previous = number > 0 });
             }
         }
+        inline for (optional_columns) |name| @field(key, name) = try read(i64, memory, fields.next() orelse "0");
+        try self.by_name.put(memory, key.name, key);
+        if (key.isPublic()) self.has_public_keys = true;
     }
 
     fn read(comptime T: type, memory: std.mem.Allocator, field: ?[]const u8) !T {
         const text = field orelse return error.Invalid;
         if (T == []const u8) return text;
         if (@typeInfo(T) == .int) return std.fmt.parseInt(T, text, 10);
+        if (text.len == 0 and @typeInfo(T) == .optional) return null;
         if (text.len == 0) return &.{};
         const words = try split(memory, text, ' ');
         if (T != []const policies.Glob) return words;
@@ -176,32 +140,14 @@ fn load(table: *Table, file: c_int) !void {
     const size = std.math.cast(usize, std.c.lseek(file, 0, std.c.SEEK.END)) orelse return error.Invalid;
     const text = try table.arena.allocator().alloc(u8, size);
     if (pread(file, text.ptr, size, 0) != size) return error.Invalid;
+    if (!std.mem.endsWith(u8, text, "\n")) return error.Invalid; // truncated
     try table.parse(text);
 }
 
-/// SHA-256 takes more instructions than everything else that is done for a key, so each thread remembers the digests of
-/// valid keys.
-const Remembered = struct { secret: [credentials.stored_length]u8, digest: [32]u8 };
-const remembered_count = 32_768;
-threadlocal var remembered: ?*[remembered_count]Remembered = null;
-
-/// The stored key with this secret.
-pub fn find(secret: []const u8) ?Match {
-    if (secret.len != credentials.stored_length or !std.mem.startsWith(u8, secret, credentials.prefix)) return null;
-    const table = current() orelse return null;
-    if (remembered == null) remembered = @ptrCast(@alignCast(std.c.calloc(remembered_count, @sizeOf(Remembered)) orelse @panic("no memory")));
-    const text = secret[0..credentials.stored_length];
-    const slot = &remembered.?[std.hash.Wyhash.hash(0, text) % remembered_count];
-    if (std.crypto.timing_safe.eql([credentials.stored_length]u8, slot.secret, text.*)) return table.by_digest.get(slot.digest);
-    const digest = credentials.digestOf(secret);
-    const match = table.by_digest.get(digest) orelse return null;
-    slot.* = .{ .secret = text.*, .digest = digest };
-    return match;
-}
-
-/// Seconds since the epoch.
-pub fn clock() i64 {
-    var time: std.c.timespec = undefined;
-    _ = std.c.clock_gettime(.REALTIME, &time);
-    return time.sec;
+/// The key with this secret: a stored one, or one of the policy's. A stored key is valid as long as `current()`.
+pub fn find(policy: ?*const policies.Policy, secret: []const u8) ?keys.Match {
+    if (secret.len == credentials.stored_length and std.mem.startsWith(u8, secret, credentials.prefix)) {
+        if (current()) |table| if (table.index.find(secret)) |match| return match;
+    }
+    return (policy orelse return null).keys.find(secret);
 }

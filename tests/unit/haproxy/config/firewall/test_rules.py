@@ -52,8 +52,8 @@ def tables(sharing: Sharing) -> dict[str, str]:
 def test_other_gateways_hear_of_bans_and_of_limits_if_these_are_shared() -> None:
     assert set(tables(Sharing()).values()) == {"", "successor"}
     for sharing, names in (
-        (SHARED, {"st_bans", "st_clients", "st_clients_1m", "st_rates"}),
-        (replace(SHARED, limits=False), {"st_bans"}),
+        (SHARED, {"st_bans", "st_key_bans", "st_clients", "st_clients_1m", "st_rates"}),
+        (replace(SHARED, limits=False), {"st_bans", "st_key_bans"}),
     ):
         assert {name for name, heard in tables(sharing).items() if heard == "gateways"} == names
     own = {name for name, heard in tables(SHARED).items() if not heard}

@@ -1,0 +1,24 @@
+"""How clients are named. The guard decides who the client of a request is (`haproxy/guard/accounts.zig`).
+
+A client id is an address (for IPv6, the first one of its /64), `key:NAME`, or `key:NAME/ADDRESS` for one user of a
+public key.
+"""
+
+from __future__ import annotations
+
+KEY_CLIENT_PREFIX = "key:"
+
+ALL_POLICIES = "*"
+"""Stands for the policy in the account of a key that has one rate limit for all pools."""
+
+MAX_CLIENT_ID_BYTES = 112
+"""The prefix, a name of 64 characters, a slash and an IPv6 address."""
+
+
+def is_key_client(client: str) -> bool:
+    return client.startswith(KEY_CLIENT_PREFIX)
+
+
+def without_address(client: str) -> str:
+    """`key:NAME` for a user of that key; other ids are returned unchanged."""
+    return client.partition("/")[0]

@@ -1,0 +1,118 @@
+"""Bans: to which requests they apply, and the strikes that lead to them.
+
+A strike is a refusal by one of the policy's `suspect` rules. It counts against the request's client (`guard/accounts.zig`),
+which is banned once it has too many. So a request with a valid API key never gets its address banned, and of that
+address's bans only an operator's applies to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.haproxy.config.firewall.counters import (
+    BANS,
+    CLIENTS_1M,
+    KEY_BANS,
+    TRACK_BAN,
+    TRACK_LONG,
+    TRACK_STRIKES,
+)
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy, limit
+from nodegate.haproxy.config.firewall.sharing import own_key
+from nodegate.haproxy.config.frontend.client_address import may_be_banned
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_equals,
+    if_found,
+    if_guard,
+    set_var,
+)
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.decision import Part
+from nodegate.haproxy.contract.variables import Var
+
+_APPLIES = "address_ban_applies"
+"""An ACL, because only the lines of a named one are alternatives within a condition."""
+
+_KEY_CLIENT = f"var({Var.KEY_CLIENT_ID})"
+
+
+def acl_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """An address's ban applies if the account is that address, or if an operator has set it."""
+    yield words("acl", _APPLIES, from_guard(Part.ACCOUNT), "-m", "reg", "[|][0-9a-f.:]+$")
+    yield words("acl", _APPLIES, f"var({gateway.client_network}),table_gpc0({BANS})", "-m", "int", "eq", 0)
+
+
+def if_address_banned(gateway: GatewaySpec) -> Words:
+    """The condition that a ban of its address applies to the request. Trusted clients have no account. Needs `acl_lines`."""
+    return (*_if_banned(f"var({gateway.client_network})", BANS), *if_guard(Part.ACCOUNT), _APPLIES)
+
+
+def if_key_banned() -> Words:
+    """The condition that the request's API key is banned. Frontends check it only after the exits for keyless requests."""
+    return _if_banned(from_guard(Part.KEY_CLIENT_ID), KEY_BANS)
+
+
+def key_lines() -> Iterator[Words]:
+    """For a refused request: identify a client with a key. Its ban takes precedence over a limit that came first."""
+    yield set_var(Var.KEY_CLIENT_ID, from_guard(Part.KEY_CLIENT_ID))
+    yield set_var(Var.RULE, "str(banned)", *_if_banned(_KEY_CLIENT, KEY_BANS))
+
+
+def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """For a banned client, Retry-After is the rest of its ban. Must follow `key_lines`."""
+    address = _remaining_ms(f"var({gateway.client_network})", BANS)
+    yield set_var(Var.RETRY, f"{address},div(1000)", *if_equals(Var.RULE, "banned"))
+    yield set_var(
+        Var.RETRY, f"{_remaining_ms(_KEY_CLIENT, KEY_BANS)},div(1000)", *_if_banned(_KEY_CLIENT, KEY_BANS)
+    )
+
+
+def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
+    """Count a refusal as a strike, and ban a client that has too many. Must follow `key_lines`.
+
+    An account's strikes are those of an address. For a key they are only statistics: it may have several accounts, and a
+    public key has many clients."""
+    # Requests during a ban do not extend it.
+    is_strike = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
+    yield words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *is_strike)
+    yield set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *is_strike)
+    is_keys_strike = (*if_found(Var.KEY_CLIENT_ID), *is_strike)
+    entry = own_key(_KEY_CLIENT, gateway.guarded.sharing)
+    yield words("http-request", f"track-sc{TRACK_STRIKES}", entry, "table", CLIENTS_1M, "if", *is_keys_strike)
+    yield words("http-request", f"sc-inc-gpc(1,{TRACK_STRIKES})", "if", *is_keys_strike)
+    yield set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_STRIKES})", *is_keys_strike)
+    yield from _ban_lines(gateway, policy)
+
+
+def _ban_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
+    has_too_many = cond(limit(f"str({policy.name}/ban/after)", Var.REFUSALS), "le", 0)
+    # A whole key is one client even behind an unknown proxy.
+    is_whole_key = cond(_KEY_CLIENT, "-m", "reg", "^[^/]+$")
+    yield set_var(
+        Var.PENALTY,
+        limit(f"str({policy.name}/ban/seconds)"),
+        *(*has_too_many, *may_be_banned(gateway)),
+        "or",
+        *(*is_whole_key, *has_too_many),
+    )
+    penalised = if_found(Var.PENALTY)
+    # Only the first of these that has a value tracks.
+    for client, table in ((_KEY_CLIENT, KEY_BANS), (f"var({gateway.client_network})", BANS)):
+        yield words("http-request", f"track-sc{TRACK_BAN}", client, "table", table, "if", *penalised)
+    # An operator may have set a longer ban while this request was in flight.
+    is_longer = cond(f"date,add({Var.PENALTY}),sub({Var.BANNED})", "gt", 0)
+    yield set_var(Var.BANNED, f"sc_get_gpt0({TRACK_BAN})", *penalised)
+    yield set_var(Var.UNTIL, f"date,add({Var.PENALTY})", *penalised, *is_longer)
+    yield words("http-request", f"sc-set-gpt0({TRACK_BAN})", f"var({Var.UNTIL})", "if", *if_found(Var.UNTIL))
+    yield words("http-request", f"sc-inc-gpc0({TRACK_BAN})", "if", *if_found(Var.UNTIL))
+
+
+def _if_banned(client: str, table: str) -> Words:
+    return (*cond(f"{client},in_table({table})"), *cond(_remaining_ms(client, table), "gt", 0))
+
+
+def _remaining_ms(client: str, table: str) -> str:
+    return f"{client},table_gpt0({table}),mul(1000),sub({Var.ARRIVAL})"

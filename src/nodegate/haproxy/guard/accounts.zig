@@ -1,0 +1,93 @@
+//! Who a request counts for. This is the only definition of a *client*; docs/concepts/clients.md explains it.
+//!
+//! The decision's last line is the *account*, which has the counters for rate limits, concurrency and fair queuing:
+//!
+//!     POLICY|ADDRESS      without a valid API key; an IPv6 address stands for its /64
+//!     POLICY|key:NAME     with a key that has only the policy's limits
+//!     *|key:NAME          with a key that has its own rate limit, which applies to all pools together
+//!     (empty)             from a trusted network
+//!
+//! The *client id* is what is banned, and what holds subscriptions, streams and the relay's memory:
+//!
+//!     ADDRESS             without a valid key, or from a trusted network
+//!     key:NAME            with a key
+//!     key:NAME/ADDRESS    with a public key (`Key.isPublic`)
+
+const std = @import("std");
+const clients = @import("client.zig");
+const contract = @import("contract.zig");
+const decisions = @import("decision.zig");
+const table = @import("keys/table.zig");
+const find = @import("headers.zig").find;
+const Key = @import("keys/key.zig").Key;
+
+const key_prefix = contract.key_client_prefix;
+
+pub inline fn write(out: *decisions.Output, client: *const clients.Client, policy: []const u8) void {
+    if (client.trusted or client.address.length == 0) return;
+    const key = client.key orelse {
+        out.put(policy);
+        out.put("|");
+        return out.put(client.network.slice());
+    };
+    out.put(if (key.hasRateLimit()) contract.all_policies else policy);
+    out.put("|" ++ key_prefix);
+    out.put(key.name);
+}
+
+/// The account without its policy.
+fn holderOf(decision: []const u8) []const u8 {
+    const account = decisions.extract(decision, .account);
+    const bar = find(account, 0, '|') orelse return "";
+    return account[bar + 1 ..];
+}
+
+pub fn hasKey(decision: []const u8) bool {
+    return isKey(holderOf(decision));
+}
+
+fn isKey(holder: []const u8) bool {
+    return holder.len > key_prefix.len and holder[0] == key_prefix[0]; // no address begins with that letter
+}
+
+/// The request's key, if that is public. It is valid as long as `table.current()`.
+pub fn publicKey(decision: []const u8) ?*const Key {
+    const stored = table.current() orelse return null;
+    if (!stored.has_public_keys) return null;
+    const holder = holderOf(decision);
+    if (!isKey(holder)) return null;
+    const key = stored.by_name.get(holder[key_prefix.len..]) orelse return null;
+    return if (key.isPublic()) key else null;
+}
+
+threadlocal var id_buffer: [contract.max_client_id_bytes]u8 = undefined;
+
+/// The client id, which is valid until this thread's next call.
+pub fn clientId(decision: []const u8) []const u8 {
+    const holder = holderOf(decision);
+    if (holder.len == 0) return withNetwork("", "", decision);
+    if (!isKey(holder) or publicKey(decision) == null) return holder;
+    return withNetwork(holder, "/", decision);
+}
+
+/// The client id of a request with a valid key; empty for others, and for trusted networks.
+pub fn keyClientId(decision: []const u8) []const u8 {
+    const holder = holderOf(decision);
+    if (!isKey(holder)) return "";
+    if (publicKey(decision) == null) return holder;
+    return withNetwork(holder, "/", decision);
+}
+
+fn withNetwork(holder: []const u8, separator: []const u8, decision: []const u8) []const u8 {
+    var out: decisions.Output = .{ .buffer = &id_buffer };
+    out.put(holder);
+    out.put(separator);
+    const address = decisions.extract(decision, .client);
+    if (find(address, 0, ':') == null) {
+        out.put(address);
+    } else if (clients.Address.parse(address)) |parsed| {
+        const network: clients.AddressString = .of(parsed.network());
+        out.put(network.slice());
+    }
+    return id_buffer[0..out.used];
+}

@@ -1,0 +1,158 @@
+//! An API key, whether a policy declares it or `nodegate keys` stores it, and the index that finds it by its secret.
+
+const std = @import("std");
+const compare = @import("../compare.zig");
+const Glob = @import("../policy.zig").Glob;
+
+/// Times are seconds since the epoch. For all numbers but `quorum`, 0 means none.
+pub const Key = struct {
+    source: enum { policy, store },
+    name: []const u8,
+    /// Null allows all methods.
+    methods: ?[]const []const u8 = null,
+    pools: []const []const u8 = &.{},
+    origins: []const Glob = &.{},
+    quorum: i64 = 1,
+    revoked: i64 = 0,
+    expires: i64 = 0,
+    /// When the secret that was replaced by rotation stops working.
+    previous_expires: i64 = 0,
+
+    /// Rate limits in units. Where the key has none, the policy's apply.
+    per_10s: i64 = 0,
+    per_1m: i64 = 0,
+    address_per_10s: i64 = 0,
+    address_per_1m: i64 = 0,
+
+    calls_per_day: i64 = 0,
+    calls_per_month: i64 = 0,
+    units_per_day: i64 = 0,
+    units_per_month: i64 = 0,
+    /// Usage on `Table.day`, and in its month, that this gateway's counters for that day do not include.
+    other_calls_of_day: i64 = 0,
+    other_calls_of_month: i64 = 0,
+    other_units_of_day: i64 = 0,
+    other_units_of_month: i64 = 0,
+
+    pub fn hasRateLimit(self: *const Key) bool {
+        return self.per_10s > 0 or self.per_1m > 0;
+    }
+
+    pub fn hasAddressLimit(self: *const Key) bool {
+        return self.address_per_10s > 0 or self.address_per_1m > 0;
+    }
+
+    /// True for a key that is published, as in a web page, and so has many users who must not harm each other.
+    pub fn isPublic(self: *const Key) bool {
+        return self.origins.len > 0 or self.hasAddressLimit();
+    }
+
+    fn allowsPool(self: *const Key, pool: []const u8) bool {
+        for (self.pools) |name| if (std.mem.eql(u8, name, pool)) return true;
+        return self.pools.len == 0;
+    }
+};
+
+/// A key, and whether it was found by its previous secret.
+pub const Match = struct {
+    key: *const Key,
+    is_previous: bool = false,
+
+    /// The rule that refuses this use of the key. An empty `pool` is not checked.
+    pub fn refusal(self: Match, pool: []const u8, origin: ?[]const u8) ?[]const u8 {
+        const key = self.key;
+        if (key.revoked != 0) return "key-revoked";
+        if (key.expires != 0 and clock() >= key.expires) return "key-expired";
+        if (self.is_previous and clock() >= key.previous_expires) return "key-expired";
+        if (pool.len > 0 and !key.allowsPool(pool)) return "key-pool";
+        if (key.origins.len == 0) return null;
+        if (!compare.matchesAnyGlob(key.origins, origin orelse return "key-origin", true)) return "key-origin";
+        return null;
+    }
+};
+
+/// Seconds since the epoch.
+pub fn clock() i64 {
+    var time: std.c.timespec = undefined;
+    _ = std.c.clock_gettime(.REALTIME, &time);
+    return time.sec;
+}
+
+const Digest = [32]u8;
+
+/// Keys by the SHA-256 digests of their secrets.
+pub const Index = struct {
+    by_digest: std.HashMapUnmanaged(Digest, Match, Context, 80) = .empty,
+
+    const Context = struct {
+        pub fn hash(_: Context, digest: Digest) u64 {
+            return std.mem.readInt(u64, digest[0..8], .little);
+        }
+
+        pub fn eql(_: Context, a: Digest, b: Digest) bool {
+            return std.mem.eql(u8, &a, &b);
+        }
+    };
+
+    pub fn isEmpty(self: *const Index) bool {
+        return self.by_digest.count() == 0;
+    }
+
+    pub fn add(self: *Index, memory: std.mem.Allocator, hex: []const u8, match: Match) error{ Invalid, OutOfMemory }!void {
+        var digest: Digest = undefined;
+        if (hex.len != 2 * digest.len) return error.Invalid;
+        _ = std.fmt.hexToBytes(&digest, hex) catch return error.Invalid;
+        try self.by_digest.put(memory, digest, match);
+    }
+
+    pub fn find(self: *const Index, secret: []const u8) ?Match {
+        if (self.isEmpty()) return null;
+        const padded = Remembered.pad(secret) orelse return self.by_digest.get(digestOf(secret));
+        const slot = Remembered.slotOf(secret);
+        if (slot.has(padded)) return self.by_digest.get(slot.digest);
+        const digest = digestOf(secret);
+        const match = self.by_digest.get(digest) orelse return null;
+        slot.* = .{ .secret = padded, .digest = digest };
+        return match;
+    }
+};
+
+fn digestOf(secret: []const u8) Digest {
+    var digest: Digest = undefined;
+    std.crypto.hash.sha2.Sha256.hash(secret, &digest, .{});
+    return digest;
+}
+
+/// SHA-256 takes more instructions than everything else that is done for a key, so each thread remembers the digests of
+/// valid keys.
+const Remembered = struct {
+    secret: Padded,
+    digest: Digest,
+
+    /// A secret and zeros. The last byte is its length plus one, so that an unused slot matches nothing.
+    const Padded = [48]u8;
+    const capacity = 32_768;
+    threadlocal var slots: ?*[capacity]Remembered = null;
+
+    /// Null if the secret is too long to be remembered.
+    fn pad(secret: []const u8) ?Padded {
+        var padded: Padded = @splat(0);
+        if (secret.len >= padded.len) return null;
+        @memcpy(padded[0..secret.len], secret);
+        padded[padded.len - 1] = @intCast(secret.len + 1);
+        return padded;
+    }
+
+    fn slotOf(secret: []const u8) *Remembered {
+        if (slots == null) {
+            const memory = std.c.calloc(capacity, @sizeOf(Remembered)) orelse @panic("no memory");
+            slots = @ptrCast(@alignCast(memory));
+        }
+        return &slots.?[std.hash.Wyhash.hash(0, secret) % capacity];
+    }
+
+    fn has(self: *const Remembered, secret: Padded) bool {
+        const Words = [@sizeOf(Padded) / 8]u64;
+        return std.crypto.timing_safe.eql(Words, std.mem.bytesToValue(Words, &self.secret), std.mem.bytesToValue(Words, &secret));
+    }
+};
