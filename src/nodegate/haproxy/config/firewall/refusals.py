@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nodegate.common.model.refusals import LIMIT_EXCEEDED, SERVER_ERROR
 from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.firewall import bans
+from nodegate.haproxy.config.firewall import bans, own_usage
 from nodegate.haproxy.config.firewall.counters import RULES, TRACK_LONG, TRACK_RULE, TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import MESSAGES, EnforcedPolicy
 from nodegate.haproxy.config.frontend.health import empty_get_lines
@@ -49,6 +49,7 @@ def _refusal_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words,
     return (
         *_preflight(policy),
         *bans.key_lines(),
+        *own_usage.lines(gateway, policy),
         set_var(Var.BY_GUARD, "bool(true)", *refused, *unless_found(Var.RULE)),
         set_var(Var.STATUS, f"{_field(RefusalField.STATUS)},add(0)", *by_guard),
         set_var(Var.CODE, _field(RefusalField.CODE), *by_guard),
