@@ -98,7 +98,8 @@ def changes_for(source: Contents, target: Contents) -> Changes:
         there = target.nodes.get(name)
         if (wanted := replace(node, version=there.version if there else 0)) != there:
             nodes.append(wanted)
-            conflicts += [f"node {name}"] if there else []
+            if there:
+                conflicts.append(f"node {name}")
     removed = tuple(node for name, node in target.nodes.items() if name not in source.nodes)
     conflicts += [f"node {node.id}" for node in removed]
     values: dict[str, bytes | None] = {}
@@ -109,7 +110,8 @@ def changes_for(source: Contents, target: Contents) -> Changes:
             continue
         if key.startswith(_COMPARED) and _meaning(key, new) != _meaning(key, old):
             values[key] = new
-            conflicts += [subject_of(key) or key] if _meaning(key, old) is not None else []
+            if _meaning(key, old) is not None:
+                conflicts.append(subject_of(key) or key)
         elif new is not None and (old is None or (key.startswith(BANS) and new != old)):
             values[key] = new
     return Changes(nodes=tuple(nodes), removed=removed, values=values, conflicts=tuple(conflicts))
@@ -185,12 +187,18 @@ class _Store:
             nodes = {name: self.registry.stored[name].node for name in nodes}
         if invalid := [fault for fault in inventory.faults if fault.startswith("record of node")]:
             raise Malformed(f"{invalid[0]}; nothing was moved")
-        values = await self._read_files() if self.keys is None else await _values(self.keys, *_PREFIXES)
+        if self.keys is None:
+            values = await self._read_files()
+        else:
+            values = await _values(self.keys, *_PREFIXES)
         return Contents(nodes=nodes, values=values, services=len(inventory.nodes) - len(nodes))
 
     async def write(self, changes: Changes) -> None:
         """Nodes come last, so that a gateway that already uses the target never serves them without the policies."""
-        await (self._write_files(changes.values) if self.keys is None else _write(self.keys, changes.values))
+        if self.keys is None:
+            await self._write_files(changes.values)
+        else:
+            await _write(self.keys, changes.values)
         for node in changes.removed:
             await self.registry.delete(node.id, node.version)
         await self.registry.put_all(changes.nodes)

@@ -189,21 +189,22 @@ class Cluster:
         )
 
     def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
-        return {
-            **self.membership.jobs(),
-            **self._confirmations.jobs(),
-            **({} if self._lease is None else {"lease": self._lease.follow}),
-            **({} if self._certificate is None else {"peers certificate": self._certificate.follow}),
+        jobs = {**self.membership.jobs(), **self._confirmations.jobs()}
+        if self._lease is not None:
+            jobs["lease"] = self._lease.follow
+        if self._certificate is not None:
+            jobs["peers certificate"] = self._certificate.follow
+        jobs |= {
             "shared policies": self.policies.follow,
             "shared bans": self.firewall.follow,
             "shared quotas": self._usage.follow,
             "shared alerts": self.alerts.follow,
             "shared chains": self._chains.follow,
-        } | (
-            {"shared probes": self._link.serve, "other gateways' probes": self._exchange.poll_others}
-            if self._link is not None and self._exchange is not None
-            else {}
-        )
+        }
+        if self._link is not None and self._exchange is not None:
+            jobs["shared probes"] = self._link.serve
+            jobs["other gateways' probes"] = self._exchange.poll_others
+        return jobs
 
     async def start(self) -> None:
         """Join the cluster, and prepare what HAProxy's first configuration needs."""
@@ -356,9 +357,9 @@ class Cluster:
                     document = await self.policies.enforced_document(kind)
                 except NotFound:  # no pool of that kind
                     return None
-                return Rule(
-                    version=hashlib.sha256(document.text.encode()).hexdigest() if document else "shipped"
-                )
+                if not document:
+                    return Rule(version="shipped")
+                return Rule(version=hashlib.sha256(document.text.encode()).hexdigest())
         raise Unavailable(f"this gateway cannot confirm a change of {subject}")
 
     def _known_gateways(self, file: str) -> KnownGateways:
@@ -440,7 +441,11 @@ class Cluster:
     def _row(self, member: Member) -> GatewayRow:
         name = member.id
         own = self._policy_versions()
-        others = self.shared_probes.not_up.get(name) if self.shared_probes is not None else None
+        disagrees = None
+        if self.shared_probes is not None and name != self.me:
+            not_up = self.shared_probes.not_up.get(name)
+            if not_up is not None:
+                disagrees = self._assessments.differences(not_up)
         return GatewayRow(
             name=name,
             this=name == self.me,
@@ -458,7 +463,7 @@ class Cluster:
                 sorted(kind for kind, version in member.policies.items() if own.get(kind, version) != version)
             ),
             fault=member.fault or None,
-            disagrees=None if others is None or name == self.me else self._assessments.differences(others),
+            disagrees=disagrees,
         )
 
     def _describe(self) -> Member:

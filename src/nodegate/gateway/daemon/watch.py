@@ -56,11 +56,9 @@ class Watch:
         context = self.context
         now = context.clock.now()
         context.history.add_snapshot(context.snapshot(), now)
-        sample = (
-            None
-            if self._tail is None
-            else await asyncio.to_thread(self._tail.sample, self._jsonrpc_1_pools())
-        )
+        sample = None
+        if self._tail is not None:
+            sample = await asyncio.to_thread(self._tail.sample, self._jsonrpc_1_pools())
         if sample is not None:
             self._chart_sample(sample, now)
             context.alerting.outcomes.add(sample.ended, sample.failed, now)

@@ -113,12 +113,9 @@ class Daemon:
             self._validator_store, self.clock.system, self.context.snapshot, canary_sender(settings)
         )
         self.reconciler = self._make_reconciler()
-        self.publisher = (
-            Publisher(self.inner, settings, self.context.snapshot)
-            if isinstance(self.inner, ConsulRegistry)
-            else None
-        )
+        self.publisher: Publisher | None = None
         if isinstance(self.inner, ConsulRegistry):
+            self.publisher = Publisher(self.inner, settings, self.context.snapshot)
             self.context.require_current = self.inner.require_current
         self._shared = (
             self.inner.shared if isinstance(self.inner, ConsulRegistry | KubernetesRegistry) else None
@@ -289,21 +286,19 @@ class Daemon:
         return role_of(token, {role: file.token for role, file in self._tokens.items()})
 
     def _storage_faults(self) -> tuple[str, ...]:
-        events = self.alerting.fault
-        return (
-            *self.driver.storage_faults(),
-            *self.quotas.faults,
-            *self.api_keys.faults,
-            *self.chains.faults,
-            *self.replay.faults,
-            *(self.shared_registrations.faults if self.shared_registrations else ()),
-            *self.reconciler.consensus.faults,
-            *([] if events is None else [events]),
-        )
+        faults = [*self.driver.storage_faults(), *self.quotas.faults, *self.api_keys.faults]
+        faults += (*self.chains.faults, *self.replay.faults)
+        if self.shared_registrations:
+            faults += self.shared_registrations.faults
+        faults += self.reconciler.consensus.faults
+        if self.alerting.fault is not None:
+            faults.append(self.alerting.fault)
+        return tuple(faults)
 
     def _in_charge(self, pool: str) -> str:
-        led_here = self.cluster is None or self.cluster.leads(f"scaling/{pool}")
-        return "" if led_here else "another gateway"
+        if self.cluster is None or self.cluster.leads(f"scaling/{pool}"):
+            return ""
+        return "another gateway"
 
     def _on_snapshot(self, snapshot: Snapshot) -> None:
         self.alerting.update_snapshot(snapshot)
@@ -312,9 +307,9 @@ class Daemon:
 
     def _cached_inventory(self) -> Inventory | None:
         """The sources' current nodes, with the registry's as last read, perhaps in an earlier run."""
-        known = self.sourced.last_read or (
-            self.inner.cached() if isinstance(self.inner, ConsulRegistry | KubernetesRegistry) else None
-        )
+        known = self.sourced.last_read
+        if known is None and isinstance(self.inner, ConsulRegistry | KubernetesRegistry):
+            known = self.inner.cached()
         if known is None:
             return None
         return self.registry.with_keys(self.sourced.merge_into(known))

@@ -163,7 +163,8 @@ def parse_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, S
             key = (backend, server.name)
             if (former := servers.get(key)) is not None:
                 left = replace(former, name=f"{former.name}:{server_name(former)}", host=server_name(former))
-                servers[backend, left.name], traffic[backend, left.name] = left, traffic[key]
+                servers[backend, left.name] = left
+                traffic[backend, left.name] = traffic[key]
             servers[key] = server
             traffic[key] = _traffic(total, (connect_errors, response_errors, redispatches), current)
         except ValueError as error:
@@ -242,7 +243,9 @@ def _traffic(total: str, errors: tuple[str, ...], current: str) -> ServerTraffic
 def _administrative(bits: int) -> ServerState:
     if bits & _MAINT:
         return ServerState.MAINT
-    return ServerState.DRAIN if bits & _DRAIN else ServerState.READY
+    if bits & _DRAIN:
+        return ServerState.DRAIN
+    return ServerState.READY
 
 
 def _state_rows(reply: str, columns: Sequence[str] = _STATE_COLUMNS) -> Iterator[tuple[str, ...]]:
