@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from nodegate.common.model import Instant
+from nodegate.tools.host.doctor.evaluation import evaluate_facts
 from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
-from nodegate.tools.host.doctor.judge import evaluate_facts
 
 DATA = Path(__file__).parents[1] / "unit/tools/host/doctor/data"
 NOW = Instant(1_790_000_000.0)

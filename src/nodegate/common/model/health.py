@@ -140,11 +140,6 @@ class FleetHealth:
     nodes: Mapping[str, NodeHealth] = field(default_factory=dict)
     pools: Mapping[str, PoolView] = field(default_factory=dict)
 
-    @property
-    def verdicts(self) -> Mapping[str, NodeHealth]:
-        """The former name of `nodes`; do not use it in new code."""
-        return self.nodes
-
 
 _NO_TIME = Seconds(0.0)
 
@@ -186,8 +181,3 @@ class Snapshot:
         if self.inventory is None:
             return ()
         return self.inventory.nodes
-
-    @property
-    def judgement(self) -> FleetHealth:
-        """The former name of `health`; do not use it in new code."""
-        return self.health

@@ -10,6 +10,7 @@ from typing import Any
 
 from nodegate.common.errors import Malformed, NodegateError, Unavailable
 from nodegate.common.model import Answer, Instant, Seconds
+from nodegate.tools.host.doctor.evaluation import evaluate_facts
 from nodegate.tools.host.doctor.exposure import (
     as_json,
     exposed,
@@ -21,7 +22,6 @@ from nodegate.tools.host.doctor.facts import Expect, HostFacts, Result
 from nodegate.tools.host.doctor.firewall import kernel_rules
 from nodegate.tools.host.doctor.gather.outside import probe_target
 from nodegate.tools.host.doctor.hosts import Host, address_of, offered_methods, run_script, script
-from nodegate.tools.host.doctor.judge import evaluate_facts
 from nodegate.tools.host.doctor.published import published_ports
 
 MAX_CONCURRENT_HOSTS = 16

@@ -232,7 +232,7 @@ def _methods(policy: Policy, counts: Iterable[MethodCount]) -> list[dict[str, An
 def _trial(frame: Frame, kind: str) -> None:
     with card("Test a request"):
         note("The active policy validates the request. It is not sent to a node, and nothing is counted.")
-        with ui.element("form").classes("try").on("submit.prevent", lambda: judge()):  # noqa: PLW0108 -- defined below
+        with ui.element("form").classes("try").on("submit.prevent", lambda: run_test()):  # noqa: PLW0108 -- defined below
             defaults = ordinary_request(kind)
             client = ui.input("Client address", value="192.0.2.7").props("outlined dense")
             http = ui.select(HTTP_METHODS, value=defaults["method"], label="HTTP method").props(
@@ -247,7 +247,7 @@ def _trial(frame: Frame, kind: str) -> None:
             tag("button", "Validate").classes("main").props('type="submit"').style("justify-self: start")
         result = ui.element("div").props('role="status" aria-live="polite"')
 
-        def judge() -> None:
+        def run_test() -> None:
             result.clear()
             with result:
                 try:

@@ -6,7 +6,7 @@ import json
 from dataclasses import fields
 
 from nodegate.tools.host.doctor import machine, openings, running
-from nodegate.tools.host.doctor.judge import CHECKS
+from nodegate.tools.host.doctor.evaluation import CHECKS
 from nodegate.tools.host.rules import BY_ID, RULES, WANTED, role_variables
 
 

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from nodegate.common.model import Instant
 from nodegate.haproxy.runtime.certificate import certificate_expiry
+from nodegate.tools.host.doctor.evaluation import evaluate_facts
 from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
-from nodegate.tools.host.doctor.judge import evaluate_facts
 from nodegate.tools.host.rules import RULES, WANTED
 from support.certificates import Authority
 from support.recordedhost import GUARDED, NOW, audited, recorded, states
