@@ -27,7 +27,7 @@ from nodegate.haproxy.config.backend.affinity import (
 from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
-from nodegate.haproxy.config.backend.trace import trace_line
+from nodegate.haproxy.config.backend.unvalidated import trace_line
 from nodegate.haproxy.config.backend.writers import writer_lines
 from nodegate.haproxy.config.firewall import api_keys, failover, history, rules, tokens, transactions
 from nodegate.haproxy.config.firewall.cache import cache_store_lines
@@ -175,7 +175,7 @@ class _LaneRules:
         if not self.pool.websocket:
             yield _no_websocket(self.traffic)
         if self.policy is None and self.options.access_log:
-            yield trace_line()
+            yield trace_line(self.gateway)
         yield from _request_id(self.options, self.lane)
         yield from _forwarding(self.gateway, self.pool, self.traffic)
         yield _protect_cookies()

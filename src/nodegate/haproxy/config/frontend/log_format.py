@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from nodegate.haproxy.config.backend.unvalidated import UNKNOWN_CALL, call_fields
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import from_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
@@ -34,9 +35,6 @@ def _unescaped(sample: str) -> str:
     """An address or name, which needs no escaping. Escaping costs CPU."""
     return f'"%[{sample}]"'
 
-
-UNKNOWN_CALL = '"key":"-","method":"-","class":"-","lane":"-","cost":0'
-"""The fields for a call that the guard has not validated. The guard supplies them for all others."""
 
 FIELDS: dict[str, str] = {
     "time": f'"{_TIME}"',
@@ -79,12 +77,6 @@ _FORGED_PROXY_HEADER = {
 }
 """HAProxy's parser cannot distinguish the two, and its response is fixed."""
 
-_UNVALIDATED = UNKNOWN_CALL.replace(
-    '"method":"-"',
-    f'"method":{_unescaped(f"var({Var.METHOD},-)")},"trace":{_unescaped(f"var({Var.TRACE},-)")}',
-)
-"""The fields for a call in a pool without a policy."""
-
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
 
@@ -114,7 +106,7 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         yield words(
             "http-after-response",
             f"set-var-fmt({Var.DECISION})",
-            _UNVALIDATED,
+            call_fields(),
             "if",
             *unless_found(Var.DECISION),
         )
@@ -141,7 +133,7 @@ def _call(gateway: GatewaySpec) -> dict[str, str]:
         fields[""] = f'%[var({Var.DECISION},"{unknown}"),{from_guard("call").partition(",")[2]}]'
     else:
         fields["kind"] = '"-"'
-        fields[""] = _UNVALIDATED
+        fields[""] = call_fields(f"var({Var.TRACE})")
     return fields
 
 

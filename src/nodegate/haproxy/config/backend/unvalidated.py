@@ -1,0 +1,42 @@
+"""The access log's fields for a call in a pool without a policy. In all other pools the guard supplies them."""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, set_var, set_var_fmt
+from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.contract.variables import Var
+
+UNKNOWN_CALL = '"key":"-","method":"-","class":"-","lane":"-","cost":0'
+"""The fields for a call of which nothing is known."""
+
+_TRACEPARENT = "^[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}(-.*)?$"
+"""W3C Trace Context: `VERSION-TRACE_ID-PARENT_ID-FLAGS`. Later versions may append fields."""
+
+_INVALID_TRACEPARENT = "^(ff|00.{54}|..-0{32}|.{35}-0{16})"
+"""The reserved version, version 00 with further fields, and ids of zeros."""
+
+
+def call_fields(trace: str | None = None) -> str:
+    """The fields as a log format, with the trace id from the sample `trace`. The method is the client's text, so it is
+    escaped; `+M` writes `-` if there is none."""
+    fields = f'"method":"%{{+M}}[var({Var.METHOD}),json(utf8s)]"'
+    if trace is not None:
+        fields += f',"trace":"%[{trace}]"'
+    return UNKNOWN_CALL.replace('"method":"-"', fields)
+
+
+def trace_line(gateway: GatewaySpec) -> Words:
+    """Keep the trace id, if the request has exactly one `traceparent` and that is valid, like `guard/trace.zig`. Where
+    the log takes the fields from the decision, they are written now, so that other requests need none for the trace."""
+    header = "req.fhdr(traceparent)"
+    trace_id = f"{header},bytes(3,32)"
+    is_valid = (
+        *cond(header, "-m", "reg", _TRACEPARENT),
+        "!",
+        *cond(header, "-m", "reg", _INVALID_TRACEPARENT),
+        *cond("req.fhdr_cnt(traceparent)", "eq", 1),
+    )
+    if gateway.policies:
+        return set_var_fmt(Var.DECISION, call_fields(trace_id), *is_valid)
+    return set_var(Var.TRACE, trace_id, *is_valid)
