@@ -37,6 +37,7 @@ class Var(StrEnum):
     # `firewall.rules`.
     DECISION = "txn.decision"  # the guard's decision (`nodegate.haproxy.contract.decision`)
     CORS = "txn.cors"  # the value for Access-Control-Allow-Origin
+    OFFERED = "txn.offered"  # present if the request has an Upgrade header
     CLIENT_NETWORK = (
         "txn.client_network"  # as `SESS_CLIENT_NETWORK`, but for `CLIENT`, if proxies are trusted
     )

@@ -57,6 +57,7 @@ local Var = {
   SESS_CONNECTIONS = "sess.connections",
   DECISION = "txn.decision",
   CORS = "txn.cors",
+  OFFERED = "txn.offered",
   CLIENT_NETWORK = "txn.client_network",
   SIZE = "txn.size",
   SPENT = "txn.spent",

@@ -174,8 +174,9 @@ def sanitize_headers(*, forwarded: bool) -> tuple[Words, ...]:
     websocket = cond("req.hdr(upgrade)", "-i", "-m", "str", "websocket")
     forwarding = ((("Forwarded",), ("X-Real-IP",), ("X-Forwarded-", "-m", "beg"))) if not forwarded else ()
     return (
-        words("http-request", "del-header", "Upgrade", "unless", *websocket),
-        words("http-request", "set-header", "Upgrade", "websocket", "if", *websocket),
+        set_var(Var.OFFERED, "req.hdr(upgrade)"),  # a variable is cheaper to test than a header
+        words("http-request", "del-header", "Upgrade", "if", *if_found(Var.OFFERED), "!", *websocket),
+        words("http-request", "set-header", "Upgrade", "websocket", "if", *if_found(Var.OFFERED), *websocket),
         *(words("http-request", "del-header", *names) for names in forwarding),
         words(
             "http-request",
