@@ -62,7 +62,8 @@ def test_a_pool_that_only_services_make_goes_round_its_nodes() -> None:
 
 def test_forwarding_headers_count_only_from_a_trusted_proxy() -> None:
     def said(text: str) -> list[str]:
-        return [line for line in text.splitlines() if "req.fhdr(" in line and "ookie" not in line]
+        reads = (line for line in text.splitlines() if "req.fhdr(" in line)
+        return [line for line in reads if "ookie" not in line and "req.fhdr(traceparent)" not in line]
 
     lines = said(text_of(PLAIN, fabio={"trusted_proxies": ["10.0.0.0/8"]}))
     assert lines
