@@ -13,8 +13,8 @@ pub const is_fuzzing = @import("builtin").fuzz;
 pub const assert = std.debug.assert;
 
 /// Checked only while fuzzing. For hot paths, for unprotected code, and for the state of `shared.zig`, where a worker
-/// that is killed can leave an update unfinished. Other builds drop a simple condition, but may still make its calls:
-/// put those behind `is_fuzzing`.
+/// that is killed can leave an update unfinished. Other builds drop a simple condition, but keep its calls and
+/// bounds checks: put those behind `is_fuzzing`.
 pub inline fn verify(ok: bool) void {
     if (is_fuzzing) assert(ok);
 }

@@ -93,8 +93,8 @@ inline fn hasHexPrefix(text: []const u8) bool {
     return text[0] == '0' and std.ascii.toLower(text[1]) == 'x';
 }
 
-/// Parse a hex quantity such as 0x1a, up to 2**53.
-pub fn quantity(value: *const Value) ?i64 {
+/// Parse a hex quantity such as 0x1a, up to 2**53. Inlined, because most values fail its first checks.
+pub inline fn quantity(value: *const Value) ?i64 {
     const text = value.text;
     if (value.kind != .string or text.len <= "0x".len or text.len > max_quantity_bytes) return null;
     if (!hasHexPrefix(text)) return null;

@@ -2,7 +2,8 @@
 //! line.
 
 const std = @import("std");
-const verify = @import("assertions.zig").verify;
+const assert = @import("assertions.zig").assert;
+const is_fuzzing = @import("assertions.zig").is_fuzzing;
 
 extern "c" fn memchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
 extern "c" fn memrchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
@@ -68,7 +69,8 @@ pub const Headers = struct {
 
     fn lines(self: *const Headers, name: []const u8) Lines {
         const span = self.spans[bucket(name[0], name.len)];
-        verify(span.end == 0 or self.block[span.end - 1] == '\n'); // a span has only whole lines
+        // A span has only whole lines.
+        if (is_fuzzing) assert(span.end == 0 or self.block[span.end - 1] == '\n');
         return .{ .rest = self.block[span.start..span.end] };
     }
 

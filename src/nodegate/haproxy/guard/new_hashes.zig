@@ -1,5 +1,5 @@
-//! The hashes of new blocks and transactions. All nodes have those or soon will, so a lookup of one needs neither the lane
-//! for old data nor the persistent cache. Times are in ms. Each function takes the lock of `shared.zig`.
+//! The hashes of new blocks and transactions. All nodes have those or soon will, so a lookup of one needs neither the
+//! lane for old data nor the persistent cache. Times are in ms. Each function takes the lock of `shared.zig`.
 
 const std = @import("std");
 const clock = @import("clock.zig");

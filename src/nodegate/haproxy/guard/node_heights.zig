@@ -486,8 +486,8 @@ pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
     pools.setHeights(name, pool.usableHeights(now));
 }
 
-/// True if responses have already shown the reorg to `block`. The relay is seconds late with a rewind, which it confirms
-/// first. The node's blocks above `block` are then new ones, and must not be forgotten.
+/// True if responses have already shown the reorg to `block`. The relay is seconds late with a rewind, which it
+/// confirms first. The node's blocks above `block` are then new ones, and must not be forgotten.
 fn hasSeenReorg(pool: *const Pool, node: *const Node, block: Block, now: i64) bool {
     if (block.hash == 0 or node.history.reorg_at == 0) return false;
     if (node.history.contained(block, pool.last_stamp)) return true;

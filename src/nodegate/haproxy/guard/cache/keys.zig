@@ -6,6 +6,8 @@ const json = @import("../json.zig");
 const policies = @import("../policy.zig");
 const find = @import("../headers.zig").find;
 const rawText = @import("../compare.zig").rawText;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;
 const Value = json.Value;
 const Writer = std.Io.Writer;
@@ -165,7 +167,7 @@ fn normalize(policy: *const policies.Policy, document: Document, item: *const Va
         if (!is_standard) try append(out, &.{" 1.0"});
     }
     call.key = out.buffered()[start..];
-    verify(call.key[name.text.len] == '\n'); // `Entry.method` ends there
+    if (is_fuzzing) assert(call.key[name.text.len] == '\n'); // `Entry.method` ends there
     if (call.key.len > max_call_bytes) return error.Uncacheable;
     if (policy.form == .jsonrpc) {
         // Copy the id, because parsing the response overwrites the parsed request.
