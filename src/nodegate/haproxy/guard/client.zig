@@ -8,6 +8,7 @@ const key_table = @import("keys/table.zig");
 const policies = @import("policy.zig");
 const Headers = @import("headers.zig").Headers;
 const Error = json.Error;
+const verify = @import("assertions.zig").verify;
 
 extern "c" fn inet_pton(family: c_int, text: [*:0]const u8, address: *anyopaque) c_int;
 extern "c" fn inet_ntop(family: c_int, address: *const anyopaque, text: [*]u8, size: c_uint) ?[*:0]const u8;
@@ -30,7 +31,8 @@ pub const Address = struct {
 
     /// IPv4-mapped addresses become IPv4.
     pub fn fromV6(bytes: [16]u8) Address {
-        return if (std.mem.eql(u8, bytes[0..12], &v4_mapped_prefix)) fromV4(bytes[12..].*) else .{ .bytes = bytes, .v4 = false };
+        if (std.mem.eql(u8, bytes[0..12], &v4_mapped_prefix)) return fromV4(bytes[12..].*);
+        return .{ .bytes = bytes, .v4 = false };
     }
 
     pub fn parse(text: []const u8) ?Address {
@@ -46,7 +48,8 @@ pub const Address = struct {
 
     /// Parse an X-Forwarded-For entry. IPv4 may have a port and leading zeros; IPv6 may be in brackets.
     fn parseForwarded(text: []const u8) ?Address {
-        if (std.mem.indexOfScalar(u8, text, '.') != null and std.mem.count(u8, text, ":") <= 1) return parseDotted(text);
+        const is_dotted = std.mem.indexOfScalar(u8, text, '.') != null and std.mem.count(u8, text, ":") <= 1;
+        if (is_dotted) return parseDotted(text);
         const bracketed = text.len >= 2 and text[0] == '[' and text[text.len - 1] == ']';
         const inner = if (bracketed) text[1 .. text.len - 1] else text;
         return if (std.mem.indexOfScalar(u8, inner, ':') == null) null else parse(inner);
@@ -57,7 +60,10 @@ pub const Address = struct {
         if (colon) |at| _ = parseNumber(text[at + 1 ..], 65_535) orelse return null;
         var found: Address = .{ .bytes = @splat(0), .v4 = true };
         var parts = std.mem.splitScalar(u8, text[0 .. colon orelse text.len], '.');
-        for (found.bytes[12..]) |*byte| byte.* = @intCast(parseNumber(parts.next() orelse return null, 255) orelse return null);
+        for (found.bytes[12..]) |*byte| {
+            const part = parts.next() orelse return null;
+            byte.* = @intCast(parseNumber(part, 255) orelse return null);
+        }
         return if (parts.next() == null) found else null;
     }
 
@@ -124,9 +130,12 @@ pub const Network = struct {
         if (self.address.v4 != address.v4) return false;
         const start: usize = if (address.v4) 12 else 0;
         const full_bytes = start + self.bits / 8;
+        verify(full_bytes <= address.bytes.len); // `parse` limits the bits
         if (!std.mem.eql(u8, self.address.bytes[start..full_bytes], address.bytes[start..full_bytes])) return false;
         const rest: u3 = @intCast(self.bits % 8);
-        return rest == 0 or (self.address.bytes[full_bytes] ^ address.bytes[full_bytes]) >> @intCast(8 - @as(u4, rest)) == 0;
+        if (rest == 0) return true;
+        const difference = self.address.bytes[full_bytes] ^ address.bytes[full_bytes];
+        return difference >> @intCast(8 - @as(u4, rest)) == 0;
     }
 };
 
@@ -164,7 +173,13 @@ pub const Client = struct {
     is_privileged: bool = false,
 
     /// `peer` is the connection's address; without it, network rules are skipped.
-    pub fn identify(self: *Client, policy: *const policies.Policy, peer: ?Address, headers: *const Headers, reason: *json.Reason) Error!void {
+    pub fn identify(
+        self: *Client,
+        policy: *const policies.Policy,
+        peer: ?Address,
+        headers: *const Headers,
+        reason: *json.Reason,
+    ) Error!void {
         const rules = &policy.client;
         const address = forwardedClient(rules.proxies, peer orelse return, headers);
         self.address = .of(address);
@@ -177,19 +192,30 @@ pub const Client = struct {
         if (rules.allowed.len > 0 and @max(trusted, allowed) < 0) return reason.refuse("network-not-allowed", .none);
     }
 
-    /// Find and check the API key: `in_url`, or else one in the headers. A CORS `preflight` needs none, because browsers
-    /// send no headers with it.
-    pub fn authenticate(self: *Client, policy: *const policies.Policy, pool: []const u8, in_url: ?[]const u8, headers: *const Headers, preflight: bool, reason: *json.Reason) Error!void {
+    /// Find and check the API key: `in_url`, or else one in the headers. A CORS `preflight` needs none, because
+    /// browsers send no headers with it.
+    pub fn authenticate(
+        self: *Client,
+        policy: *const policies.Policy,
+        pool: []const u8,
+        in_url: ?[]const u8,
+        headers: *const Headers,
+        preflight: bool,
+        reason: *json.Reason,
+    ) Error!void {
         var keys = headers.values("x-api-key");
         const in_header = keys.next();
-        if (in_header != null and keys.next() != null) return reason.refuse("header-repeated", .{ .text = "x-api-key" });
+        const is_repeated = in_header != null and keys.next() != null;
+        if (is_repeated) return reason.refuse("header-repeated", .{ .text = "x-api-key" });
         const secret = in_url orelse credentials.fromAuthorization(policy, headers) orelse in_header orelse {
             if (requiresKey(policy, pool) and !preflight) return reason.refuse("key-required", .none);
             return;
         };
         self.secret = secret;
         const found = key_table.find(policy, secret);
-        if (credentials.isGuessable(secret) and !self.mayGuess(policy, found == null)) return reason.refuse("key-unknown", .none);
+        if (credentials.isGuessable(secret) and !self.mayGuess(policy, found == null)) {
+            return reason.refuse("key-unknown", .none);
+        }
         const match = found orelse return reason.refuse("key-unknown", .none);
         self.key_name = match.key.name;
         var origins = headers.values("origin");
@@ -204,6 +230,7 @@ pub const Client = struct {
     }
 
     fn accept(self: *Client, policy: *const policies.Policy, key: *const key_table.Key) void {
+        verify(key.revoked == 0);
         self.key = key;
         self.key_limits = policy.client.numbers.withKey(key);
         self.methods = key.methods;

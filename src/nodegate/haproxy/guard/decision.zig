@@ -10,6 +10,16 @@ const fields = contract.fields;
 
 pub const any_block = contract.any_block;
 
+/// A yes-or-no field of the decision.
+pub const Flag = enum(u8) {
+    no = '0',
+    yes = '1',
+
+    pub inline fn of(is_set: bool) Flag {
+        return if (is_set) .yes else .no;
+    }
+};
+
 pub const Output = struct {
     buffer: []u8,
     used: usize = 0,
@@ -101,7 +111,8 @@ pub fn isMixed(decision: []const u8) bool {
     return isCachedFor(decision, .some);
 }
 
-/// True if the head cache may serve all calls of an allowed request, which means that none names another block than the latest.
+/// True if the head cache may serve all calls of an allowed request, which means that none names another block than the
+/// latest.
 pub fn isCacheable(decision: []const u8) bool {
     return isCachedFor(decision, .head) or isCachedFor(decision, .chain) or isCachedFor(decision, .calls);
 }
@@ -132,7 +143,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
         const field = @field(fields, @tagName(part));
         return if (allowed or (decision.len > limits_end and field.start < limits_end)) span(decision, field) else "";
     }
-    const is_idempotent = allowed and decision[fields.idempotent.start] == '1';
+    const is_idempotent = allowed and decision[fields.idempotent.start] == @backingInt(Flag.yes);
     switch (part) {
         .plain => if (!is_plain) return "",
         .main => return if (allowed and hasOutcome(decision, .allowed)) decision[0..2] else "",
@@ -153,7 +164,8 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
             return if (is_ready) decision[0..2] else "";
         },
         .encoding => {
-            const is_known = (is_plain and needsRules(decision, .by_outcome)) or (allowed and needsRules(decision, .key));
+            const is_known = (is_plain and needsRules(decision, .by_outcome)) or
+                (allowed and needsRules(decision, .key));
             return if (is_known) "" else decision[0..@min(2, decision.len)];
         },
         .idempotent => return if (is_idempotent) span(decision, fields.idempotent) else "",
@@ -167,7 +179,7 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     if (part == .key or part == .plain or part == .only_keyed) return if (allowed) decision[key_offset..end] else "-";
     if (part == .reason) {
         var refusal = std.mem.splitScalar(u8, decision[0..end], '|');
-        for (0..5) |_| _ = refusal.next();
+        for (0..fields_before_reason) |_| _ = refusal.next();
         return refusal.rest();
     }
     // A single line is not a decision; it holds only the log fields.
@@ -192,6 +204,9 @@ pub fn extract(decision: []const u8, comptime part: Part) []const u8 {
     }
     return line[start .. find(line, start, '"') orelse return "-"];
 }
+
+/// In a refusal: the outcome with the limits, the rule, the status, the method and the error code.
+const fields_before_reason = 5;
 
 /// The prefix of each log field's value, starting at the previous value's closing quote.
 const labels = [_][]const u8{ "\"key\":\"", "\",\"method\":\"", "\",\"class\":\"", "\",\"lane\":\"" };

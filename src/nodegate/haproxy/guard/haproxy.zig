@@ -36,7 +36,10 @@ extern "c" fn setenv(name: [*:0]const u8, value: [*:0]const u8, overwrite: c_int
 
 /// setenv(NAME, VALUE): set a variable for the configuration that HAProxy is parsing.
 fn luaSetenv(lua: *Lua) callconv(.c) c_int {
-    return api.pushBoolean(lua, setenv(@ptrCast(api.toString(lua, 1).ptr), @ptrCast(api.toString(lua, 2).ptr), 1) == 0); // Lua strings end in NUL
+    // Lua strings end in NUL.
+    const name: [*:0]const u8 = @ptrCast(api.toString(lua, 1).ptr);
+    const value: [*:0]const u8 = @ptrCast(api.toString(lua, 2).ptr);
+    return api.pushBoolean(lua, setenv(name, value, 1) == 0);
 }
 
 /// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): the limit that the request would exceed, if any.
@@ -91,8 +94,19 @@ fn luaPanics(lua: *Lua) callconv(.c) c_int {
 /// The module: a table of functions.
 export fn luaopen_guard(lua: *Lua) c_int {
     api.createTable(lua);
-    const functions = .{ .{ "cut", luaCut }, .{ "limit", luaLimit }, .{ "queue_delay", luaQueueDelay }, .{ "register", luaRegister }, .{ "setenv", luaSetenv }, .{ "panics", luaPanics } };
-    inline for (functions ++ api_keys.functions ++ failover.functions ++ lookups.functions ++ pools.functions ++ block_routing.functions ++ monotonic.functions ++ cache_binding.functions ++ shared.functions ++ log_index.functions) |each| api.addFunction(lua, each[0], each[1]);
+    const own = .{
+        .{ "cut", luaCut },
+        .{ "limit", luaLimit },
+        .{ "queue_delay", luaQueueDelay },
+        .{ "register", luaRegister },
+        .{ "setenv", luaSetenv },
+        .{ "panics", luaPanics },
+    };
+    inline for (own) |each| api.addFunction(lua, each[0], each[1]);
+    const modules = .{ api_keys, failover, lookups, pools, block_routing, monotonic, cache_binding, shared, log_index };
+    inline for (modules) |module| {
+        inline for (module.functions) |each| api.addFunction(lua, each[0], each[1]);
+    }
     latency.addFunctions(lua);
     return 1;
 }
@@ -103,7 +117,13 @@ pub const Buffer = extern struct { size: usize, area: ?[*]u8, data: usize, head:
 pub const Sample = extern struct {
     flags: c_uint,
     type: c_int align(8),
-    value: extern union { number: i64, v4: [4]u8, v6: [16]u8, text: Buffer, method: extern struct { known: u8, other: Buffer } },
+    value: extern union {
+        number: i64,
+        v4: [4]u8,
+        v6: [16]u8,
+        text: Buffer,
+        method: extern struct { known: u8, other: Buffer },
+    },
 
     pub fn bytes(self: *const Sample) []const u8 {
         const found = self.value.text;
@@ -137,14 +157,30 @@ pub const Fetch = extern struct {
 const no_arguments: [64]u64 = @splat(0);
 
 const sample_register_convs = api.symbol(*const fn (*anyopaque) callconv(.c) void, "sample_register_convs");
-const find_sample_conv = api.symbol(*const fn ([*]const u8, c_int) callconv(.c) ?*const Converter, "find_sample_conv");
-const find_sample_fetch = api.symbol(*const fn ([*]const u8, c_int) callconv(.c) ?*const Fetch, "find_sample_fetch");
+const FindConverter = *const fn ([*]const u8, c_int) callconv(.c) ?*const Converter;
+const FindFetch = *const fn ([*]const u8, c_int) callconv(.c) ?*const Fetch;
+const find_sample_conv = api.symbol(FindConverter, "find_sample_conv");
+const find_sample_fetch = api.symbol(FindFetch, "find_sample_fetch");
 const find_http_meth = api.symbol(*const fn ([*]const u8, c_int) callconv(.c) u8, "find_http_meth");
 
 var native = false;
 var string_type: c_int = 0;
 var number_type: c_int = 0;
-var fetches: struct { body: *const Fetch, size: *const Fetch, headers: *const Fetch, target: *const Fetch, method: *const Fetch, client: *const Fetch } = undefined;
+/// HAProxy's sample types, as offsets from `number_type`.
+const type_offset = struct {
+    const any_address = 1;
+    const ipv4 = 2;
+    const ipv6 = 3;
+    const string = 4;
+};
+var fetches: struct {
+    body: *const Fetch,
+    size: *const Fetch,
+    headers: *const Fetch,
+    target: *const Fetch,
+    method: *const Fetch,
+    client: *const Fetch,
+} = undefined;
 /// The fetches for `decisions.Usage`.
 var counters: struct { concurrent: *const Fetch, units_10s: *const Fetch, units_1m: *const Fetch } = undefined;
 /// The id of the server that the account last used.
@@ -152,28 +188,48 @@ pub var last_server: *const Fetch = undefined;
 const verbs = [_][]const u8{ "GET", "POST", "OPTIONS", "HEAD", "PUT", "DELETE", "TRACE", "CONNECT" };
 var verb_numbers: [verbs.len]u8 = undefined;
 
+/// Not an assertion: another HAProxy may have another layout, and then gets the Lua binding.
+fn expect(is_as_expected: bool) error{Unknown}!void {
+    if (!is_as_expected) return error.Unknown;
+}
+
+fn hasKeyword(entry: anytype, name: []const u8) bool {
+    const keyword = entry.keyword orelse return false;
+    return std.mem.eql(u8, std.mem.span(keyword), name);
+}
+
 pub fn findFetch(name: []const u8) error{Unknown}!*const Fetch {
-    const found = (find_sample_fetch orelse return error.Unknown)(name.ptr, @intCast(name.len)) orelse return error.Unknown;
-    const matches = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
-    return if (matches and found.process != null and found.arguments == 0 and found.check == null) found else error.Unknown;
+    const found = try findTableFetch(name);
+    try expect(found.arguments == 0 and found.check == null);
+    return found;
 }
 
 /// Like `findFetch`, for a fetch with an optional stick table argument.
 fn findTableFetch(name: []const u8) error{Unknown}!*const Fetch {
-    const found = (find_sample_fetch orelse return error.Unknown)(name.ptr, @intCast(name.len)) orelse return error.Unknown;
-    const matches = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
-    return if (matches and found.process != null) found else error.Unknown;
+    const find = find_sample_fetch orelse return error.Unknown;
+    const found = find(name.ptr, @intCast(name.len)) orelse return error.Unknown;
+    try expect(hasKeyword(found, name) and found.process != null);
+    return found;
 }
 
 fn findConverter(name: []const u8) error{Unknown}!*const Converter {
-    const found = (find_sample_conv orelse return error.Unknown)(name.ptr, @intCast(name.len)) orelse return error.Unknown;
-    const matches = std.mem.eql(u8, std.mem.span(found.keyword orelse return error.Unknown), name);
-    return if (matches and found.process != null and found.arguments == 0 and found.check == null) found else error.Unknown;
+    const find = find_sample_conv orelse return error.Unknown;
+    const found = find(name.ptr, @intCast(name.len)) orelse return error.Unknown;
+    try expect(hasKeyword(found, name) and found.process != null);
+    try expect(found.arguments == 0 and found.check == null);
+    return found;
 }
 
 /// Verify the struct layouts by inspecting adjacent keyword entries and running two built-in converters.
 fn verifyLayout() error{Unknown}!void {
-    fetches = .{ .body = try findFetch("req.body"), .size = try findFetch("req.body_size"), .headers = try findFetch("req.hdrs"), .target = try findFetch("pathq"), .method = try findFetch("method"), .client = try findFetch("src") };
+    fetches = .{
+        .body = try findFetch("req.body"),
+        .size = try findFetch("req.body_size"),
+        .headers = try findFetch("req.hdrs"),
+        .target = try findFetch("pathq"),
+        .method = try findFetch("method"),
+        .client = try findFetch("src"),
+    };
     counters = .{
         .concurrent = try findTableFetch("sc1_conn_cur"),
         .units_10s = try findTableFetch("sc1_gpc0_rate"),
@@ -181,31 +237,35 @@ fn verifyLayout() error{Unknown}!void {
     };
     last_server = try findTableFetch("sc1_get_gpt0");
     const distance = @intFromPtr(fetches.size) -% @intFromPtr(fetches.body); // req.body_len lies between them
-    if (distance < 2 * @sizeOf(Fetch) or distance > 4 * @sizeOf(Fetch) or distance % 16 != 0) return error.Unknown;
+    try expect(distance >= 2 * @sizeOf(Fetch) and distance <= 4 * @sizeOf(Fetch) and distance % 16 == 0);
     const next: *const Fetch = @ptrFromInt(@intFromPtr(fetches.body) + distance / 2);
-    if (!std.mem.eql(u8, std.mem.span(next.keyword orelse return error.Unknown), "req.body_len")) return error.Unknown;
-    if (next.out_type != fetches.size.out_type or next.uses != fetches.body.uses or next.valid != fetches.body.valid) return error.Unknown;
+    try expect(hasKeyword(next, "req.body_len"));
+    try expect(next.out_type == fetches.size.out_type);
+    try expect(next.uses == fetches.body.uses and next.valid == fetches.body.valid);
 
     const length = try findConverter("length");
     const upper = try findConverter("upper");
-    if (length.in_type != upper.in_type or upper.in_type != upper.out_type or length.out_type == length.in_type) return error.Unknown;
-    if (fetches.size.out_type != length.out_type) return error.Unknown;
+    try expect(length.in_type == upper.in_type and upper.in_type == upper.out_type);
+    try expect(length.out_type != length.in_type and length.out_type == fetches.size.out_type);
     string_type = @intCast(upper.out_type);
     number_type = @intCast(length.out_type);
-    // The order of sample types: integer, any address, IPv4, IPv6, string.
+    try expect(string_type == number_type + type_offset.string);
     const address = fetches.client.out_type -% @as(c_uint, @intCast(number_type));
-    if (string_type != number_type + 4 or (address != 1 and address != 2)) return error.Unknown; // 2.8 declares it as IPv4
+    try expect(address == type_offset.any_address or address == type_offset.ipv4); // 2.8 declares it as IPv4
+
     var buffer: [64]u64 = @splat(0);
     const sample: *Sample = @ptrCast(&buffer);
     var word = "nodegate".*;
-    sample.* = .{ .flags = 0, .type = string_type, .value = .{ .text = .{ .size = word.len + 1, .area = &word, .data = word.len, .head = 0 } } };
-    if (upper.process.?(&no_arguments, sample, upper.private) != 1 or !std.mem.eql(u8, sample.bytes(), "NODEGATE")) return error.Unknown;
-    if (length.process.?(&no_arguments, sample, length.private) != 1) return error.Unknown;
-    if (sample.value.number != word.len or sample.type != number_type) return error.Unknown;
+    const text: Buffer = .{ .size = word.len + 1, .area = &word, .data = word.len, .head = 0 };
+    sample.* = .{ .flags = 0, .type = string_type, .value = .{ .text = text } };
+    try expect(upper.process.?(&no_arguments, sample, upper.private) == 1);
+    try expect(std.mem.eql(u8, sample.bytes(), "NODEGATE"));
+    try expect(length.process.?(&no_arguments, sample, length.private) == 1);
+    try expect(sample.value.number == word.len and sample.type == number_type);
 
     const numberOf = find_http_meth orelse return error.Unknown;
     for (verbs, &verb_numbers) |verb, *found| found.* = numberOf(verb.ptr, @intCast(verb.len));
-    if (sample_register_convs == null) return error.Unknown;
+    try expect(sample_register_convs != null);
 }
 
 fn register() void {
@@ -216,7 +276,8 @@ fn register() void {
     addConverter("lua.nodegate_time", formatTime, 0) catch return;
     addConverter("lua.nodegate_heights", heights, 0) catch return;
     inline for (comptime std.enums.values(decisions.Part)) |part| {
-        addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, if (decisions.isNumber(part)) number_type else string_type) catch return;
+        const out_type = if (decisions.isNumber(part)) number_type else string_type;
+        addTypedConverter("lua.nodegate_" ++ @tagName(part), Cut(part).convert, 0, out_type) catch return;
     }
     api_keys.register() catch return;
     cache_binding.register() catch return;
@@ -234,12 +295,24 @@ pub fn addConverter(keyword: [:0]const u8, process: @FieldType(Converter, "proce
 }
 
 /// Each converter gets its own keyword list. The zeros after the entry end the list, whatever size entries have.
-fn addTypedConverter(keyword: [:0]const u8, process: @FieldType(Converter, "process"), private: usize, out_type: c_int) !void {
+fn addTypedConverter(
+    keyword: [:0]const u8,
+    process: @FieldType(Converter, "process"),
+    private: usize,
+    out_type: c_int,
+) !void {
     const List = extern struct { next: [2]?*anyopaque = .{ null, null }, first: Converter };
     const buffer = try allocator.alignedAlloc(u8, .of(List), 4096);
     @memset(buffer, 0);
     const list: *List = @ptrCast(buffer.ptr);
-    list.* = .{ .first = .{ .keyword = keyword.ptr, .process = process, .in_type = @intCast(if (process == &formatTime or process == &failover.inspect or process == &lookups.readResponse) number_type else string_type), .out_type = @intCast(out_type), .private = @ptrFromInt(private) } };
+    const takes_number = process == &formatTime or process == &failover.inspect or process == &lookups.readResponse;
+    list.* = .{ .first = .{
+        .keyword = keyword.ptr,
+        .process = process,
+        .in_type = @intCast(if (takes_number) number_type else string_type),
+        .out_type = @intCast(out_type),
+        .private = @ptrFromInt(private),
+    } };
     sample_register_convs.?(list);
     if (try findConverter(keyword) != &list.first) return error.Unknown;
 }
@@ -252,15 +325,10 @@ fn validate(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) 
     @memcpy(pool, input[0..pool.len]);
     var request: validation.Request = .{ .verb = "", .target = "", .headers = "", .body = "", .size = 0 };
     if (fetches.size.of(sample)) request.size = @intCast(@max(0, sample.value.number));
-    if (fetches.method.of(sample)) request.verb = for (verbs, verb_numbers) |verb, known| {
-        if (sample.value.method.known == known) break verb;
-    } else other: {
-        const found = sample.value.method.other;
-        break :other if (found.area) |area| area[0..found.data] else "";
-    };
+    if (fetches.method.of(sample)) request.verb = verbOf(sample);
     if (fetches.client.of(sample)) {
-        if (sample.type == number_type + 2) request.peer = .fromV4(sample.value.v4);
-        if (sample.type == number_type + 3) request.peer = .fromV6(sample.value.v6);
+        if (sample.type == number_type + type_offset.ipv4) request.peer = .fromV4(sample.value.v4);
+        if (sample.type == number_type + type_offset.ipv6) request.peer = .fromV6(sample.value.v6);
     }
     // The body first: reading it may move what else is there.
     if (fetches.body.of(sample)) request.body = sample.bytes();
@@ -268,6 +336,12 @@ fn validate(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) 
     if (fetches.headers.of(sample)) request.headers = sample.bytes();
     setString(sample, pools.validate(pool, request));
     return 1;
+}
+
+fn verbOf(sample: *const Sample) []const u8 {
+    for (verbs, verb_numbers) |verb, known| if (sample.value.method.known == known) return verb;
+    const other = sample.value.method.other;
+    return if (other.area) |area| area[0..other.data] else "";
 }
 
 /// Converter: pool name to its heights.
@@ -279,7 +353,12 @@ fn heights(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c) c
 pub fn setString(sample: *Sample, string: []const u8) void {
     sample.flags = 0;
     sample.type = string_type;
-    sample.value = .{ .text = .{ .size = pools.max_decision_bytes, .area = @constCast(string.ptr), .data = string.len, .head = 0 } };
+    sample.value = .{ .text = .{
+        .size = pools.max_decision_bytes,
+        .area = @constCast(string.ptr),
+        .data = string.len,
+        .head = 0,
+    } };
 }
 
 /// The most recently formatted second.
@@ -297,14 +376,15 @@ fn formatTime(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.c
 fn formatSecond(seconds: u64) void {
     // Counting years from March puts the leap day last.
     const days = seconds / 86_400 + 719_468;
-    const era = days / 146_097;
+    const era = days / 146_097; // 400 years
     const in_era = days % 146_097;
     const years = (in_era - in_era / 1460 + in_era / 36_524 - in_era / 146_096) / 365;
     const in_year = in_era - (365 * years + years / 4 - years / 100);
     const from_march = (5 * in_year + 2) / 153;
     const month = if (from_march < 10) from_march + 3 else from_march - 9;
     const year = era * 400 + years + @intFromBool(month < 3);
-    const parts = [_]u64{ year, month, in_year - (153 * from_march + 2) / 5 + 1, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60 };
+    const day = in_year - (153 * from_march + 2) / 5 + 1;
+    const parts = [_]u64{ year, month, day, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60 };
     const ends = [_]usize{ 4, 7, 10, 13, 16, 19 };
     var start: usize = 0;
     last = .{ .second = seconds, .text = "0000-00-00T00:00:00.000Z".* };

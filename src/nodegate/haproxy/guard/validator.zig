@@ -21,6 +21,7 @@ const Leaks = @import("keys/leaks.zig").Leaks;
 const target = @import("target.zig");
 const trace = @import("trace.zig");
 const Output = @import("decision.zig").Output;
+const Flag = @import("decision.zig").Flag;
 const Tally = @import("keys/usage.zig").Tally;
 const Outcome = contract.Outcome;
 const Route = contract.Route;
@@ -30,6 +31,7 @@ const Policy = policies.Policy;
 const Method = policies.Method;
 const Path = policies.Path;
 const eql = json.eql;
+const verify = @import("assertions.zig").verify;
 
 pub const Heights = blocks.Heights;
 
@@ -37,6 +39,8 @@ const default_lane = "read";
 /// Lanes whose requests need further HAProxy rules to select a backend.
 const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
 const max_id_bytes = 1024;
+/// A binary block ends with its nonce.
+const nonce_bytes = 8;
 threadlocal var over_limit_text: [128]u8 = undefined;
 
 /// `headers` has the format that `Headers` parses. `size` is the body size known so far, and `body` may be only the
@@ -157,7 +161,8 @@ pub const Validator = struct {
         if (request.peer == null and !request.check_key) return request.target;
         try self.client.identify(self.policy, request.peer, &self.headers, &self.reason);
         const url = credentials.splitTarget(self.policy, request.target);
-        try self.client.authenticate(self.policy, self.pool, url.secret, &self.headers, eql(request.verb, "OPTIONS"), &self.reason);
+        const is_preflight = eql(request.verb, "OPTIONS");
+        try self.client.authenticate(self.policy, self.pool, url.secret, &self.headers, is_preflight, &self.reason);
         var leaks: Leaks = .init(self.policy, &self.headers, self.client.secret);
         if (leaks.next() != null) self.headers.needs_stripping = true;
         return url.target;
@@ -189,15 +194,21 @@ pub const Validator = struct {
             if (size > request.body.len or (buffered > policy.room and unsized)) return self.writeOutcome(.large);
         }
         const method = posted orelse return self.checkBody(request.body);
+        verify(policy.form == .rest);
         if (compare.matchesAnyGlob(policy.denied, request.body, false)) return self.refuse("body-pattern", "");
         const effective = try self.blockSubmissionMethod(method, request);
         return self.allowSingle(.{
             .method = effective,
             .cost = effective.cost,
             .blocks = try blocks.blocksOfPath(self, effective),
-            .route = if (effective.registrations) .validator else if (effective.nodes > 1) .rest_broadcast else .node,
+            .route = restRouteOf(effective),
             .finalized = finalized.isPath(self, effective, request.verb, for_node.target),
         });
+    }
+
+    fn restRouteOf(method: *const Method) Route {
+        if (method.registrations) return .validator;
+        return if (method.nodes > 1) .rest_broadcast else .node;
     }
 
     pub fn writeRefusal(self: *Validator) void {
@@ -239,10 +250,24 @@ pub const Validator = struct {
     }
 
     /// Write the remaining lines: id, log fields, client, route and account.
-    fn writeTail(self: *Validator, method: []const u8, class: []const u8, lane: []const u8, cost: i64, route: Route) void {
+    fn writeTail(
+        self: *Validator,
+        method: []const u8,
+        class: []const u8,
+        lane: []const u8,
+        cost: i64,
+        route: Route,
+    ) void {
         const out = &self.out;
         const client = &self.client;
-        inline for (.{ "\n", self.id, "\n\"key\":\"", client.key_name, "\",\"method\":\"", method, "\",\"class\":\"", class, "\",\"lane\":\"", lane }) |part| out.put(part);
+        const parts = .{
+            "\n",               self.id,
+            "\n\"key\":\"",     client.key_name,
+            "\",\"method\":\"", method,
+            "\",\"class\":\"",  class,
+            "\",\"lane\":\"",   lane,
+        };
+        inline for (parts) |part| out.put(part);
         if (client.key != null and class[0] != '-') self.tally.write(out);
         trace.writeField(out, &self.headers);
         out.put("\",\"cost\":");
@@ -257,6 +282,7 @@ pub const Validator = struct {
 
     /// Write a decision that neither refuses the request nor forwards it unchanged.
     pub fn writeOutcome(self: *Validator, outcome: Outcome) void {
+        verify(outcome != .refused and outcome != .allowed); // those have fields of their own
         self.writePrefix(outcome);
         self.writeTail("-", "-", "-", 0, if (outcome == .split or outcome == .single) .batch else .node);
     }
@@ -270,7 +296,9 @@ pub const Validator = struct {
     // ---- Access to parsed values
 
     pub fn firstChild(self: *const Validator, container: *const Value) usize {
-        return (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value) + 1;
+        const index = (@intFromPtr(container) - @intFromPtr(self.values.ptr)) / @sizeOf(Value);
+        verify(index < self.values.len); // it is a value of the last parse
+        return index + 1;
     }
 
     pub inline fn field(self: *const Validator, object: *const Value, name: anytype) ?*const Value {
@@ -320,7 +348,8 @@ pub const Validator = struct {
         if (compare.isPlainName(value.text)) self.method_name = value.text;
         const detail = self.method_name orelse "asked for";
         const method = self.policy.by_name.get(value.text) orelse unlisted: {
-            if (!self.policy.allow or self.policy.hasMethodIgnoreCase(value.text)) return self.refuse("method-unknown", detail);
+            const is_unknown = !self.policy.allow or self.policy.hasMethodIgnoreCase(value.text);
+            if (is_unknown) return self.refuse("method-unknown", detail);
             break :unlisted &self.policy.unlisted.?;
         };
         try self.checkAccess(method, detail);
@@ -346,9 +375,10 @@ pub const Validator = struct {
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
-        if (call.blocks.lane) |lane| if (totals.blocks.lane == null or !eql(totals.blocks.lane.?, self.policy.archive_lane)) {
-            totals.blocks.lane = lane;
-        };
+        if (call.blocks.lane) |lane| {
+            const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);
+            if (!needs_archive) totals.blocks.lane = lane;
+        }
         const lead = totals.lead orelse call;
         const outranks = method.rank > lead.method.rank or (method.rank == lead.method.rank and call.cost > lead.cost);
         totals.lead = if (outranks) call else lead;
@@ -356,8 +386,14 @@ pub const Validator = struct {
 
     pub fn writeAllowed(self: *Validator, totals: *const Totals) Error!void {
         const method = totals.lead.?.method;
+        verify(totals.count > 0);
+        verify(!method.deny);
+        verify(totals.count == 1 or totals.lead.?.route == .node); // see `Totals.route`
         if (totals.count > 1 and self.client.hasMethodAllowlist()) return self.writeOutcome(.single);
-        if (totals.cost > self.policy.cost) return if (totals.count > 1) self.writeOutcome(.split) else self.refuseWithLimit("cost", self.policy.cost);
+        if (totals.cost > self.policy.cost) {
+            if (totals.count > 1) return self.writeOutcome(.split);
+            return self.refuseWithLimit("cost", self.policy.cost);
+        }
         if (self.client.isMethodBlocked(method)) return self.refuse("key-method", method.name);
         if (totals.cost > self.client.limits(self.policy).max_cost) try self.refuseOverLimit(totals);
         const lane = totals.blocks.lane orelse method.lane;
@@ -371,10 +407,10 @@ pub const Validator = struct {
         const route = totals.route();
         self.writePrefix(self.outcomeOf(route, needs_rules, other_lane));
         out.put(&[_]u8{
-            if (totals.idempotent) '1' else '0',
+            @backingInt(Flag.of(totals.idempotent)),
             @backingInt(totals.cachedFor()),
             @backingInt(self.rulesOf(route, rated, needs_rules)),
-            if (other_lane) '1' else '0',
+            @backingInt(Flag.of(other_lane)),
         });
         out.fixed(contract.fields.newest_block.length, totals.blocks.newest);
         out.fixed(contract.fields.cost.length, totals.cost);
@@ -382,11 +418,14 @@ pub const Validator = struct {
         out.fixed(contract.fields.batch_size.length, totals.count);
         out.put(&method.rates.digits);
         out.fixed(contract.fields.nodes.length, if (route == .quorum) totals.lead.?.quorum else method.nodes);
+        // HAProxy's rules read the fields at fixed offsets.
+        verify(out.used == self.start + contract.fields.key.start or out.used == out.buffer.len);
         out.put(self.policy.name);
         out.put("/");
         out.put(method.name);
         self.writeTail(method.name, method.class, lane, totals.cost, route);
-        if (self.on_write) |notify| if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
+        const notify = self.on_write orelse return;
+        if (!totals.all_cached and eql(method.class, "write")) notify(self.pool, self.client.address.slice());
     }
 
     /// The most that the calls of one request to a node may cost together.
@@ -426,7 +465,12 @@ pub const Validator = struct {
         return if (opaque_encoding) .encoding else .by_outcome;
     }
 
-    const Members = struct { jsonrpc: ?*const Value = null, id: ?*const Value = null, method: ?*const Value = null, params: ?*const Value = null };
+    const Members = struct {
+        jsonrpc: ?*const Value = null,
+        id: ?*const Value = null,
+        method: ?*const Value = null,
+        params: ?*const Value = null,
+    };
 
     /// A call's JSON-RPC members. Refuses one in another case, which some nodes would accept.
     fn membersOf(self: *Validator, call: *const Value) Error!Members {
@@ -511,20 +555,33 @@ pub const Validator = struct {
             .object => if (!self.policy.named) return self.refuse("rpc-params", ""),
             else => return self.refuse("rpc-params", ""),
         };
-        const of_key = if (self.client.key) |key| (if (method.comparable) key.quorum else 1) else 1;
-        const quorum = if (is_notification) 1 else @max(method.quorum, of_key);
+        const quorum = if (is_notification) 1 else @max(method.quorum, self.quorumOfKey(method));
         return .{
             .method = method,
             .quorum = quorum,
             .cost = try arguments.price(self, method, params, ""),
-            .uncached = is_notification or quorum > 1 or try blocks.namesOtherBlock(self, method, params) or self.isUnadmittedStateRead(method, params),
+            .uncached = is_notification or
+                quorum > 1 or
+                try blocks.namesOtherBlock(self, method, params) or
+                self.isUnadmittedStateRead(method, params),
             .finalized = !is_notification and quorum == 1 and try finalized.isCall(self, method, params),
             .blocks = try blocks.blocksNeeded(self, method, params),
             .route = try self.routeOf(method, params, quorum, is_notification),
         };
     }
 
-    inline fn routeOf(self: *Validator, method: *const Method, params: ?*const Value, quorum: i64, is_notification: bool) Error!Route {
+    inline fn quorumOfKey(self: *const Validator, method: *const Method) i64 {
+        const key = self.client.key orelse return 1;
+        return if (method.comparable) key.quorum else 1;
+    }
+
+    inline fn routeOf(
+        self: *Validator,
+        method: *const Method,
+        params: ?*const Value,
+        quorum: i64,
+        is_notification: bool,
+    ) Error!Route {
         if (quorum > 1) return .quorum;
         if (method.nodes > 1) return .broadcast;
         if (is_notification) return .notification;
@@ -540,10 +597,10 @@ pub const Validator = struct {
         var at: usize = if (root.kind == .array) 1 else 0;
         for (0..if (root.kind == .array) root.count else 1) |_| {
             const item = &self.values[at];
-            if (item.kind == .object) if (self.field(item, "id")) |id| {
-                remaining -= @intFromBool(id.kind == .large);
-            };
             at = item.next;
+            if (item.kind != .object) continue;
+            const id = self.field(item, "id") orelse continue;
+            remaining -= @intFromBool(id.kind == .large);
         }
         if (remaining != 0) return self.reason.refuse("json-number", .none);
     }
@@ -556,7 +613,7 @@ pub const Validator = struct {
         if (compare.matchesAnyGlob(policy.denied, text, false)) return self.refuse("body-pattern", "");
         const root = &self.values[0];
         if (policy.form == .jsonrpc) {
-            self.id = if (root.kind != .array) self.idOf(root) else if (root.count > 0) contract.batch_id else "";
+            self.id = self.idOfBody(root);
             try self.refuseLargeIntegers(large);
             if (root.kind == .array) return batches.validateBatch(self, root);
             return self.allowSingle(try self.parseCall(root));
@@ -565,12 +622,18 @@ pub const Validator = struct {
         return self.allowSingle(try self.parseCommand(root));
     }
 
+    inline fn idOfBody(self: *const Validator, root: *const Value) []const u8 {
+        if (root.kind != .array) return self.idOf(root);
+        return if (root.count > 0) contract.batch_id else "";
+    }
+
     pub fn parseCommand(self: *Validator, root: *const Value) Error!Call {
         if (root.kind != .object) return self.refuse("json-shape", "");
         const method = try self.resolveMethod(self.field(root, "command"));
         var at = self.firstChild(root);
         for (0..root.count) |_| {
-            if (self.values[at].kind == .null) return self.refuse("arg-null", method.name); // nodes fail on it with status 500
+            // Nodes fail on a null with status 500.
+            if (self.values[at].kind == .null) return self.refuse("arg-null", method.name);
             at = self.values[at].next;
         }
         const cost = try arguments.price(self, method, root, "command");
@@ -589,7 +652,13 @@ pub const Validator = struct {
     }
 
     pub fn parse(self: *Validator, text: []const u8) Error!u32 {
-        var scanner: json.Scanner = .{ .text = text, .scratch = self.scratch, .reason = &self.reason, .depth = self.policy.depth, .max_values = self.policy.values };
+        var scanner: json.Scanner = .{
+            .text = text,
+            .scratch = self.scratch,
+            .reason = &self.reason,
+            .depth = self.policy.depth,
+            .max_values = self.policy.values,
+        };
         self.values = try scanner.parse();
         self.text = scanner.text;
         return scanner.large;
@@ -598,21 +667,23 @@ pub const Validator = struct {
     /// A block submitted with a missing or zero nonce makes the node do proof of work, so it counts as another method.
     fn blockSubmissionMethod(self: *Validator, posted: *const Method, request: Request) Error!*const Method {
         const other = posted.without_pow orelse return posted;
-        if (!json.eqlIgnoreCase(target.mediaType(&self.headers) orelse "", "application/json")) {
-            for (request.body[request.body.len - @min(8, request.body.len) ..]) |char| if (char != 0) return posted;
-        } else {
-            _ = try self.parse(request.body);
-            const root = &self.values[0];
-            if (root.kind == .object) if (self.field(root, "nonce")) |nonce| if (nonce.kind == .string) {
-                const digits = std.mem.trimStart(u8, nonce.text, "0");
-                for (digits) |char| {
-                    if (!std.ascii.isDigit(char)) break;
-                } else if (digits.len > 0) return posted;
-            };
-        }
+        if (try self.hasNonce(request.body)) return posted;
         const method = self.policy.by_name.get(other).?;
         self.method_name = method.name;
         try self.checkAccess(method, method.name);
         return method;
+    }
+
+    fn hasNonce(self: *Validator, block: []const u8) Error!bool {
+        const is_json = json.eqlIgnoreCase(target.mediaType(&self.headers) orelse "", "application/json");
+        if (!is_json) return !std.mem.allEqual(u8, block[block.len -| nonce_bytes..], 0);
+        _ = try self.parse(block);
+        const root = &self.values[0];
+        if (root.kind != .object) return false;
+        const nonce = self.field(root, "nonce") orelse return false;
+        if (nonce.kind != .string) return false;
+        const digits = std.mem.trimStart(u8, nonce.text, "0");
+        for (digits) |char| if (!std.ascii.isDigit(char)) return false;
+        return digits.len > 0;
     }
 };

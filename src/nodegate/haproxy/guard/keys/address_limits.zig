@@ -1,4 +1,5 @@
-//! What is limited per address although the request has an API key: each user of a public key, and guessing a short key.
+//! What is limited per address although the request has an API key: each user of a public key, and guessing a short
+//! key.
 //!
 //! The counters are the guard's (`shared.zig`), because further stick counters would slow down all requests. So each
 //! gateway counts for itself. Times are in ms. Nothing here may panic: HAProxy calls it outside `guard.protected`.
@@ -58,8 +59,8 @@ pub const Users = struct {
     }
 };
 
-/// The rule that refuses a request with the public `key`: an address limit, or else `exceeded`, the account's limit that it
-/// exceeds. A request that neither refuses is counted for its address.
+/// The rule that refuses a request with the public `key`: an address limit, or else `exceeded`, the account's limit
+/// that it exceeds. A request that neither refuses is counted for its address.
 pub fn admit(key: *const Key, decision: []const u8, limits: decisions.Limits, exceeded: ?[]const u8) ?[]const u8 {
     if (limits.concurrent == decisions.unlimited) return exceeded; // a second trip to fill the cache
     const user = hash(0, accounts.keyClientId(decision));
@@ -97,8 +98,8 @@ fn unitsOf(decision: []const u8) i64 {
     return @divFloor(cost + contract.hits_per_unit - 1, contract.hits_per_unit);
 }
 
-/// Record an attempt with a key that is short enough to be guessed. False if the address has made `max_wrong` wrong ones
-/// within a minute. A ban does not stop guessing, because the right key would pass it.
+/// Record an attempt with a key that is short enough to be guessed. False if the address has made `max_wrong` wrong
+/// ones within a minute. A ban does not stop guessing, because the right key would pass it.
 pub fn admitGuess(network: []const u8, is_wrong: bool, max_wrong: i64) bool {
     const now = clock.monotonic();
     defer shared.unlock();

@@ -1,7 +1,8 @@
 //! Where clients put an API key, other than in X-Api-Key: the path, the query and the Authorization header.
 //!
 //! These places also hold things for nodes, such as HORNET's tokens. So a text counts as a key only if it is one of the
-//! policy's keys or has the shape of a key. The shape survives a typo, which keeps a mistyped key away from nodes and logs.
+//! policy's keys or has the shape of a key. The shape survives a typo, which keeps a mistyped key away from nodes and
+//! logs.
 
 const std = @import("std");
 const compare = @import("../compare.zig");
@@ -10,6 +11,7 @@ const Headers = @import("../headers.zig").Headers;
 const find = @import("../headers.zig").find;
 const Policy = policies.Policy;
 const ascii = std.ascii;
+const verify = @import("../assertions.zig").verify;
 
 /// Stored keys are this prefix and 32 letters and digits (`nodegate.gateway.api_keys.service`).
 pub const prefix = "ngk_";
@@ -119,6 +121,7 @@ pub fn splitTarget(policy: *const Policy, target: []const u8) Split {
         }
         start = end + 1;
     }
+    verify(rest.items.len <= target.len); // so the reserved capacity was enough
     return .{ .secret = secret, .target = if (secret == null) target else rest.items };
 }
 
@@ -163,7 +166,9 @@ pub fn maskPath(path: []const u8, out: []u8) []const u8 {
     while (start < path.len) {
         const end = find(path, start, '/') orelse path.len;
         const segment = path[start..end];
-        _ = writer.write(if (resemblesStored(segment) or isRandom(segment)) "***" else segment[0..@min(segment.len, writer.unusedCapacityLen())]) catch break;
+        const may_be_key = resemblesStored(segment) or isRandom(segment);
+        const shown = if (may_be_key) "***" else segment[0..@min(segment.len, writer.unusedCapacityLen())];
+        _ = writer.write(shown) catch break;
         if (end < path.len) writer.writeByte('/') catch break;
         start = end + 1;
     }

@@ -98,7 +98,12 @@ pub const Index = struct {
         return self.by_digest.count() == 0;
     }
 
-    pub fn add(self: *Index, memory: std.mem.Allocator, hex: []const u8, match: Match) error{ Invalid, OutOfMemory }!void {
+    pub fn add(
+        self: *Index,
+        memory: std.mem.Allocator,
+        hex: []const u8,
+        match: Match,
+    ) error{ Invalid, OutOfMemory }!void {
         var digest: Digest = undefined;
         if (hex.len != 2 * digest.len) return error.Invalid;
         _ = std.fmt.hexToBytes(&digest, hex) catch return error.Invalid;
@@ -153,6 +158,7 @@ const Remembered = struct {
 
     fn has(self: *const Remembered, secret: Padded) bool {
         const Words = [@sizeOf(Padded) / 8]u64;
-        return std.crypto.timing_safe.eql(Words, std.mem.bytesToValue(Words, &self.secret), std.mem.bytesToValue(Words, &secret));
+        const remembered = std.mem.bytesToValue(Words, &self.secret);
+        return std.crypto.timing_safe.eql(Words, remembered, std.mem.bytesToValue(Words, &secret));
     }
 };

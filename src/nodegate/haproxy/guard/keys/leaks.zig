@@ -31,7 +31,8 @@ pub const Leaks = struct {
     pub fn init(policy: *const Policy, headers: *const Headers, secret: ?[]const u8) Leaks {
         const block = headers.block;
         // Most requests have no key. Two searches through all their headers at once are enough to clear them.
-        const is_clear = secret == null and policy.keys.isEmpty() and find(block, 0, '%') == null and !hasStoredKey(block);
+        const has_no_key = secret == null and policy.keys.isEmpty();
+        const is_clear = has_no_key and find(block, 0, '%') == null and !hasStoredKey(block);
         return .{ .policy = policy, .headers = headers, .secret = secret, .rest = if (is_clear) "" else block };
     }
 
@@ -80,7 +81,8 @@ fn hasStoredKey(text: []const u8) bool {
     return false;
 }
 
-/// A policy has only its keys' hashes, so each candidate costs a hash. Candidates are the words of a generated key's length.
+/// A policy has only its keys' hashes, so each candidate costs a hash. Candidates are the words of a generated key's
+/// length.
 fn hasGeneratedKey(policy: *const Policy, text: []const u8) bool {
     if (policy.keys.isEmpty()) return false;
     const length = credentials.generated_length;
@@ -127,7 +129,8 @@ fn contains(text: []const u8, part: []const u8) bool {
 
 threadlocal var decoded: std.ArrayList(u8) = .empty;
 
-/// `text` decoded as often as it was encoded: a URL in a query parameter is encoded twice. Valid until this thread's next call.
+/// `text` decoded as often as it was encoded: a URL in a query parameter is encoded twice. Valid until this thread's
+/// next call.
 fn percentDecoded(text: []const u8) []const u8 {
     decoded.clearRetainingCapacity();
     decoded.ensureTotalCapacity(std.heap.c_allocator, text.len) catch @panic("no memory");

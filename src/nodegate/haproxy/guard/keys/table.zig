@@ -1,6 +1,7 @@
 //! The stored API keys, read from the file that `nodegate.haproxy.runtime.key_files` writes and documents.
 //!
-//! Every process that validates requests polls that file, so a change needs no reload, and also reaches replaced workers.
+//! Every process that validates requests polls that file, so a change needs no reload, and also reaches replaced
+//! workers.
 
 const std = @import("std");
 const credentials = @import("credentials.zig");
@@ -15,15 +16,20 @@ extern "c" fn pread(file: c_int, buffer: [*]u8, length: usize, offset: i64) isiz
 pub const Key = keys.Key;
 pub const clock = keys.clock;
 
-/// The file's columns, which fill the fields of `Key`. Only `hashes` is none: the secret's, and that of the previous one.
+/// The file's columns, which fill the fields of `Key`. Only `hashes` is none: the secret's, and that of the previous
+/// one.
 const columns = .{
-    "name",          "revoked",         "expires",            "previous_expires",     "per_10s", "per_1m",
-    "calls_per_day", "calls_per_month", "quorum",             "hashes",               "pools",   "methods",
-    "origins",       "other_calls_of_day", "other_calls_of_month",
+    "name",             "revoked",            "expires",
+    "previous_expires", "per_10s",            "per_1m",
+    "calls_per_day",    "calls_per_month",    "quorum",
+    "hashes",           "pools",              "methods",
+    "origins",          "other_calls_of_day", "other_calls_of_month",
 };
 /// Further columns, which a file of release 0.4.0 lacks.
 const optional_columns = .{
-    "units_per_day", "units_per_month", "other_units_of_day", "other_units_of_month", "address_per_10s", "address_per_1m",
+    "units_per_day",      "units_per_month",
+    "other_units_of_day", "other_units_of_month",
+    "address_per_10s",    "address_per_1m",
 };
 
 pub const Table = struct {
@@ -147,7 +153,10 @@ fn load(table: *Table, file: c_int) !void {
 /// The key with this secret: a stored one, or one of the policy's. A stored key is valid as long as `current()`.
 pub fn find(policy: ?*const policies.Policy, secret: []const u8) ?keys.Match {
     if (secret.len == credentials.stored_length and std.mem.startsWith(u8, secret, credentials.prefix)) {
-        if (current()) |table| if (table.index.find(secret)) |match| return match;
+        if (current()) |table| {
+            if (table.index.find(secret)) |match| return match;
+        }
     }
-    return (policy orelse return null).keys.find(secret);
+    const known = policy orelse return null;
+    return known.keys.find(secret);
 }
