@@ -482,7 +482,9 @@ pub const Validator = struct {
             inline for (.{ "jsonrpc", "id", "method", "params" }) |known| {
                 if (eql(member.name, known)) {
                     @field(members, known) = member;
-                } else if (json.eqlIgnoreCase(member.name, known)) return self.refuse("rpc-member", "");
+                    break;
+                }
+                if (json.eqlIgnoreCase(member.name, known)) return self.refuse("rpc-member", "");
             }
         }
         return members;
