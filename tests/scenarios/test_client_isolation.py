@@ -34,6 +34,12 @@ OTHER_POOL = """
 kind = "evm"
 paths = ["/other"]
 policy = "other.toml"
+
+[[nodes]]
+id = "two"
+kind = "evm"
+pool = "other"
+url = "{url}/two"
 """
 PAGE = "https://app.example"
 NEW_FILTER = rpc("eth_newBlockFilter")
@@ -80,11 +86,8 @@ def at(address: str) -> dict[str, str]:
 async def rig() -> AsyncIterator[Rig]:
     node = await Node("one", responding(chain)).start()
     url = f"http://127.0.0.1:{node.port}"
-    records = [
-        NodeRecord(id="one", url=url, kind="evm"),
-        NodeRecord(id="two", url=f"{url}/two", kind="evm", pool="other"),
-    ]
-    gateway = Gateway(records, toml=AFFINE + OTHER_POOL, strict=True, start=False)
+    toml = AFFINE + OTHER_POOL.format(url=url)
+    gateway = Gateway([NodeRecord(id="one", url=url, kind="evm")], toml=toml, strict=True, start=False)
     (gateway.home / "other.toml").write_text(POLICY)
     try:
         async with gateway, aiohttp.ClientSession() as session:
