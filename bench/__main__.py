@@ -75,6 +75,7 @@ BENCHMARKS = {
     ),
     "streams": Benchmark(module="streams", title="the delay of events and other streamed messages"),
     "dashboard": Benchmark(module="dashboard", title="20 dashboard viewers with 1,000 nodes"),
+    "billing": Benchmark(module="billing", title="a month's bill for 10,000 API keys"),
     "provision": Benchmark(module="provision", title="provision a bare host, twice"),
     "purge": Benchmark(module="purge", title="purge 440 resources on a real Neutron", opt_in=True),
     "cluster": Benchmark(module="cluster", title="Consul: change propagation, and 5,000 services"),

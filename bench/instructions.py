@@ -41,6 +41,7 @@ CACHED_CALLS = (
     Calls(name=f"cached {NUMBER}", kind="evm", bodies=calls.serialise([(NUMBER,)])),
     Calls(name=f"cached {BATCH}", kind="evm", bodies=(calls.batch((method, []) for method in READS),)),
 )
+KEYED_CALLS = (CALL, BATCH, f"cached {NUMBER}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,8 +91,10 @@ async def run() -> Outcome:
         running = (await proxy(stack, peer, node, workdir)).of("")
         plain = ProfiledProxy(url=running.url, pid=running.pid, workdir=workdir)
         mine = {}
+        secrets = {}
         for kind in ("iri", "evm"):
             each = await daemon(stack, node, kind, workdir / kind, haproxy=haproxy)
+            secrets[kind] = (await each.command("keys", "add", "bench", "--per-month", str(10**9))).strip()
             pid = await each.haproxy_pid()
             mine[kind] = ProfiledProxy(url=each.url, pid=pid, workdir=workdir, pollers=(each.pid,))
         figures = []
@@ -104,7 +107,21 @@ async def run() -> Outcome:
             figures.append(
                 Figure(what=column.name, value=value, ratio=value / base, peer=PLAIN.name, note=note)
             )
+            if column.name in KEYED_CALLS:
+                figures += await _with_key(mine[column.kind], column, headers, secrets[column.kind])
     return Outcome(figures=tuple(figures))
+
+
+async def _with_key(
+    gateway: ProfiledProxy, column: Calls, headers: Mapping[str, str], secret: str
+) -> list[Figure]:
+    """The same calls with an API key that has a quota."""
+    in_header = await gateway.per_request(column.bodies, {**headers, "X-Api-Key": secret})
+    in_path = await replace(gateway, url=f"{gateway.url}/{secret}").per_request(column.bodies, headers)
+    return [
+        Figure(what=f"{column.name}, key in a header", value=in_header),
+        Figure(what=f"{column.name}, key in the path", value=in_path),
+    ]
 
 
 @contextmanager

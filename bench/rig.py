@@ -208,6 +208,22 @@ class Daemon:
             raise Unavailable(f"{path}: status {response.status}")
         return body
 
+    async def command(self, *arguments: str) -> str:
+        """Run a `nodegate` command on this gateway and return its output. Raises Unavailable."""
+        process = await asyncio.create_subprocess_exec(
+            *NODEGATE,
+            *arguments,
+            "--state",
+            str(self.state),
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            env=clean_environment(),
+        )
+        output, errors = await process.communicate()
+        if process.returncode:
+            raise Unavailable(f"nodegate {' '.join(arguments)}: {errors.decode().strip()}")
+        return output.decode()
+
     async def status(self) -> dict[str, Any]:
         """What `nodegate status --json` prints."""
         document: dict[str, Any] = json.loads(await self.get("/api/v1/status"))

@@ -47,7 +47,9 @@ def chain(call: dict[str, Any]) -> dict[str, Any]:
 
 
 def respond(request: Request) -> bytes:
-    return responding(chain)(request) if request.body else http()
+    if b'"id"' not in request.body:  # not JSON-RPC, or a notification
+        return http()
+    return responding(chain)(request)
 
 
 @asynccontextmanager

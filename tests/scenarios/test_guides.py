@@ -117,9 +117,12 @@ async def test_api_keys(operator: Operator) -> None:
 
     await until(is_rate_limited, what="the key exceeds its rate limit")
 
-    by_method, csv = page.section("Usage and billing").commands()
-    await operator.until_output(by_method, "eth_getBalance")
-    assert "acme" in await operator.run(csv)
+    billing = Page.read("guides/billing.md")
+    bill = await operator.run(*billing.section("Bill a month").commands())
+    assert billing.section("Bill a month").blocks("text")[0].splitlines()[0] in bill
+    by_key, by_pool = billing.section("Other reports").commands()
+    await operator.run(by_key)
+    await operator.until_output(by_pool, "main")
     await operator.run(*page.section("Rotate and revoke").commands())
     await operator.until_output(with_key, " 401 ")
 

@@ -535,6 +535,8 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
 
             await until(all_have_the_sum, what="all have the cluster's usage")
             assert await all_say("key-quota-month", NONCE)
+            await c.api("PATCH", "/api/v1/keys/acme", {"calls_per_month": None})
+            await until(lambda: all_say("", NONCE), what="the key may open WebSockets again")
             async with session.ws_connect(f"{a.url}/{secret}") as socket:
                 await c.api("DELETE", "/api/v1/keys/acme")
                 assert "key-revoked" in (await socket.receive(TEST_TIMEOUT)).extra

@@ -32,7 +32,9 @@ from nodegate.haproxy.contract.headers import (
     WORKER,
 )
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.guard import receipts
 from nodegate.relay import BACKLOG, REVISION
+from nodegate.relay.billing import Bill
 from nodegate.relay.compat import CompatibleClient
 from nodegate.relay.grpc.server import GrpcProxy
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
@@ -47,7 +49,9 @@ from nodegate.relay.jsonrpc import (
     error,
     error_object,
     error_responses,
+    is_error,
     items_of,
+    join_batch,
     json_object,
     parse_batch,
     parse_call,
@@ -60,7 +64,7 @@ from nodegate.relay.requests.block_ranges import TOO_LARGE
 from nodegate.relay.requests.bodies import REQUEST_BYTES, SMALL_RESPONSE_BYTES, BodyWriter
 from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.scanner import is_array
-from nodegate.relay.requests.sender import Sender, call_headers
+from nodegate.relay.requests.sender import Sender, call_headers, policy_of
 from nodegate.relay.revocation import Revocations
 from nodegate.relay.subscriptions.admission import Admission
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
@@ -101,6 +105,7 @@ class Server:
     `http` is the protocol factory for its sockets."""
 
     def __init__(self, paths: Paths) -> None:
+        receipts.count_in(paths.directory)
         self._paths = paths
         self._followers: dict[str, Follower] = {}
         self._connections: dict[str, Connection] = {}
@@ -276,13 +281,29 @@ class Server:
                 return
             writer = BodyWriter(request, _JSON)
             await writer.write(b"[" if is_batch else b"")
+            served = []
             for number, call in enumerate(calls):
                 await writer.write(b"," if number else b"")
-                await self._respond(request, call, writer)
+                if await self._respond(request, call, writer):
+                    served.append(call)
+            if len(served) < len(calls) and not writer.has_started:
+                self._bill_only(request, served)
             await writer.write(b"]" if is_batch else b"")
             await writer.end()
 
-    async def _respond(self, request: Request, call: Call, writer: BodyWriter) -> None:
+    def _bill_only(self, request: Request, served: list[Call]) -> None:
+        """The other calls of the request have got errors, which are all the gateway's own."""
+        with Bill.of(request.headers) as bill:
+            if bill.key and served:
+                guard = self._dispatcher.guards.for_policy(policy_of(request))
+                body = join_batch(call.text for call in served)
+                for each in guard.validate_calls((), body):
+                    bill.replace(each.decision)
+                    bill.commit()
+            bill.cancel()
+
+    async def _respond(self, request: Request, call: Call, writer: BodyWriter) -> bool:
+        """Write the response to a call, and return whether it is a result."""
         headers = request.headers
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
@@ -304,6 +325,7 @@ class Server:
                 chunks = error(call, OVER_BUDGET)
             for chunk in chunks:
                 await writer.write(chunk)
+            return len(chunks) > 1 or not is_error(chunks[0])
 
     async def _call_as_client(
         self, request: Request, reservation: Reservation, method: str, params: list[Any]

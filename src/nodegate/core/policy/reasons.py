@@ -187,6 +187,9 @@ GATEWAY_RESPONSES = {
     **LIMITS,
     "key-quota-day": GatewayResponse(429, "the daily quota of this API key is exhausted until 00:00 UTC", 60),
     "key-quota-month": GatewayResponse(429, "the monthly quota of this API key is exhausted", 60),
+    "key-quota-size": GatewayResponse(
+        413, "the request is larger than a whole quota of this API key, so a retry cannot succeed"
+    ),
     **{rule: GatewayResponse(RULES[rule].status, RULES[rule].text) for rule in ("token", "trailers")},
 }
 """HAProxy's responses for its own refusals, by rule. The guard's refusals carry their own status and message."""

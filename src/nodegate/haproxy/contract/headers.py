@@ -22,7 +22,8 @@ CONNECTION = "x-nodegate-connection"
 """The WebSocket that the call came through; empty for others."""
 
 CHARGED = "x-nodegate-charged"
-"""Whether the request that the call came with was charged to its API key (`firewall.api_keys`)."""
+"""Not empty if the request that the call came with was charged to its API key: the start of its receipt
+(`guard/keys/usage.zig`). In a response to the relay: the receipt for the call."""
 
 CLIENT_NETWORK = "x-nodegate-client-network"
 """The client id (`nodegate.common.model.clients`): the client's network, unless it has a valid API key."""

@@ -52,7 +52,7 @@ class Var(StrEnum):
     URL_KEY = "txn.url_key"  # the API key that was in the path or query
     AUTHORIZATION_KEY = "txn.authorization_key"  # the one that was in that header
     ONLY_KEYED = "txn.only_keyed"  # the key of the method's counters, if the request needs no rules but these
-    CHARGED = "txn.charged"  # `charged` once the calls count for the key, or the rule of an exhausted quota
+    CHARGED = "txn.charged"  # the receipt for the key's calls, `charged`, or the rule of a quota
     TUNNEL = "txn.tunnel"  # the key's name and the connection of a WebSocket that goes to a node
 
     # `relay.handover`.
@@ -105,7 +105,7 @@ class Var(StrEnum):
     HITS = "txn.hits"  # the request only reports these hits of the persistent cache (`relay.finalized`)
     FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
     RESPONDER = "txn.responder"  # the id and name of the server that responded on that second trip
-    STORED = "txn.stored"  # never set: evaluating its sample stores the response
+    STORED = "txn.stored"  # never set: evaluating its sample stores the response, or bills it
     SPLIT = "txn.split"  # which calls of a batch are cached, if it is split for that reason
 
     ANNOUNCED = "txn.announced"  # `subscriptions`: the block about to be announced to subscribers

@@ -83,11 +83,17 @@ def content() -> bytes:
 
 
 @cache
-def _library() -> ctypes.CDLL:
+def load() -> ctypes.CDLL:
+    """The library. Raises GuardUnavailable."""
     try:
-        library = ctypes.CDLL(str(FILE))
+        return ctypes.CDLL(str(FILE))
     except OSError as error:
         raise GuardUnavailable(f"the guard cannot be loaded: {error}; install nodegate again") from error
+
+
+@cache
+def _library() -> ctypes.CDLL:
+    library = load()
     library.guard_load.restype = ctypes.c_void_p
     library.guard_load.argtypes = [_Slice, _Slice]
     library.guard_free.restype = None

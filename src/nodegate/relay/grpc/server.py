@@ -7,8 +7,9 @@ import base64
 import binascii
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Self
 
 import h11
@@ -20,6 +21,7 @@ from nodegate.haproxy.contract.errors import GRPC_CODES
 from nodegate.haproxy.contract.headers import (
     ACCOUNT,
     CALL,
+    CHARGED,
     CLIENT_NETWORK,
     GRPC,
     HISTORY_RETRY,
@@ -27,7 +29,9 @@ from nodegate.haproxy.contract.headers import (
     SUBSCRIPTION_LIMIT,
 )
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.nodes.kinds.protobuf import GRPC_PREFIX_BYTES, fields, repeated
+from nodegate.relay.billing import Bill
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import read_body
 
@@ -52,6 +56,7 @@ NODE_LOST = ((b"grpc-status", b"14"), (b"grpc-message", b"the node has ended the
 _DROPPED_RESPONSE_HEADERS = frozenset(
     name.encode()
     for name in (
+        CHARGED,
         "connection",
         "content-length",
         "content-type",
@@ -64,15 +69,17 @@ _DROPPED_RESPONSE_HEADERS = frozenset(
 
 
 class Upstream:
-    """One call to HAProxy's listener at `socket_path`, as a context manager. `reservation` covers the response.
+    """One call to HAProxy's listener at `socket_path`, as a context manager. `reservation` covers the response,
+    and `bill` gets its receipt.
 
     `part` is the current message with its prefix, empty after the last one; `trailers` are valid from then on. Messages are
     buffered until they are complete, so that a status can follow whenever the node fails. One that is too large for that,
     or for the memory budget, comes in several parts: `remaining` is the number of its bytes after `part`.
     """
 
-    def __init__(self, socket_path: str, reservation: Reservation) -> None:
+    def __init__(self, socket_path: str, reservation: Reservation, bill: Bill) -> None:
         self.socket_path = socket_path
+        self._bill = bill
         self._reservation = reservation
         self._http = h11.Connection(h11.CLIENT, max_incomplete_event_size=_MAX_HEAD_BYTES)
         # Not an asyncio stream: after a failed write that discards the response, and HAProxy refuses calls without reading them.
@@ -155,6 +162,9 @@ class Upstream:
 
     def _read_head(self, head: h11.Response) -> None:
         received = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        if receipt := received.get(CHARGED):
+            self._bill.add(receipt)
+            self._bill.check(head.status_code, received)
         self.account = compat.value_of(received, ACCOUNT).encode("latin-1")
         self.max_streams = int(compat.value_of(received, SUBSCRIPTION_LIMIT) or 0)
         headers = [(name, value) for name, value in head.headers if name not in _DROPPED_RESPONSE_HEADERS]
@@ -210,6 +220,7 @@ OVER_BUDGET = (
     (b"grpc-message", b"the gateway's memory budget for this client is exhausted, try again later"),
     (b"grpc-retry-pushback-ms", b"1000"),
 )
+EXHAUSTED = ((b"grpc-status", b"8"), (b"grpc-message", b"the quota of this API key is exhausted"))
 STALLED = ((b"grpc-status", b"4"), (b"grpc-message", b"the request body did not arrive in time"))
 _SUCCESS = frozenset({None, b"0"})
 """Values of `Upstream.status` for a call that did not fail."""
@@ -233,9 +244,10 @@ class GrpcProxy:
             headers={"content-type": content_type}
         )
         with ExitStack() as stack:
+            bill = stack.enter_context(Bill.of(request.headers))
             try:
                 await stack.enter_context(self._reserve(request)).grow(CALL_BYTES)
-                upstream = await self._call(request, stack)
+                upstream = await self._call(request, stack, bill)
             except Malformed as error:
                 return response.refuse((INVALID, (b"grpc-message", str(error).encode())))
             except OverBudget:
@@ -244,12 +256,16 @@ class GrpcProxy:
                 return response.refuse(STALLED)
             if self._has_too_many(upstream):
                 return response.refuse(TOO_MANY_STREAMS)
+            if upstream.status is None or upstream.trailers is not NODE_LOST:
+                bill.commit()
+            if bill.key and request.headers[GRPC] == STREAM:
+                response.count_message = partial(count_notification, bill.key, bill.pool, bill.method)
             return await response.stream(request, upstream)
 
     def _reserve(self, request: web.BaseRequest) -> Reservation:
         return self._budget.reserve(compat.value_of(request.headers, CLIENT_NETWORK))
 
-    async def _call(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
+    async def _call(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
         """Send the call, and again to a node with more history if the first one lacks something. Raises as `_message`."""
         suffix = request.content_type.partition("+")[2] or "proto"
         own = ((b"te", b"trailers"), (b"content-type", f"application/grpc+{suffix}".encode()))
@@ -259,20 +275,20 @@ class GrpcProxy:
         ]
         with self._reserve(request) as upload:
             body = await _message(request, upload)
-            first = self._upstream(request, stack)
+            first = self._upstream(request, stack, bill)
             await first.start(request.path_qs, headers, body)
             if not _READS.match(request.path) or not (missing_count := self._count_missing(first)):
                 return first
-            second = self._upstream(request, stack)
+            second = self._upstream(request, stack, bill)
             headers += [(name.encode(), b"1") for name in compat.names_of(HISTORY_RETRY)]
             await second.start(request.path_qs, headers, body)
             if second.status in _SUCCESS and self._count_missing(second) < missing_count:
                 return second
             return first
 
-    def _upstream(self, request: web.BaseRequest, stack: ExitStack) -> Upstream:
+    def _upstream(self, request: web.BaseRequest, stack: ExitStack, bill: Bill) -> Upstream:
         upstream = stack.enter_context(
-            Upstream(self._socket_paths[request.headers[GRPC]], self._reserve(request))
+            Upstream(self._socket_paths[request.headers[GRPC]], self._reserve(request), bill)
         )
         self._open.add(upstream)
         stack.callback(self._open.discard, upstream)
@@ -354,6 +370,8 @@ class _GrpcResponse(web.StreamResponse):
     """A gRPC response. aiohttp cannot write trailers, so the last chunk is written here."""
 
     _has_ended = False
+    count_message: Callable[[], bool] | None = None
+    """Counts a message of a stream as a notification. False if the stream has to end instead."""
 
     def refuse(self, status: Pairs) -> web.StreamResponse:
         self._add(status)
@@ -372,7 +390,12 @@ class _GrpcResponse(web.StreamResponse):
         with suppress(ConnectionError):  # the client has left
             self.enable_chunked_encoding()
             await self.prepare(request)
+            starts_message = True
             while upstream.part:
+                if starts_message and self.count_message and not self.count_message():
+                    upstream.trailers = EXHAUSTED
+                    break
+                starts_message = not upstream.remaining
                 for start in range(0, len(upstream.part), _CHUNK_BYTES):
                     await self._send(bytes(upstream.part[start : start + _CHUNK_BYTES]))
                     await request.writer.drain()

@@ -36,11 +36,13 @@ class Request:
     """A request, and the way to respond to it: `respond`, or else `start`, `write` and `end`. These return once the
     kernel has the data, and raise ConnectionError if the client has left. They set the headers for framing themselves.
 
-    `raw_path` is the path and query as received."""
+    `raw_path` is the path and query as received. `before_write` is called whenever a client that has not left is sent
+    something."""
 
     __slots__ = (
         "_connection",
         "_is_chunked",
+        "before_write",
         "content",
         "has_ended",
         "has_started",
@@ -58,6 +60,7 @@ class Request:
         self.content = content
         self.has_started = False
         self.has_ended = False
+        self.before_write: Callable[[], None] | None = None
         self._connection = connection
         self._is_chunked = False
 
@@ -107,6 +110,8 @@ class Request:
     def _transport(self) -> asyncio.Transport:
         if self._connection.transport.is_closing():
             raise ConnectionResetError("the client has left")
+        if self.before_write is not None:
+            self.before_write()
         return self._connection.transport
 
     def _head(self, status: int, headers: Mapping[str, str], length: int | None) -> bytes:

@@ -10,12 +10,14 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import replace
+from enum import Enum, auto
 from itertools import groupby
 from operator import attrgetter
 
 from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Route
 from nodegate.haproxy.contract.headers import CACHED_CALLS
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import OVER_BUDGET, join_batch, parse_call
 from nodegate.relay.memory.budget import OverBudget
@@ -38,13 +40,26 @@ _IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
 needs that pass: HAProxy has to admit it before several nodes get it, and to record a write for read-your-writes."""
 
 
+class Paid(Enum):
+    """What the calls of a batch have already counted for."""
+
+    NOTHING = auto()
+    RATE_LIMITS = auto()
+    EVERYTHING = auto()  # also their API key's bill
+
+
 def group_by_cache(calls: Iterable[BatchCall], hits: str) -> tuple[BatchCall, ...]:
     """Regroup calls into cache hits (marked in `hits`, from a header), cacheable misses, and all others. A miss is
     cached only if no uncacheable call goes with it."""
     return tuple(
-        replace(call, group=0 if mark == "1" else 1 if call.is_cacheable else 2)
-        for call, mark in zip(calls, hits, strict=True)
+        replace(call, group=_cache_group(call, mark)) for call, mark in zip(calls, hits, strict=True)
     )
+
+
+def _cache_group(call: BatchCall, mark: str) -> int:
+    if mark == "1":
+        return 0
+    return 1 if call.is_cacheable else 2
 
 
 class Batches:
@@ -72,11 +87,10 @@ class Batches:
         await self.serve(sender, calls, BatchWriter(sender.request))
 
     async def serve(
-        self, sender: Sender, calls: Sequence[BatchCall], writer: BatchWriter, *, is_charged: bool = False
+        self, sender: Sender, calls: Sequence[BatchCall], writer: BatchWriter, *, paid: Paid = Paid.NOTHING
     ) -> None:
         """Stream one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
-        if a node fails during a response that was too large to buffer; only then is the body cut off. `is_charged`: the
-        client has already paid for these calls."""
+        if a node fails during a response that was too large to buffer; only then is the body cut off."""
         groups: dict[int, list[BatchCall]] = {}
         for call in calls:
             groups.setdefault(call.group, []).append(call)
@@ -90,7 +104,7 @@ class Batches:
                     index = positions[group]
                     while _may_start(waiting, following := len(resources), index):
                         resources.append(await stack.enter_async_context(AsyncExitStack()))
-                        opening = self._open(sender, waiting[following], resources[following], is_charged)
+                        opening = self._open(sender, waiting[following], resources[following], paid)
                         parts[following] = asyncio.create_task(opening)
                     adjacent = list(run)
                     await (await parts[index]).forward(len(_ids(adjacent)), writer)
@@ -102,13 +116,22 @@ class Batches:
         await writer.end()
 
     async def _open(
-        self, batch: Sender, calls: Sequence[BatchCall], resources: AsyncExitStack, is_charged: bool
+        self, batch: Sender, calls: Sequence[BatchCall], resources: AsyncExitStack, paid: Paid
     ) -> Part:
         """Begin to serve a part. Its memory and its connection are released with `resources`."""
         reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
-        sender = Sender(self._gateway, batch.request, reservation, batch.guards)
+        with Bill(batch.pool) as bill:
+            sender = Sender(self._gateway, batch.request, reservation, batch.guards, bill)
+            part = await self._send(sender, calls, resources, paid)
+            if paid is not Paid.EVERYTHING:
+                batch.bill.merge(bill)
+        return part
+
+    async def _send(
+        self, sender: Sender, calls: Sequence[BatchCall], resources: AsyncExitStack, paid: Paid
+    ) -> Part:
         text = join_batch(call.text for call in calls) if len(calls) > 1 else calls[0].text
-        decision = await self._decide(sender, calls, text, is_charged)
+        decision = await self._decide(sender, calls, text, paid)
         try:
             if decision and decision.route is Route.FINALIZED and len(calls) > 1:
                 parsed = ParsedRequest(decision, text, [parse_call(call.text) for call in calls])
@@ -118,14 +141,15 @@ class Batches:
             response = failure(MISSING_RESPONSE)
         except OverBudget:
             response = failure(OVER_BUDGET)
-        return NodePart(response, _ids(calls), reservation)
+        sender.bill.check(response.status, response.headers)
+        return NodePart(response, _ids(calls), sender.reservation)
 
     async def _decide(
-        self, sender: Sender, calls: Sequence[BatchCall], text: bytes, is_charged: bool
+        self, sender: Sender, calls: Sequence[BatchCall], text: bytes, paid: Paid
     ) -> Decision | None:
         """The decision on a part. None leaves it to HAProxy, whose guard also knows what clients have sent and seen."""
         # Without a decision, HAProxy would return a body that exceeds its buffer to the relay.
-        needs_decision = is_charged or len(text) > MAX_BUFFERED_BODY_BYTES
+        needs_decision = paid is not Paid.NOTHING or len(text) > MAX_BUFFERED_BODY_BYTES
         if not needs_decision and not any(call.route in _IN_PLACE for call in calls):
             return None
         decision = await self._validator.validate(sender.request, text)
@@ -133,7 +157,9 @@ class Batches:
             return decision
         if not needs_decision or not decision.allowed or decision.route is not Route.NODE:
             return None
-        if is_charged:
+        if paid is Paid.RATE_LIMITS:
+            return billed_only(decision.uncached())
+        if paid is Paid.EVERYTHING:
             return decision.uncached().without_cost()
         return decision.uncached()
 

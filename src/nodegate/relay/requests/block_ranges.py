@@ -126,6 +126,7 @@ class BlockRanges:
                 call.id, await _fetch_parts(ranges, call, decision, requested, blocks, refusal)
             )
         except CallFailed as failed:
+            sender.bill.cancel()
             headers = {**RESPONSE_HEADERS, **failed.headers}
             body = error_responses([call.id], failed.error)
             response = HttpResponse(status=failed.status, headers=headers, body=body)

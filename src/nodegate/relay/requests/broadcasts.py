@@ -64,6 +64,8 @@ class Broadcasts:
         is_doubtful = "" in reached and _is_known(sender, response)
         if is_doubtful and (transaction := sender.guard.transaction(decision.call.method, body)):
             response = await _send_as_client(sender, decision.without_cost(), body, {RESENT: transaction})
+        if _is_accepted(response, decision.id):  # even if only a copy was served
+            sender.bill.replace(decision)
         if decision.id == NO_ID:
             return await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
         return await sender.relay(
@@ -81,11 +83,13 @@ async def _send_as_client(
 ) -> bytes | bytearray:
     try:
         async with sender.send(body, decision, whole=True, node=headers) as response:
-            return response.body
+            pass
     except OSError:
-        return failure(MISSING_RESPONSE).body
+        response = failure(MISSING_RESPONSE)
     except OverBudget:
-        return failure(OVER_BUDGET).body
+        response = failure(OVER_BUDGET)
+    sender.bill.check(response.status, response.headers)
+    return response.body
 
 
 def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:

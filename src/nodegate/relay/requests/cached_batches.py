@@ -8,6 +8,7 @@ from http import HTTPStatus
 from itertools import groupby
 
 from nodegate.haproxy.contract.decision import Decision
+from nodegate.relay.billing import is_served
 from nodegate.relay.cache.calls import CacheableCall
 from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.jsonrpc import Buffer, Call, join_batch, result_of
@@ -39,6 +40,7 @@ class CachedBatch:
         self._hits: dict[str, CacheableCall] = {}  # by call id, until they are written
         self._entries: Mapping[str, Compressed | None] = {}
         self._logs: dict[str, list[Buffer]] = {}  # results from segments, by call id
+        self._hit_decision: Decision | None = None
         self._misses: NodePart | None = None
         self._next = 0
 
@@ -49,6 +51,7 @@ class CachedBatch:
             _, decision = await self._subset(hits)
             if (headers := await charge_hits(self._sender, decision, is_part=is_part)) is not None:
                 self.headers = headers
+                self._hit_decision = decision
                 self._hits = {call.id: call for call in hits}
         self._access.cache.count(hits=len(self._hits), misses=len(cacheable) - len(self._hits))
         if misses := [call for call in self._calls if call.id not in self._hits]:
@@ -114,6 +117,7 @@ class CachedBatch:
         sending = sender.send(body, for_nodes(decision, sender, body) if decision.allowed else None)
         response = await resources.enter_async_context(sending)
         response = await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
+        self._bill_only_hits_unless_served(response)
         node = source_of(response)
         access = self._access
         admission = access.admission
@@ -140,6 +144,15 @@ class CachedBatch:
             if isinstance(call, CacheableCall)
         ]
         self.headers |= miss_headers(sender, await admission.offer(cache, node, results))
+
+    def _bill_only_hits_unless_served(self, misses: HttpResponse) -> None:
+        bill = self._sender.bill
+        if not bill.key or is_served(misses.status, misses.headers):
+            return
+        if self._hit_decision is None:
+            bill.cancel()
+        else:
+            bill.replace(self._hit_decision)
 
     async def _write_hits(self, calls: Sequence[CacheableCall], writer: BatchWriter) -> None:
         """Small results are written together, in chunks."""

@@ -14,6 +14,7 @@ from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
 from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import Paths
+from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import parse_batch, parse_call, parsed_size
@@ -85,8 +86,12 @@ class Dispatcher:
     async def handle(self, request: Request) -> None:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
         here, HAProxy sends an error in the client's protocol."""
-        with self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation:
-            sender = Sender(self._gateway, request, reservation, self.guards)
+        with (
+            self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation,
+            Bill.of(request.headers) as bill,
+        ):
+            request.before_write = bill.commit
+            sender = Sender(self._gateway, request, reservation, self.guards, bill)
             try:
                 return await self._dispatch(sender)
             except OverBudget:
@@ -145,7 +150,8 @@ async def _forward(sender: Sender, request: ParsedRequest) -> None:
 
 
 async def _notify(sender: Sender, request: ParsedRequest) -> None:
-    async with sender.send(request.body, admitted(request.decision, sender.request)):
+    async with sender.send(request.body, admitted(request.decision, sender.request)) as response:
+        sender.bill.check(response.status, response.headers)
         await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
 
 

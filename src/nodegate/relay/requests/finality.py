@@ -42,7 +42,8 @@ class FinalityTags:
         key = sender.pool, sender.request.headers[CLIENT], tag
         response, block = await _fetch(sender, call.text, decision)
         if block is not None and (seen := self._seen.get(key)) is not None and block.height < seen.height:
-            again, found = await _fetch(sender, call.with_params([hex(seen.height), *others]).text, None)
+            with sender.unbilled():
+                again, found = await _fetch(sender, call.with_params([hex(seen.height), *others]).text, None)
             if found == seen or json_field(again.body, "error") is not None:
                 response = again
                 block = None

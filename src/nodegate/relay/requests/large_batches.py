@@ -18,7 +18,7 @@ from nodegate.haproxy.contract.headers import CLIENT_NETWORK, METERED, RULE
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.relay.jsonrpc import OVER_BUDGET, batch_ids
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.batches import Batches
+from nodegate.relay.requests.batches import Batches, Paid
 from nodegate.relay.requests.bodies import SMALL_RESPONSE_BYTES, HttpResponse, failure, read_ahead
 from nodegate.relay.requests.parsed import ParsedRequest
 from nodegate.relay.requests.parts import BatchWriter
@@ -63,7 +63,6 @@ class LargeBatches:
         timeout = min(MAX_TIMEOUT_MS, decision.allowed.timeout_ms * -(-count // MAX_PART_CALLS))
         whole = replace(decision, allowed=replace(decision.allowed, timeout_ms=timeout)).uncached()
         writer = BatchWriter(sender.request)
-        is_charged = True
         async with AsyncExitStack() as stack:
             try:
                 response = await stack.enter_async_context(sender.send(body, whole))
@@ -77,12 +76,17 @@ class LargeBatches:
                 return await sender.relay(response)
             calls: Sequence[BatchCall] = await self._validator.validate_calls(sender, body)
             if response.status == HTTPStatus.TOO_MANY_REQUESTS and RULE in response.headers:
-                is_charged = False  # the client's budget may still cover some parts
+                paid = Paid.NOTHING  # the client's budget may still cover some parts
             elif is_refused:
+                paid = Paid.RATE_LIMITS
                 self._remember(client)
             else:
+                paid = Paid.EVERYTHING
+                sender.bill.check(response.status, response.headers)
                 calls = await _forward_calls(sender, response, calls, writer)
-        return await self._batches.serve(sender, calls, writer, is_charged=is_charged)
+        if paid is not Paid.EVERYTHING:
+            sender.bill.cancel()
+        return await self._batches.serve(sender, calls, writer, paid=paid)
 
     def _remember(self, client: tuple[str, str]) -> None:
         if len(self._refused_until) >= MAX_REFUSALS:

@@ -107,6 +107,7 @@ async def handle_quorum_read(reads_socket: Path, sender: Sender, request: Parsed
                 reads_socket, sender.pool, height=shown.height, hashes=hashes, clients=clients
             )
     except OverBudget:
+        sender.bill.cancel()
         return await sender.request.respond(
             HTTPStatus.OK, RESPONSE_HEADERS, error_responses([decision.id], OVER_BUDGET)
         )
@@ -115,6 +116,7 @@ async def handle_quorum_read(reads_socket: Path, sender: Sender, request: Parsed
         writer = BodyWriter(sender.request, RESPONSE_HEADERS | (report if len(votes.groups) > 1 else {}))
         await writer.write(votes.winner.body)
         return await writer.end()
+    sender.bill.cancel()
     if votes.refusal is not None:
         return await sender.relay(votes.refusal, decision.id)
     problem = f"no quorum for {method}: {needed} nodes must agree, but " + (

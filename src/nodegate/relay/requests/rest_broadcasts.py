@@ -38,7 +38,7 @@ class RestBroadcasts:
         request = sender.request
         # HAProxy must not retry a copy on a node that gets its own.
         once = replace(decision, allowed=replace(decision.allowed, idempotent=False))
-        lane = Lane(self._gateway, request, once, sender.reservation, backups=False)
+        lane = Lane(self._gateway, sender, once, backups=False)
         headers = {"content-type": request.headers.get("content-type", "application/json")}
 
         async def send_copy(lane: Lane, index: int) -> HttpResponse:

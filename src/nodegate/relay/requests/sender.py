@@ -6,8 +6,8 @@ from __future__ import annotations
 import base64
 import random
 import re
-from collections.abc import AsyncIterator, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import lru_cache
 from http import HTTPStatus
 
@@ -33,6 +33,7 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.guard.library import Guard
+from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Content, Fields
@@ -135,15 +136,22 @@ def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 class Sender:
     """Sends calls on behalf of a client's `request` to `gateway`; responses count against `reservation`.
-    They go to `target`, at first the request's path and query. Requests with a decision need `guards`."""
+    They go to `target`, at first the request's path and query. Requests with a decision need `guards`. Their receipts
+    go on `bill`, which the caller has to settle; only calls that are free need none."""
 
     def __init__(
-        self, gateway: Client, request: Request, reservation: Reservation, guards: Guards | None = None
+        self,
+        gateway: Client,
+        request: Request,
+        reservation: Reservation,
+        guards: Guards | None = None,
+        bill: Bill | None = None,
     ) -> None:
         self.guards = guards
         self.request = request
         self.reservation = reservation
         self.pool = request.headers[ROUTE].partition("/")[0]
+        self.bill = bill or Bill(self.pool)
         self.target = request.raw_path
         self._gateway = gateway
 
@@ -182,6 +190,16 @@ class Sender:
         async with self.send(body, decision, whole=True) as response:
             return response
 
+    @contextmanager
+    def unbilled(self) -> Iterator[None]:
+        """The calls that are sent meanwhile are not billed."""
+        bill = self.bill
+        try:
+            with Bill(self.pool) as self.bill:
+                yield
+        finally:
+            self.bill = bill
+
     async def report(self, decision: Decision, hits: Mapping[str, str]) -> bool:
         """Have HAProxy admit calls that no node gets, and charge them by the header `HITS`. False if it refuses them,
         or is of an earlier release. Raises OSError."""
@@ -189,6 +207,7 @@ class Sender:
         # Neither retried, which would charge twice, nor sent on a connection that may be closing.
         reply = await self._gateway.request("POST", self.request.raw_path, headers.items(), b"", reuse=False)
         with reply:
+            self.bill.add(reply.headers.pop(CHARGED, ""))
             return HITS in reply.headers
 
     async def forward(self, decision: Decision, body: bytes) -> None:
@@ -203,6 +222,7 @@ class Sender:
         async with exchange as response:
             assert response.rest is not None
             length = response.headers.get("content-length")
+            self.bill.check(response.status, response.headers)
             request.start(response.status, _relayed_headers(response), int(length) if length else None)
             await self._copy(response.rest)
 
@@ -210,6 +230,7 @@ class Sender:
         """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
         if call_id:
             response = await as_response_to(call_id, response, self.reservation)
+        self.bill.check(response.status, response.headers)
         headers = _relayed_headers(response)
         if response.rest is None:
             await self.request.respond(response.status, headers, response.body)
@@ -236,12 +257,13 @@ class Sender:
         """The relay's retry loop. Yields the first response that is not to be retried."""
         transaction = self._large_transaction(body, decision)
         attempts = MAX_ATTEMPTS if transaction else attempts_for(decision)
+        has_reply = False
         for attempt in range(1, attempts + 1):
             is_last = attempt == attempts
             # HAProxy has charged the first attempt. It closes an idle connection only long after the pool would have, or
-            # when its process ends, which loses that process's counters as well.
+            # when its process ends, which loses that process's counters as well. An API key's receipt comes with a reply.
             if attempt > 1 and decision is not None:
-                decision = decision.without_cost()
+                decision = decision.without_cost() if has_reply else billed_only(decision)
             headers = [*fields, *decision_header(decision).items(), *node.items()]
             # An idle connection may be closing, which only a request that has a retry left can afford.
             reuse = attempt == 1 and not is_last and not transaction
@@ -249,6 +271,8 @@ class Sender:
             may_have_arrived = True
             try:
                 reply = await self._gateway.request(method, self.target, headers, body, reuse=reuse)
+                has_reply = True
+                self.bill.add(reply.headers.pop(CHARGED, ""))
                 async with receive(reply, self.reservation, read) as response:
                     node = avoiding(response.headers.get(TRIED, ""))
                     may_have_arrived = response.status >= HTTPStatus.INTERNAL_SERVER_ERROR

@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from nodegate.common.addresses import limit_key_of
-from nodegate.haproxy.contract.headers import CLIENT
+from nodegate.haproxy.contract.headers import CHARGED, CLIENT
+from nodegate.haproxy.guard.receipts import count_notification
+from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
@@ -40,6 +42,8 @@ IDLE_TIMEOUT = 600.0
 CLOSE_TIMEOUT = 4.0
 """Seconds for a dropped client to read the reason."""
 
+EXHAUSTED = "the quota of this API key is exhausted"
+
 _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
 """Calls that later ones must not overtake. CometBFT's clients send the next one without waiting for a response."""
 
@@ -65,6 +69,7 @@ class Connection:
     queries: set[str] = field(default_factory=set)
     held: dict[str, list[bytes]] = field(default_factory=dict)
     dropped: bool = False
+    _api_key: str = ""  # its name, from the receipt of the first call
     _channel: Channel = field(init=False)
     _held_memory: Reservation = field(init=False)
     # Calls in flight, with the bytes reserved for their requests.
@@ -89,8 +94,14 @@ class Connection:
                 self.drop("the response to a subscription was not read")
             elif not self._held_memory.try_grow(len(frame)):
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
+        elif self._api_key and not self._count_notification(subscription):
+            self.drop(EXHAUSTED)
         else:
             self._channel.notify(frame)
+
+    def _count_notification(self, subscription: str) -> bool:
+        method = "eth_subscribe" if subscription in self.subscriptions else "subscribe"
+        return count_notification(self._api_key, self.pool, method)
 
     def release_held(self, subscription: str) -> None:
         """Send the notifications that were held back, and hold no further ones."""
@@ -167,8 +178,11 @@ class Connection:
     async def _call(self, gateway: Client, body: bytes, ids: list[str], reservation: Reservation) -> None:
         """Send a message through the gateway, and the response to the client."""
         async with AsyncExitStack() as stack:
+            bill = stack.enter_context(Bill(self.pool))
             try:
                 reply = await gateway.request("POST", self.target, self.headers.items(), body, reuse=True)
+                bill.add(reply.headers.pop(CHARGED, ""))
+                self._api_key = self._api_key or bill.key
                 response = await stack.enter_async_context(receive(reply, reservation))
             except OSError:
                 response = failure(NO_RESPONSE)
@@ -177,6 +191,9 @@ class Connection:
                 response = failure(OVER_BUDGET)
             if response.rest is not None:  # buffer one at a time; the others wait in their sockets
                 await stack.enter_async_context(self._large_response)
+            bill.check(response.status, response.headers)
+            if not self.dropped and not self.transport.is_closing():
+                bill.commit()
             await self._respond(response, body, ids, reservation)
 
     async def _respond(

@@ -35,7 +35,7 @@ async def test_a_request_for_a_node_that_has_left_the_lane_gets_503_and_not_hapr
     with tempfile.TemporaryDirectory() as directory, MemoryBudget().reserve("client") as reservation:
         await web.UnixSite(runner, f"{directory}/calls").start()
         gateway = Client(Path(directory, "calls"))
-        lane = Lane(gateway, Mock(headers=headers), decision, reservation)
+        lane = Lane(gateway, Mock(request=Mock(headers=headers), reservation=reservation), decision)
         size = await lane.size()
         present = await lane.send(0, "POST", "/")
         absent = await lane.send(1, "POST", "/")

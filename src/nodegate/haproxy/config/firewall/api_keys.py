@@ -23,9 +23,10 @@ from nodegate.haproxy.config.language.conditions import (
     set_var_fmt,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.syntax import SETTLE, Words, words
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Outcome
+from nodegate.haproxy.contract.headers import CHARGED
 from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
@@ -90,12 +91,22 @@ def stream_lines(*when: str) -> Iterator[Words]:
 
 
 def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator[Words]:
-    """Count the request's calls for its key, or refuse it if they exceed a quota. What the relay sends on behalf of a request
+    """Hold the request's calls against its key's quotas, or refuse it if they exceed one. What the relay sends on behalf of a request
     that was charged is free, and so is a gRPC call's retry."""
     no_retry = unless_found(Var.GRPC) if gateway.grpc else ()
     is_new = ("!", *if_equals(Var.CHARGED, "charged"), *no_retry) if returned else ()
     yield set_var(Var.CHARGED, from_guard("charge"), *when, *is_new)
     yield set_var(Var.RULE, f"var({Var.CHARGED})", *cond(f"var({Var.CHARGED})", "-m", "beg", "key-"))
+
+
+def settling_line(*, returned: bool) -> Words:
+    """Bill the calls of a request if its response serves them. The relay does that for the requests that it has `returned`,
+    so it gets their receipts."""
+    if not returned:
+        return words("http-after-response", f"set-var({Var.STORED})", SETTLE)
+    receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
+    has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")
+    return words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt)
 
 
 def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:

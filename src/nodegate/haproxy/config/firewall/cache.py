@@ -35,7 +35,7 @@ from nodegate.haproxy.config.language.syntax import (
 )
 from nodegate.haproxy.config.relay.handover import CALLS, COMPRESSION, identity_headers, peer_line
 from nodegate.haproxy.contract.decision import Outcome
-from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, SOURCE
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, RULE, SOURCE
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
 from nodegate.haproxy.contract.variables import Var
 
@@ -145,6 +145,10 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         peer_line(),
         *(words("http-request", "set-header", name, text) for name, text in headers.items()),
         words("http-response", "set-log-level", "silent"),
+        # An error of the second trip is not billed, whatever its status.
+        words(
+            "http-after-response", f"unset-var({Var.VERDICT})", "if", *cond(f"res.hdr({RULE})", "-m", "found")
+        ),
         # From here on, waiters depend on how fast the leader's client reads.
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
         words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({ANSWERED})"),

@@ -250,18 +250,17 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
 
 
 def cors_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Set the policy's CORS headers on every response, replacing the node's."""
+    """Set the policy's CORS headers on every response, replacing the node's. Responses that need none skip the frontend's
+    further `http-after-response` rules."""
     header = "Access-Control-Allow-Origin"
-    allowed = if_found(Var.CORS)
     here = gateway.under_any
     for policy in gateway.policies:
         origin = f"req.fhdr(origin),map_regm({map_reference(policy_map('cors', policy.name))})"
         yield set_var(Var.CORS, origin, *gateway.under(policy))
     yield words("http-response", "del-header", header, *(("if", *here) if here else ()))
-    yield words("http-after-response", "set-header", header, f"%[var({Var.CORS})]", "if", *allowed)
-    yield words(
-        "http-after-response", "set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS, "if", *allowed
-    )
+    yield words("http-after-response", "allow", "unless", *if_found(Var.CORS))
+    yield words("http-after-response", "set-header", header, f"%[var({Var.CORS})]")
+    yield words("http-after-response", "set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS)
 
 
 def lane_lines(policy: EnforcedPolicy | None, lane: str) -> Iterator[Words]:

@@ -49,8 +49,8 @@ def clients(gateway: GatewaySpec) -> Frontend:
             *proxy_headers.id_lines(gateway),
             *_request_id(options, proxy_headers.id_format(gateway)),
             *client_address.header_lines(gateway),
-            *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
             _close_when_busy(options.maxconn),
+            *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
         ),
     )
 

@@ -43,10 +43,14 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
         yield from failover.pick_lines(gateway)
     if gateway.policies:
         yield from api_keys.unguarded_lines(gateway)
+        yield api_keys.settling_line(returned=returned)
+    if speaks_grpc:
+        yield from grpc.call_lines(gateway)
+    if gateway.policies:
         # Before the first refusal, which a page of an allowed origin may read.
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
-        yield from grpc.call_lines(gateway)
+        yield grpc.exposed_headers_line(gateway)
     yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
     # Replaces the forwarding headers, so it must follow the last rule that reads them.
     yield from forwarding_lines(gateway)

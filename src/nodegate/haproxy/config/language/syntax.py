@@ -43,6 +43,7 @@ def _guard_sample(name: str) -> Expanded:
 
 GUARD = _guard_sample("guard")  # the decision
 LIMIT = _guard_sample("limit")  # the limit that a request exceeds
+SETTLE = _guard_sample("settle")  # bills the calls of an API key, if they were served
 QUEUE_DELAY = _guard_sample("queue_delay")
 CACHE_LOOKUP = _guard_sample("cache_lookup")
 CACHE_STORE = _guard_sample("cache_store")

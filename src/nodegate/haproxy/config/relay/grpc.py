@@ -67,7 +67,7 @@ def if_admitted() -> Words:
 
 
 def call_lines(gateway: GatewaySpec) -> Iterator[Words]:
-    """Turn HAProxy's own responses into trailers-only responses in the client's protocol, and let pages read the status."""
+    """Turn HAProxy's own responses into trailers-only responses in the client's protocol."""
     rule = "http-after-response"
     here = if_grpc_pool(gateway)
     web = cond("req.hdr(content-type)", "-i", "-m", "beg", "application/grpc-web")
@@ -75,9 +75,12 @@ def call_lines(gateway: GatewaySpec) -> Iterator[Words]:
     own = (*cond("res.hdr(grpc-status)", "-m", "found"), "!", *cond("res.hdr(content-type)", "-m", "found"))
     yield words(rule, "set-status", 200, "if", *own)
     yield words(rule, "set-header", "content-type", f"%[var({Var.GRPC_WEB},application/grpc)]", "if", *own)
-    yield words(
-        rule, "set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS, "if", *if_found(Var.CORS), *here
-    )
+
+
+def exposed_headers_line(gateway: GatewaySpec) -> Words:
+    """Let pages read the status. It must follow `rules.cors_lines`."""
+    expose = ("set-header", "Access-Control-Expose-Headers", EXPOSED_HEADERS)
+    return words("http-after-response", *expose, "if", *if_found(Var.CORS), *if_grpc_pool(gateway))
 
 
 def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -64,7 +64,7 @@ def identity_headers(gateway: GatewaySpec) -> dict[str, str]:
         ID: "%[unique-id]",
         ROUTE: f"%[var({Var.POOL})]/0/{policy}",
         CONNECTION: f"%[var({Var.CONNECTION})]",
-        CHARGED: f"%[var({Var.CHARGED})]",
+        CHARGED: f"%[var({Var.CHARGED}),field(1,|,2)]",
     }
 
 
@@ -81,7 +81,7 @@ def client_lines() -> tuple[Words, ...]:
         set_var(Var.REQUEST_ID, f"req.hdr({ID})"),
         set_var(Var.CONNECTION, f"req.hdr({CONNECTION})"),
         *stopping_lines(),
-        set_var(Var.CHARGED, f"req.hdr({CHARGED})"),
+        set_var(Var.CHARGED, f"req.hdr({CHARGED}),field(1,:)"),  # the receipt stays with the first trip
         set_var(
             Var.UNBUFFERED, "int(1)", *cond("req.hdr_val(content-length)", "gt", MAX_BUFFERED_BODY_BYTES)
         ),

@@ -7,16 +7,27 @@
 --   lua.nodegate_authorization_key   from HEADERS|POOL to the key in the Authorization header, if any
 --   lua.nodegate_leaking_headers     from HEADERS|POOL to the names of the other headers that contain a key (leaks.zig)
 --   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
---   lua.nodegate_charge              counts a decision's calls for its key: "charged", or the rule of an exhausted quota
+--   lua.nodegate_charge              from a decision to a receipt for its key's calls (usage.zig), or the rule of a quota
+--   lua.nodegate_hand_over           from STATUS|VERDICT|RECEIPT to the receipt for the relay
+--   ${NODEGATE_SETTLE}               a sample without a value: settles the receipt in txn.charged for the current response
 
 local DIRECTORY = string.match(LIBRARY, "^(.*)/")
 local KEYS_FILE = DIRECTORY .. "/api-keys" -- as in paths.py
 
 if not native then
-  for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "leaking_headers", "logged_path", "charge" }) do
+  for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "leaking_headers", "logged_path" }) do
     core.register_converters("nodegate_" .. name, function(text) return guard.convert_key(text or "", name) end)
   end
+  core.register_converters("nodegate_charge", guard.charge)
+  core.register_converters("nodegate_hand_over", guard.hand_over)
+  core.register_fetches("nodegate_settle", function(txn)
+    local receipt = txn:get_var(Var.CHARGED)
+    if not receipt then return end
+    guard.settle(receipt .. "|" .. txn:get_var(Var.POOL) .. "|" .. (txn:get_var(Var.VERDICT) or ""), txn.f:status())
+  end)
 end
+local NATIVE_SETTLE = string.format("var(%s),concat(|,%s),concat(|,%s),nodegate_settle", Var.CHARGED, Var.POOL, Var.VERDICT)
+guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle")
 
 -- The headers stay, because their presence matters: a request with Origin or Via is never local, in the relay either.
 core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)

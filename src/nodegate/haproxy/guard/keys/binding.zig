@@ -8,6 +8,7 @@ const haproxy = @import("../haproxy.zig");
 const pools = @import("../pools.zig");
 const table = @import("table.zig");
 const usage = @import("usage.zig");
+const usage_binding = @import("usage_binding.zig");
 const Headers = @import("../headers.zig").Headers;
 const Leaks = @import("leaks.zig").Leaks;
 const Policy = @import("../policy.zig").Policy;
@@ -17,7 +18,7 @@ const max_logged_path_bytes = 256;
 threadlocal var logged_path: [max_logged_path_bytes]u8 = undefined;
 
 /// Each is a converter, `lua.nodegate_NAME`; `binding.lua` describes them.
-const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, leaking_headers, logged_path, charge };
+const Converter = enum(usize) { url_key = 1, url_without_key, authorization_key, leaking_headers, logged_path };
 
 const Conversion = struct {
     converter: Converter,
@@ -28,7 +29,6 @@ const Conversion = struct {
         const self: *Conversion = @ptrCast(@alignCast(context));
         self.output = switch (self.converter) {
             .logged_path => credentials.maskPath(self.input, &logged_path),
-            .charge => usage.charge(self.input),
             else => self.withPolicy() orelse "",
         };
     }
@@ -61,11 +61,12 @@ fn leakingHeaders(policy: *const Policy, headers: *const Headers) []const u8 {
 fn convert(converter: Converter, input: []const u8) []const u8 {
     if (converter == .logged_path and input.len == 1) return input;
     var conversion: Conversion = .{ .converter = converter, .input = input };
-    if (!guard.protected(Conversion.run, &conversion)) usage.unlock();
+    _ = guard.protected(Conversion.run, &conversion);
     return conversion.output;
 }
 
 pub fn register() !void {
+    try usage_binding.register();
     inline for (comptime std.enums.values(Converter)) |each| try haproxy.addConverter("lua.nodegate_" ++ @tagName(each), native, @backingInt(each));
 }
 
@@ -84,12 +85,6 @@ fn luaConvert(lua: *Lua) callconv(.c) c_int {
     return if (output.len > 0) api.pushString(lua, output) else 0;
 }
 
-/// count_keys_in(DIRECTORY): where to keep the usage counters. Only the first call has an effect.
-fn luaCountIn(lua: *Lua) callconv(.c) c_int {
-    if (usage.directory.len == 0) usage.directory = std.heap.c_allocator.dupe(u8, api.toString(lua, 1)) catch "";
-    return 0;
-}
-
 /// refresh_keys(FILE): load the stored keys if they have changed. Returns how many requests could not be counted since the
 /// last call.
 fn luaRefresh(lua: *Lua) callconv(.c) c_int {
@@ -97,7 +92,7 @@ fn luaRefresh(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, @intCast(usage.uncounted.swap(0, .monotonic)));
 }
 
-pub const functions = .{ .{ "convert_key", luaConvert }, .{ "count_keys_in", luaCountIn }, .{ "refresh_keys", luaRefresh } };
+pub const functions = .{ .{ "convert_key", luaConvert }, .{ "refresh_keys", luaRefresh } } ++ usage_binding.functions;
 
 // ---- C API
 

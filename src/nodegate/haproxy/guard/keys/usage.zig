@@ -1,22 +1,17 @@
-//! Usage counters and quotas of API keys.
+//! Billing and quotas of API keys. A call is billed only if it is served, which `isServed` defines.
 //!
-//! The counters of each day are a memory-mapped file, which all of a gateway's HAProxy processes share and the daemon
-//! reads (`nodegate.haproxy.runtime.key_files`). So no call is lost or counted twice when any of them dies or is reloaded.
+//! `charge` admits a request: it holds its calls against the key's quotas (holds.zig), and returns a receipt,
+//! `charged:TICKET|KEY|METHOD CALLS UNITS …`. Whoever passes the response to the client, HAProxy or the relay, calls
+//! `settle` with it, which ends the hold and adds served calls to the day's counters (counters.zig).
 
 const std = @import("std");
+const contract = @import("../contract.zig");
+const counters = @import("counters.zig");
 const decisions = @import("../decision.zig");
+const holding = @import("holds.zig");
 const table = @import("table.zig");
-const allocator = std.heap.c_allocator;
-
-extern "c" fn open(path: [*:0]const u8, flags: std.c.O, ...) c_int;
-extern "c" fn close(file: c_int) c_int;
-extern "c" fn posix_fallocate(file: c_int, offset: i64, length: i64) c_int;
-extern "c" fn mmap(address: ?*anyopaque, length: usize, protection: c_int, flags: c_int, file: c_int, offset: i64) usize;
-extern "c" fn munmap(address: *anyopaque, length: usize) c_int;
-extern "c" fn getentropy(buffer: *anyopaque, length: usize) c_int;
-const read_write = 3;
-const map_shared = 1;
-const map_failed = std.math.maxInt(usize);
+const find = @import("../headers.zig").find;
+const Amount = holding.Amount;
 
 /// The calls of a batch by method. They travel in the decision, because HAProxy sees only the start of a large body.
 pub const Tally = struct {
@@ -28,181 +23,217 @@ pub const Tally = struct {
     const max_methods = 24;
 
     pub fn add(self: *Tally, method: []const u8, units: i64) void {
-        const entry = for (self.entries[0..self.length]) |*each| {
-            if (std.mem.eql(u8, each.method, method)) break each;
-        } else new: {
-            if (self.length < max_methods) {
-                self.entries[self.length] = .{ .method = if (self.length + 1 < max_methods) method else "other", .calls = 0, .units = 0 };
-                self.length += 1;
-            }
-            break :new &self.entries[self.length - 1];
-        };
+        const entry = self.entryFor(method);
         entry.calls += 1;
         entry.units += units;
+    }
+
+    fn entryFor(self: *Tally, method: []const u8) *Entry {
+        for (self.entries[0..self.length]) |*each| {
+            if (std.mem.eql(u8, each.method, method)) return each;
+        }
+        if (self.length < max_methods) {
+            const name = if (self.length + 1 < max_methods) method else "other";
+            self.entries[self.length] = .{ .method = name, .calls = 0, .units = 0 };
+            self.length += 1;
+        }
+        return &self.entries[self.length - 1];
     }
 
     /// Write the log field `calls`, `METHOD CALLS UNITS …`, if there are several methods.
     pub fn write(self: *const Tally, out: *decisions.Output) void {
         if (self.length < 2) return;
+        out.put(label);
+        self.writeEntries(out);
+    }
+
+    fn writeEntries(self: *const Tally, out: *decisions.Output) void {
         for (self.entries[0..self.length], 0..) |entry, index| {
-            out.put(if (index == 0) label else " ");
+            if (index > 0) out.put(" ");
             out.put(entry.method);
-            for ([_]i64{ entry.calls, entry.units }) |number| {
-                out.put(" ");
-                out.number(number);
-            }
+            out.put(" ");
+            out.number(entry.calls);
+            out.put(" ");
+            out.number(entry.units);
         }
     }
 
     const label = "\",\"calls\":\"";
 
     /// The calls of an allowed request; none for a repeat, whose field `calls` is `-`.
-    fn read(self: *Tally, decision: []const u8) !void {
-        const fields = decisions.extract(decision, .call);
-        const start = label.len + (findLabel(fields) orelse {
-            const calls, const units = .{ decisions.numberPart(decision, .batch_size), decisions.numberPart(decision, .cost) };
-            self.entries[0] = .{ .method = decisions.extract(decision, .method), .calls = calls orelse 1, .units = units orelse 0 };
-            self.length = 1;
-            return;
-        });
-        var words = std.mem.tokenizeScalar(u8, std.mem.sliceTo(fields[start..], '"'), ' ');
+    fn read(self: *Tally, decision: []const u8, fields: *const LogFields) !void {
+        if (fields.calls) |text| return self.parse(text);
+        self.entries[0] = .{
+            .method = fields.method,
+            .calls = decisions.numberPart(decision, .batch_size) orelse 1,
+            .units = decisions.numberPart(decision, .cost) orelse 0,
+        };
+        self.length = 1;
+    }
+
+    fn parse(self: *Tally, text: []const u8) !void {
+        var at: usize = 0;
         while (self.length < max_methods) : (self.length += 1) {
-            const method, const calls, const units = .{ words.next(), words.next(), words.next() orelse return };
-            self.entries[self.length] = .{ .method = method.?, .calls = try std.fmt.parseInt(u32, calls.?, 10), .units = try std.fmt.parseInt(i64, units, 10) };
+            const end = find(text, @min(at, text.len), ' ') orelse return;
+            const entry = &self.entries[self.length];
+            entry.method = text[at..end];
+            at = end + 1;
+            entry.calls = try readNumber(text, &at);
+            entry.units = try readNumber(text, &at);
         }
     }
 
-    extern "c" fn memmem(text: [*]const u8, length: usize, needle: [*]const u8, needle_length: usize) ?[*]const u8;
+    /// The number at `at`, which moves past the following space.
+    fn readNumber(text: []const u8, at: *usize) !i64 {
+        var number: i64 = 0;
+        while (at.* < text.len and text[at.*] != ' ') : (at.* += 1) {
+            if (!std.ascii.isDigit(text[at.*]) or number > std.math.maxInt(u40)) return error.Invalid;
+            number = 10 * number + (text[at.*] - '0');
+        }
+        at.* += 1;
+        return number;
+    }
 
-    fn findLabel(fields: []const u8) ?usize {
-        const found = memmem(fields.ptr, fields.len, label.ptr, label.len) orelse return null;
-        return @intFromPtr(found) - @intFromPtr(fields.ptr);
+    fn sum(self: *const Tally) Amount {
+        var amount: Amount = .{};
+        for (self.entries[0..self.length]) |entry| {
+            amount.calls += entry.calls;
+            amount.units += entry.units;
+        }
+        return amount;
     }
 };
 
-const max_name_bytes = 64;
+/// What billing needs of a decision's log fields. `calls` follows `lane`, if it is there.
+const LogFields = struct {
+    key: []const u8,
+    method: []const u8,
+    calls: ?[]const u8 = null,
 
-/// The counters of a key and method; an empty method stands for all. Names are padded with zeros. If two processes add the
-/// same record at once, both count.
-const Record = extern struct {
-    calls: u64,
-    units: u64,
-    /// 1 once the names are written.
-    ready: u64,
-    key: [max_name_bytes]u8,
-    method: [max_name_bytes]u8,
+    /// Null for a request without a key.
+    fn of(decision: []const u8) ?LogFields {
+        var rest = decisions.extract(decision, .call);
+        const key = takeValue(&rest, "\"key\":\"") orelse return null;
+        if (std.mem.eql(u8, key, "-")) return null;
+        const method = takeValue(&rest, "\",\"method\":\"") orelse return null;
+        _ = takeValue(&rest, "\",\"class\":\"");
+        _ = takeValue(&rest, "\",\"lane\":\"");
+        return .{ .key = key, .method = method, .calls = takeValue(&rest, Tally.label) };
+    }
 
-    fn add(self: *Record, calls: i64, units: i64) void {
-        _ = @atomicRmw(u64, &self.calls, .Add, @abs(calls), .monotonic);
-        _ = @atomicRmw(u64, &self.units, .Add, @abs(units), .monotonic);
+    /// The string after `label`, if `rest` starts with that. `rest` then starts at its closing quote.
+    inline fn takeValue(rest: *[]const u8, comptime label: []const u8) ?[]const u8 {
+        const text = rest.*;
+        if (!std.mem.startsWith(u8, text, label)) return null;
+        const end = find(text, label.len, '"') orelse return null;
+        rest.* = text[end..];
+        return text[label.len..end];
     }
 };
 
-/// `source` is a random number that identifies the file in the cluster. The file is only as long as it needs to be.
-const File = extern struct { source: u64, count: u64, records: [1_000_000]Record };
-const growth_bytes = 65_536;
+/// The result for a request that needs no receipt, and the start of every receipt.
+pub const charged = "charged";
 
-/// A key's records.
-const Account = struct { total: ?*Record = null, methods: std.StringHashMapUnmanaged(*Record) = .empty };
+const Receipt = struct {
+    ticket: holding.Ticket,
+    key: []const u8,
+    tally: []const u8,
 
-const Day = struct {
-    number: i64,
-    descriptor: c_int,
-    file: *File,
-    allocated: usize = 0,
-    /// How many records are in `accounts`.
-    indexed: u64 = 0,
-    accounts: std.StringHashMapUnmanaged(*Account) = .empty,
-    arena: std.heap.ArenaAllocator = .init(allocator),
+    const prefix = charged ++ ":";
+    /// The ticket is written as letters, one for four bits.
+    const Letters = @Vector(16, u8);
+    const key_start = prefix.len + @sizeOf(Letters) + 1;
 
-    fn init(number: i64) !Day {
-        var buffer: [4096]u8 = undefined;
-        const path = try std.fmt.bufPrint(&buffer, "{s}/key-usage-{d}.v1\x00", .{ directory, number });
-        const descriptor = open(@ptrCast(path.ptr), .{ .ACCMODE = .RDWR, .CREAT = true, .CLOEXEC = true }, @as(c_uint, 0o600));
-        if (descriptor < 0) return error.Storage;
-        errdefer _ = close(descriptor);
-        var source: u64 = 0;
-        if (getentropy(&source, @sizeOf(u64)) != 0 or posix_fallocate(descriptor, 0, growth_bytes) != 0) return error.Storage;
-        const address = mmap(null, @sizeOf(File), read_write, map_shared, descriptor, 0);
-        if (address == map_failed) return error.Storage;
-        const file: *File = @ptrFromInt(address);
-        _ = @cmpxchgStrong(u64, &file.source, 0, source | 1, .monotonic, .monotonic);
-        return .{ .number = number, .descriptor = descriptor, .file = file };
+    /// The tally may be missing.
+    fn parse(text: []const u8) ?Receipt {
+        if (text.len <= key_start or !std.mem.startsWith(u8, text, prefix)) return null;
+        const letters: Letters = text[prefix.len..][0..16].*;
+        const halves: @Vector(2, u64) = @bitCast((letters -% @as(Letters, @splat('a'))) & @as(Letters, @splat(15)));
+        const key_end = find(text, key_start, '|') orelse text.len;
+        return .{
+            .ticket = halves[0] | halves[1] << 4,
+            .key = text[key_start..key_end],
+            .tally = text[@min(key_end + 1, text.len)..],
+        };
     }
 
-    fn deinit(self: *Day) void {
-        _ = munmap(self.file, @sizeOf(File));
-        _ = close(self.descriptor);
-        self.arena.deinit();
-    }
-
-    /// Make sure that the disk has space for `count` records: touching a page without any would kill the process.
-    fn allocate(self: *Day, count: u64) !void {
-        if (count > self.file.records.len) return error.Storage;
-        const needed = std.mem.alignForward(usize, @offsetOf(File, "records") + count * @sizeOf(Record), growth_bytes);
-        if (needed <= self.allocated) return;
-        if (posix_fallocate(self.descriptor, @intCast(self.allocated), @intCast(needed - self.allocated)) != 0) return error.Storage;
-        self.allocated = needed;
-    }
-
-    /// Index the records that were added since the last call, by any process.
-    fn catchUp(self: *Day) !void {
-        const memory, const records = .{ self.arena.allocator(), @atomicLoad(u64, &self.file.count, .acquire) };
-        try self.allocate(records);
-        while (self.indexed < records) : (self.indexed += 1) {
-            const record = &self.file.records[self.indexed];
-            if (@atomicLoad(u64, &record.ready, .acquire) == 0) continue;
-            const key, const method = .{ std.mem.sliceTo(&record.key, 0), std.mem.sliceTo(&record.method, 0) };
-            const account = self.accounts.get(key) orelse new: {
-                const created = try memory.create(Account);
-                created.* = .{};
-                try self.accounts.put(memory, key, created);
-                break :new created;
-            };
-            if (method.len > 0) try account.methods.put(memory, method, record) else account.total = account.total orelse record;
-        }
-    }
-
-    fn append(self: *Day, key: []const u8, method: []const u8) !void {
-        if (key.len > max_name_bytes or method.len > max_name_bytes) return error.Storage;
-        while (true) {
-            const index = @atomicLoad(u64, &self.file.count, .acquire);
-            try self.allocate(index +| 1);
-            if (@cmpxchgStrong(u64, &self.file.count, index, index + 1, .acq_rel, .acquire) != null) continue;
-            const record = &self.file.records[index];
-            @memcpy(record.key[0..key.len], key);
-            @memcpy(record.method[0..method.len], method);
-            @atomicStore(u64, &record.ready, 1, .release);
-            return self.catchUp();
-        }
-    }
-
-    /// A key's account, which has its total.
-    fn accountOf(self: *Day, key: []const u8) !*Account {
-        for (0..3) |attempt| {
-            if (self.accounts.get(key)) |account| if (account.total != null) return account;
-            try if (attempt == 0) self.catchUp() else self.append(key, "");
-        }
-        return error.Storage;
-    }
-
-    fn recordOf(self: *Day, account: *const Account, key: []const u8, method: []const u8) !*Record {
-        for (0..3) |attempt| {
-            if (account.methods.get(method)) |record| return record;
-            try if (attempt == 0) self.catchUp() else self.append(key, method);
-        }
-        return error.Storage;
+    fn write(out: *decisions.Output, ticket: holding.Ticket, key: []const u8, tally: *const Tally) void {
+        const nibbles: Letters = @bitCast(@Vector(2, u64){ ticket, ticket >> 4 });
+        const letters: [16]u8 = (nibbles & @as(Letters, @splat(15))) + @as(Letters, @splat('a'));
+        out.put(prefix ++ letters ++ "|");
+        out.put(key);
+        out.put("|");
+        tally.writeEntries(out);
     }
 };
 
-/// Where the files are; set once at startup.
-pub var directory: []const u8 = "";
+/// A key's quotas, and what is used of them outside this gateway's counters for today.
+const Quotas = struct {
+    day: Amount,
+    month: Amount,
+    used_of_day: Amount = .{},
+    used_of_month: Amount = .{},
+
+    /// Null if the key has none.
+    fn of(name: []const u8, day: i64) ?Quotas {
+        const keys = table.current() orelse return null;
+        const key = keys.by_name.get(name) orelse return null;
+        if (key.calls_per_day | key.calls_per_month | key.units_per_day | key.units_per_month == 0) return null;
+        var quotas: Quotas = .{
+            .day = .{ .calls = key.calls_per_day, .units = key.units_per_day },
+            .month = .{ .calls = key.calls_per_month, .units = key.units_per_month },
+        };
+        if (day == keys.day) quotas.used_of_day = .{ .calls = key.other_calls_of_day, .units = key.other_units_of_day };
+        if (day < keys.next_month) {
+            quotas.used_of_month = .{ .calls = key.other_calls_of_month, .units = key.other_units_of_month };
+        }
+        return quotas;
+    }
+
+    /// The rule of the quota that `more` would exceed on top of today's `total`.
+    fn exceededBy(self: *const Quotas, more: Amount, total: *const counters.Record) ?[]const u8 {
+        const wanted = plus(more, .{
+            .calls = @bitCast(@atomicLoad(u64, &total.calls, .seq_cst)),
+            .units = @bitCast(@atomicLoad(u64, &total.units, .seq_cst)),
+        });
+        if (exceeds(plus(wanted, self.used_of_month), self.month)) return "key-quota-month";
+        if (exceeds(plus(wanted, self.used_of_day), self.day)) return "key-quota-day";
+        return null;
+    }
+
+    /// The rule of a quota of which nothing is left.
+    fn exhausted(self: *const Quotas, total: *const counters.Record) ?[]const u8 {
+        return self.exceededBy(.{ .calls = 1, .units = 1 }, total);
+    }
+
+    fn exceeds(amount: Amount, quota: Amount) bool {
+        return (quota.calls > 0 and amount.calls > quota.calls) or (quota.units > 0 and amount.units > quota.units);
+    }
+
+    fn plus(a: Amount, b: Amount) Amount {
+        return .{ .calls = a.calls +| b.calls, .units = a.units +| b.units };
+    }
+};
+
+/// Seconds that a hold lasts beyond twice its request's timeout, which covers the queue and a hedged request.
+const hold_margin_seconds = 30;
+/// Seconds that the relay may keep a hold. It ends every hold itself, unless it is killed.
+const adopted_seconds = 3600;
+
 /// Requests that could not be counted, and are not yet reported in HAProxy's log.
 pub var uncounted: std.atomic.Value(u64) = .init(0);
 
+/// Protects the variables below.
 var mutex: std.c.pthread_mutex_t = .{};
 threadlocal var locked = false;
-var today: ?Day = null;
+var directory: []const u8 = "";
+var open_day: ?counters.Day = null;
+var open_holds: ?holding.Holds = null;
+
+fn lock() void {
+    _ = std.c.pthread_mutex_lock(&mutex);
+    locked = true;
+}
 
 pub fn unlock() void {
     if (!locked) return;
@@ -210,49 +241,159 @@ pub fn unlock() void {
     _ = std.c.pthread_mutex_unlock(&mutex);
 }
 
-/// Count an allowed request's calls for its key. Returns `charged`, or the rule of the quota that it would exceed, or
-/// nothing if there is no key. A request that cannot be counted, as on a full disk, is served.
+/// Keep the files in this directory.
+pub fn countIn(path: []const u8) void {
+    lock();
+    defer unlock();
+    if (std.mem.eql(u8, path, directory)) return;
+    std.heap.c_allocator.free(directory);
+    directory = std.heap.c_allocator.dupe(u8, path) catch "";
+    closeDay();
+    if (open_holds) |*old| old.deinit();
+    open_holds = null;
+}
+
+fn closeDay() void {
+    if (open_day) |*old| old.deinit();
+    open_day = null;
+}
+
+fn dayOf(now: i64) i64 {
+    return @divFloor(now, std.time.s_per_day);
+}
+
+fn countersAt(now: i64) !*counters.Day {
+    if (directory.len == 0) return error.Storage;
+    if (open_day == null or open_day.?.number != dayOf(now)) {
+        closeDay();
+        open_day = try .init(directory, dayOf(now));
+    }
+    return &open_day.?;
+}
+
+fn sharedHolds() !*holding.Holds {
+    if (directory.len == 0) return error.Storage;
+    if (open_holds == null) open_holds = try .init(directory);
+    return &open_holds.?;
+}
+
+threadlocal var receipt_buffer: [4096]u8 = undefined;
+
+/// Admit a request within its key's quotas. Returns a receipt or `charged`, or the rule that refuses it, or nothing if
+/// there is nothing to charge. A request that cannot be counted, as on a full disk, is served.
 pub fn charge(decision: []const u8) []const u8 {
-    if (!decisions.isAllowed(decision)) return "";
-    const key = decisions.extract(decision, .api_key);
-    if (std.mem.eql(u8, key, "-")) return "";
-    return countCalls(key, decision) catch {
+    const is_upgrade = std.mem.startsWith(u8, decision, comptime &contract.Outcome.upgrade.letters());
+    if (!decisions.isAllowed(decision) and !is_upgrade) return "";
+    const fields = LogFields.of(decision) orelse return "";
+    lock();
+    defer unlock();
+    if (is_upgrade) return (exhaustedQuota(fields.key, table.clock()) catch null) orelse "";
+    return hold(decision, &fields) catch {
         _ = uncounted.fetchAdd(1, .monotonic);
         return charged;
     };
 }
 
-const charged = "charged";
-
-fn countCalls(key: []const u8, decision: []const u8) ![]const u8 {
+fn hold(decision: []const u8, fields: *const LogFields) ![]const u8 {
     var tally: Tally = .{};
-    try tally.read(decision);
+    try tally.read(decision, fields);
     if (tally.length == 0) return charged;
-    var calls: i64 = 0;
-    for (tally.entries[0..tally.length]) |entry| calls += entry.calls;
-    const keys = table.current();
-    _ = std.c.pthread_mutex_lock(&mutex);
-    locked = true;
-    defer unlock();
-    const number = @divFloor(table.clock(), 86_400);
-    if (today == null or today.?.number != number) {
-        if (today) |*old| old.deinit();
-        today = null;
-        today = try .init(number);
+    const amount = tally.sum();
+    const now = table.clock();
+    const timeout = @divFloor(decisions.numberPart(decision, .timeout) orelse 0, std.time.ms_per_s);
+    const holds = try sharedHolds();
+    const key_hash = holding.hashOf(fields.key);
+    // Holding comes before checking, so that two processes cannot both take the rest of a quota.
+    const ticket = try holds.take(key_hash, amount, now, now + 2 * timeout + hold_margin_seconds);
+    errdefer holds.release(ticket);
+    if (try refusal(holds, fields.key, key_hash, amount, now)) |rule| {
+        holds.release(ticket);
+        return rule;
     }
-    const day = &today.?;
-    const account = try day.accountOf(key);
-    const total = account.total.?;
-    if (keys) |stored| if (stored.by_name.get(key)) |quota| {
-        const wanted = calls +| @as(i64, @bitCast(@atomicLoad(u64, &total.calls, .monotonic)));
-        const of_day = if (number == stored.day) quota.other_calls_of_day else 0;
-        const of_month = if (number < stored.next_month) quota.other_calls_of_month else 0;
-        if (quota.calls_per_month > 0 and wanted +| of_month > quota.calls_per_month) return "key-quota-month";
-        if (quota.calls_per_day > 0 and wanted +| of_day > quota.calls_per_day) return "key-quota-day";
+    var out: decisions.Output = .{ .buffer = &receipt_buffer };
+    Receipt.write(&out, ticket, fields.key, &tally);
+    return receipt_buffer[0..out.used];
+}
+
+/// The rule that refuses `amount`, which is among the key's holds. These are read before the counters, because `settle`
+/// changes them in the opposite order.
+fn refusal(holds: *holding.Holds, key: []const u8, key_hash: u64, amount: Amount, now: i64) !?[]const u8 {
+    const quotas = Quotas.of(key, dayOf(now)) orelse return null;
+    const total = (try (try countersAt(now)).accountOf(key)).total.?;
+    if (quotas.exceededBy(holds.estimate(key_hash), total) == null) return null;
+    if (Quotas.exceeds(amount, quotas.day) or Quotas.exceeds(amount, quotas.month)) return "key-quota-size";
+    return quotas.exceededBy(amount, total) orelse quotas.exceededBy(holds.exact(key_hash, now), total);
+}
+
+fn exhaustedQuota(key: []const u8, now: i64) !?[]const u8 {
+    const quotas = Quotas.of(key, dayOf(now)) orelse return null;
+    return quotas.exhausted((try (try countersAt(now)).accountOf(key)).total.?);
+}
+
+/// The one rule for billing: a call is served if its client gets a response that is not an error of the gateway's own,
+/// and whose status does not say that the node was unavailable or overloaded.
+pub fn isServed(status: i64, is_own_error: bool) bool {
+    return switch (status) {
+        429, 502, 503, 504 => false,
+        else => !is_own_error,
     };
+}
+
+/// End a receipt's hold, and bill its calls if they were served. Any other text is ignored.
+pub fn settle(text: []const u8, pool: []const u8, is_served: bool) void {
+    const receipt = Receipt.parse(text) orelse return;
+    lock();
+    defer unlock();
+    const holds = sharedHolds() catch return;
+    defer holds.release(receipt.ticket);
+    if (!is_served or holds.isVoid(receipt.ticket)) return;
+    bill(receipt, pool) catch {
+        _ = uncounted.fetchAdd(1, .monotonic);
+    };
+}
+
+fn bill(receipt: Receipt, pool: []const u8) !void {
+    var tally: Tally = .{};
+    try tally.parse(receipt.tally);
+    const day = try countersAt(table.clock());
+    const account = try day.accountOf(receipt.key);
     for (tally.entries[0..tally.length]) |entry| {
-        (try day.recordOf(account, key, entry.method)).add(entry.calls, entry.units);
-        total.add(entry.calls, entry.units);
+        (try day.recordOf(account, pool, entry.method)).add(entry.calls, entry.units);
+        account.total.?.add(entry.calls, entry.units);
     }
-    return charged;
+}
+
+/// Make this process responsible for settling a receipt. False if it is not that of a request in flight.
+pub fn adopt(text: []const u8) bool {
+    const receipt = Receipt.parse(text) orelse return false;
+    lock();
+    defer unlock();
+    const holds = sharedHolds() catch return false;
+    return holds.adopt(receipt.ticket, table.clock() + adopted_seconds);
+}
+
+/// Keep a receipt that another process will settle from being billed.
+pub fn markVoid(text: []const u8) void {
+    const receipt = Receipt.parse(text) orelse return;
+    lock();
+    defer unlock();
+    const holds = sharedHolds() catch return;
+    holds.markVoid(receipt.ticket);
+}
+
+/// Count a notification for a subscription that `method` has opened. False if the key is exhausted and must not get it.
+pub fn countNotification(key: []const u8, pool: []const u8, method: []const u8) bool {
+    lock();
+    defer unlock();
+    const now = table.clock();
+    if ((exhaustedQuota(key, now) catch null) != null) return false;
+    var name: [counters.max_name_bytes]u8 = undefined;
+    var out: decisions.Output = .{ .buffer = &name };
+    out.put(&.{counters.notifications_mark});
+    out.put(method);
+    const day = countersAt(now) catch return true;
+    const account = day.accountOf(key) catch return true;
+    const record = day.recordOf(account, pool, name[0..out.used]) catch return true;
+    record.add(0, 1);
+    return true;
 }

@@ -36,7 +36,7 @@ class ValidatorRequests:
     async def handle(self, sender: Sender, decision: Decision, body: bytes) -> HttpResponse | None:
         """The response; None for a route that needs no registrations. Raises RelayRefusal and OverBudget."""
         request = sender.request
-        lane = Lane(self._gateway, request, decision, sender.reservation)
+        lane = Lane(self._gateway, sender, decision)
         scope = partial(Scope, sender.pool, now=time.time(), head=heights_of(request).head)
         path = request.path.removesuffix("/")
         if request.method == "POST" and (topic := _TOPIC_OF_PATH.get(path)):

@@ -12,13 +12,11 @@ from typing import Any
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Decision, Refusal
-from nodegate.haproxy.contract.headers import CLIENT_NETWORK, PICK
+from nodegate.haproxy.contract.headers import CHARGED, CLIENT_NETWORK, PICK
 from nodegate.relay.http.client import Client
-from nodegate.relay.http.server import Request
-from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, Read, receive
 from nodegate.relay.requests.parsed import admitted
-from nodegate.relay.requests.sender import call_headers, decision_header
+from nodegate.relay.requests.sender import Sender, call_headers, decision_header
 from nodegate.relay.tasks import BackgroundTasks
 
 NO_NODE = "no node for validators can take the request now, try again soon"
@@ -46,22 +44,23 @@ def error_response(status: int, message: str) -> HttpResponse:
 
 class Lane:
     """The nodes that serve the lane of `decision`, numbered from 0 in an order that depends on the client. Responses
-    count against `reservation`. The client is charged once, for the first request that is not `free`. Without `backups`, those
+    count against the reservation of `sender`. The client is charged once, for the first request that is not `free`. Without `backups`, those
     are left out while there are other nodes."""
 
     def __init__(
         self,
         gateway: Client,
-        request: Request,
+        sender: Sender,
         decision: Decision,
-        reservation: Reservation,
         *,
         backups: bool = True,
     ) -> None:
+        request = sender.request
         self._gateway = gateway
+        self._bill = sender.bill
         self._headers = request.headers
         self._decision = admitted(decision, request)
-        self.reservation = reservation
+        self.reservation = sender.reservation
         self._seed = zlib.crc32(request.headers[CLIENT_NETWORK].encode())
         self._tier = "" if backups else " primary"
 
@@ -122,6 +121,7 @@ class Lane:
         own |= {PICK: f"{self._seed} {index}{self._tier}", **(headers or {})}
         try:
             reply = await self._gateway.request(method, target, own.items(), body or b"", reuse=False)
+            self._bill.add(reply.headers.pop(CHARGED, ""))
             async with receive(reply, self.reservation, Read.WHOLE) as response:
                 return response
         except OSError:

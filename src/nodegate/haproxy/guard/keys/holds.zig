@@ -1,0 +1,148 @@
+//! Holds: the calls in flight, which count against their key's quotas although they are not billed yet.
+//!
+//! They are in a file, so that old and new workers see each other's, and the relay can take one over. HAProxy runs no
+//! rule when a client resets its connection, and a process can be killed. So a hold also ends at its deadline, or with
+//! its owner.
+
+const std = @import("std");
+const mapping = @import("mapping.zig");
+
+extern "c" fn getpid() c_int;
+extern "c" fn kill(pid: c_int, signal: c_int) c_int;
+
+pub const Amount = extern struct { calls: i64 = 0, units: i64 = 0 };
+
+/// Identifies a hold. The first is random, so a node cannot forge one.
+pub const Ticket = u64;
+
+const free: Ticket = 0;
+/// In a slot whose other fields are being written or read.
+const busy: Ticket = 1;
+
+const slot_count = 32_768;
+const sum_count = 4096;
+/// Slots that are tried before a hold that is still in flight is replaced.
+const max_probes = 64;
+
+const Slot = extern struct {
+    ticket: Ticket,
+    key_hash: u64,
+    amount: Amount,
+    /// Seconds since the epoch.
+    deadline: i64,
+    owner: c_int,
+    /// Not 0 if the calls were not served, whatever their response looks like.
+    is_void: u32,
+};
+
+const File = extern struct {
+    next: Ticket,
+    /// By the keys' hashes: at least the sum of their holds. It spares most requests the search through all slots.
+    sums: [sum_count]Amount,
+    slots: [slot_count]Slot,
+};
+
+pub fn hashOf(key: []const u8) u64 {
+    return std.hash.Wyhash.hash(0, key);
+}
+
+pub const Holds = struct {
+    file: mapping.Mapping(File),
+    pid: c_int,
+
+    pub fn init(directory: []const u8) !Holds {
+        var file: mapping.Mapping(File) = try .init("{s}/key-holds.v1", .{directory}, @sizeOf(File));
+        errdefer file.deinit();
+        try mapping.randomiseOnce(&file.content.next);
+        return .{ .file = file, .pid = getpid() };
+    }
+
+    pub fn deinit(self: *Holds) void {
+        self.file.deinit();
+    }
+
+    pub fn take(self: *Holds, key_hash: u64, amount: Amount, now: i64, deadline: i64) !Ticket {
+        for (0..2 * max_probes) |probe| {
+            const ticket = @atomicRmw(Ticket, &self.file.content.next, .Add, 1, .monotonic);
+            const slot = self.slotOf(ticket);
+            const previous = @atomicLoad(Ticket, &slot.ticket, .acquire);
+            if (previous > busy and (slot.deadline < now or probe >= max_probes)) self.release(previous);
+            if (ticket <= busy or !swap(slot, free, busy)) continue;
+            self.addToSum(key_hash, amount, .Add);
+            slot.key_hash = key_hash;
+            slot.amount = amount;
+            slot.deadline = deadline;
+            slot.owner = self.pid;
+            slot.is_void = 0;
+            @atomicStore(Ticket, &slot.ticket, ticket, .seq_cst);
+            return ticket;
+        }
+        return error.Storage;
+    }
+
+    /// End a hold, unless it has ended.
+    pub fn release(self: *Holds, ticket: Ticket) void {
+        const slot = self.slotOf(ticket);
+        if (ticket <= busy or !swap(slot, ticket, busy)) return;
+        self.addToSum(slot.key_hash, slot.amount, .Sub);
+        @atomicStore(Ticket, &slot.ticket, free, .release);
+    }
+
+    /// Make this process the owner. False if there is no such hold.
+    pub fn adopt(self: *Holds, ticket: Ticket, deadline: i64) bool {
+        const slot = self.find(ticket) orelse return false;
+        slot.owner = self.pid;
+        slot.deadline = deadline;
+        return true;
+    }
+
+    pub fn markVoid(self: *Holds, ticket: Ticket) void {
+        @atomicStore(u32, &(self.find(ticket) orelse return).is_void, 1, .release);
+    }
+
+    pub fn isVoid(self: *Holds, ticket: Ticket) bool {
+        return @atomicLoad(u32, &(self.find(ticket) orelse return false).is_void, .acquire) != 0;
+    }
+
+    /// An upper bound on a key's holds.
+    pub fn estimate(self: *Holds, key_hash: u64) Amount {
+        const sum = &self.file.content.sums[key_hash % sum_count];
+        return .{ .calls = @atomicLoad(i64, &sum.calls, .seq_cst), .units = @atomicLoad(i64, &sum.units, .seq_cst) };
+    }
+
+    /// The sum of a key's holds. Ends those that were abandoned, also of the keys that share its estimate.
+    pub fn exact(self: *Holds, key_hash: u64, now: i64) Amount {
+        var sum: Amount = .{};
+        for (&self.file.content.slots) |*slot| {
+            const ticket = @atomicLoad(Ticket, &slot.ticket, .seq_cst);
+            if (ticket <= busy or slot.key_hash % sum_count != key_hash % sum_count) continue;
+            if (slot.deadline < now or (slot.owner != self.pid and kill(slot.owner, 0) != 0)) {
+                self.release(ticket);
+            } else if (slot.key_hash == key_hash) {
+                sum.calls +|= slot.amount.calls;
+                sum.units +|= slot.amount.units;
+            }
+        }
+        return sum;
+    }
+
+    fn slotOf(self: *Holds, ticket: Ticket) *Slot {
+        return &self.file.content.slots[ticket % slot_count];
+    }
+
+    fn find(self: *Holds, ticket: Ticket) ?*Slot {
+        const slot = self.slotOf(ticket);
+        if (ticket <= busy or @atomicLoad(Ticket, &slot.ticket, .acquire) != ticket) return null;
+        return slot;
+    }
+
+    fn addToSum(self: *Holds, key_hash: u64, amount: Amount, comptime operation: std.builtin.AtomicRmwOp) void {
+        const sum = &self.file.content.sums[key_hash % sum_count];
+        _ = @atomicRmw(i64, &sum.calls, operation, amount.calls, .seq_cst);
+        _ = @atomicRmw(i64, &sum.units, operation, amount.units, .seq_cst);
+    }
+
+    fn swap(slot: *Slot, expected: Ticket, new: Ticket) bool {
+        return @cmpxchgStrong(Ticket, &slot.ticket, expected, new, .seq_cst, .seq_cst) == null;
+    }
+};

@@ -1,0 +1,142 @@
+//! Billing (usage.zig) for HAProxy, whose converters `binding.lua` describes, and for Python (`receipts.py`).
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const usage = @import("usage.zig");
+const findLast = @import("../headers.zig").findLast;
+const Lua = api.Lua;
+
+/// Call `function` so that a panic only makes it return `fallback`.
+inline fn protected(comptime function: anytype, arguments: anytype, fallback: anytype) @TypeOf(fallback) {
+    const Call = struct {
+        arguments: @TypeOf(arguments),
+        result: @TypeOf(fallback),
+
+        fn run(context: *anyopaque) callconv(.c) void {
+            const self: *@This() = @ptrCast(@alignCast(context));
+            self.result = @call(.auto, function, self.arguments);
+        }
+    };
+    var call: Call = .{ .arguments = arguments, .result = fallback };
+    if (!guard.protected(Call.run, &call)) usage.unlock();
+    return call.result;
+}
+
+const nothing: []const u8 = "";
+
+/// Settle `RECEIPT|POOL|VERDICT` for a response with `status`. The verdict is `served` unless the response is
+/// HAProxy's.
+fn settleResponse(input: []const u8, status: i64) void {
+    const pool_end = findLast(input, '|') orelse return;
+    const receipt_end = findLast(input[0..pool_end], '|') orelse return;
+    const is_own_error = !std.mem.eql(u8, input[pool_end + 1 ..], "served");
+    usage.settle(input[0..receipt_end], input[receipt_end + 1 .. pool_end], usage.isServed(status, is_own_error));
+}
+
+/// HAProxy's response to a relay that has closed its connection, with the missing verdict.
+const abandoned = "400||";
+
+/// From `STATUS|VERDICT|RECEIPT` to the receipt for the relay. It is settled here if the relay will not read it.
+fn handOver(input: []const u8) []const u8 {
+    if (!std.mem.startsWith(u8, input, abandoned)) return input[std.mem.indexOf(u8, input, usage.charged) orelse 0 ..];
+    usage.settle(input[abandoned.len..], "", false);
+    return "";
+}
+
+// ---- Native converters
+
+var status_fetch: *const haproxy.Fetch = undefined;
+
+pub fn register() !void {
+    status_fetch = try haproxy.findFetch("status");
+    try haproxy.addConverter("lua.nodegate_charge", Converter(usage.charge).convert, 0);
+    try haproxy.addConverter("lua.nodegate_hand_over", Converter(handOver).convert, 0);
+    try haproxy.addConverter("nodegate_settle", settleConverter, 0);
+}
+
+fn Converter(comptime function: fn ([]const u8) []const u8) type {
+    return struct {
+        fn convert(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+            const output = protected(function, .{sample.bytes()}, nothing);
+            haproxy.setString(sample, output);
+            sample.value.text.size = 0; // read-only
+            return @intFromBool(output.len > 0);
+        }
+    };
+}
+
+fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const input = sample.bytes();
+    const status = if (status_fetch.of(sample)) sample.value.number else @backingInt(std.http.Status.bad_gateway);
+    protected(settleResponse, .{ input, status }, {});
+    return 0;
+}
+
+// ---- Lua
+
+/// The function of that converter.
+fn LuaConverter(comptime function: fn ([]const u8) []const u8) type {
+    return struct {
+        fn convert(lua: *Lua) callconv(.c) c_int {
+            const output = protected(function, .{api.toString(lua, 1)}, nothing);
+            return if (output.len > 0) api.pushString(lua, output) else 0;
+        }
+    };
+}
+
+/// settle(TEXT, STATUS): see `settleResponse`.
+fn luaSettle(lua: *Lua) callconv(.c) c_int {
+    protected(settleResponse, .{ api.toString(lua, 1), api.toInteger(lua, 2) }, {});
+    return 0;
+}
+
+/// count_keys_in(DIRECTORY): where to keep the counters and holds.
+fn luaCountIn(lua: *Lua) callconv(.c) c_int {
+    usage.countIn(api.toString(lua, 1));
+    return 0;
+}
+
+pub const functions = .{
+    .{ "charge", LuaConverter(usage.charge).convert },
+    .{ "hand_over", LuaConverter(handOver).convert },
+    .{ "settle", luaSettle },
+    .{ "count_keys_in", luaCountIn },
+};
+
+// ---- C API
+
+const Text = [*:0]const u8;
+const span = std.mem.span;
+
+export fn guard_count_in(directory: Text) void {
+    usage.countIn(span(directory));
+}
+
+/// Write the result to `out`, which holds 4096 bytes, and return its length.
+export fn guard_charge(decision: Text, out: [*]u8) usize {
+    const result = protected(usage.charge, .{span(decision)}, nothing);
+    @memcpy(out[0..result.len], result);
+    return result.len;
+}
+
+export fn guard_is_served(status: i64, is_own_error: bool) bool {
+    return usage.isServed(status, is_own_error);
+}
+
+export fn guard_settle(receipt: Text, pool: Text, is_served: bool) void {
+    protected(usage.settle, .{ span(receipt), span(pool), is_served }, {});
+}
+
+export fn guard_adopt(receipt: Text) bool {
+    return protected(usage.adopt, .{span(receipt)}, false);
+}
+
+export fn guard_void(receipt: Text) void {
+    protected(usage.markVoid, .{span(receipt)}, {});
+}
+
+export fn guard_count_notification(key: Text, pool: Text, method: Text) bool {
+    return protected(usage.countNotification, .{ span(key), span(pool), span(method) }, true);
+}
