@@ -4,7 +4,7 @@ address: with affinity, the same number reaches the same node for as long as tha
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -137,19 +137,25 @@ class NodeClient:
         identify it, because a retry or a change of weights takes a number to another node."""
         return self._sources.get(optional_hash(block_hash) or "", "")
 
-    async def send(self, body: bytes, node: int | str, *, once: bool = False) -> tuple[str, bytes]:
+    async def send(
+        self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
+    ) -> tuple[str, bytes]:
         """Send a call to the node with this number, or to exactly the server with this name. Returns its id and
-        response, both empty on failure. With `once`, HAProxy does not retry it."""
-        response = await self._post(body, node, once=once)
+        response, both empty on failure. With `once`, HAProxy does not retry it. `extra` are further headers."""
+        response = await self._post(body, node, once=once, extra=extra)
         return response.node, response.body
 
-    async def _post(self, body: bytes, node: int | str, *, once: bool = False) -> _Response:
+    async def _post(
+        self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
+    ) -> _Response:
         if isinstance(node, int):
             headers = self.headers(node)
         else:
             headers = {**self.headers(0), SERVER: node}
         if once:
             headers[ONCE] = "1"
+        if extra:
+            headers.update(extra)
         with suppress(aiohttp.ClientError, OSError, TimeoutError):
             async with self.session.post(URL, data=body, headers=headers) as response:
                 content = bytearray()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from nodegate.relay.reads import NodeClient
 from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES, HttpResponse, failure
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.responses import MISSING_RESPONSE
-from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
+from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, trace_headers
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_ATTEMPTS_PER_NODE = 4
@@ -49,7 +50,8 @@ class Broadcasts:
         reservation = sender.reservation.budget.reserve(sender.reservation.client)
         reached: set[str] = set()
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
-            copies = self._copies.start(_send_copies(reads, body, decision.id, nodes, accepted, reached))
+            send = partial(reads.send, body, once=True, extra=trace_headers(sender.request))
+            copies = self._copies.start(_send_copies(send, decision.id, nodes, accepted, reached))
             copies.add_done_callback(lambda _: reservation.release())
         else:
             accepted.set_result(b"")
@@ -98,18 +100,17 @@ def _is_accepted(response: bytes | bytearray, call_id: str) -> bool:
 
 
 async def _send_copies(
-    reads: NodeClient,
-    body: bytes,
+    send: Callable[[int], Awaitable[tuple[str, bytes]]],
     call_id: str,
     nodes: int,
     accepted: asyncio.Future[bytes],
     reached: set[str],
 ) -> None:
-    """Send a transaction to up to `nodes` distinct nodes. `accepted` gets the first success, or else b"". `reached` gets
+    """`send` a transaction to up to `nodes` distinct nodes. `accepted` gets the first success, or else b"". `reached` gets
     the nodes that have responded, and "" for a copy without a response."""
 
     async def send_to(number: int) -> None:
-        node, response = await reads.send(body, number, once=True)
+        node, response = await send(number)
         reached.add(node)
         if _is_accepted(response, call_id) and not accepted.done():
             accepted.set_result(response)

@@ -115,6 +115,13 @@ def identity_headers(headers: Mapping[str, str]) -> dict[str, str]:
     return own
 
 
+def trace_headers(request: Request) -> dict[str, str]:
+    """The request's trace context, for a call that has none of its other headers. A valid one is printable ASCII."""
+    present = (name for name in _TRACE_HEADERS if name in request.headers)
+    found = {name: ",".join(request.headers.getall(name)).expandtabs(1) for name in present}
+    return {name: text for name, text in found.items() if text.isascii() and text.isprintable()}
+
+
 def decision_header(decision: Decision | None) -> dict[str, str]:
     """Saves HAProxy from validating a returning request again."""
     if decision is None:
