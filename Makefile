@@ -5,8 +5,9 @@ SHELL := /bin/bash
 VENV := .venv/bin
 INPUTS := pyproject.toml constraints.txt scripts/setup tests/js/package.json
 
-LIBRARY := src/nodegate/haproxy/guard/libguard-$(shell uname -m).so
-SOURCES := scripts/build_guard.py $(wildcard src/nodegate/haproxy/guard/*.zig src/nodegate/haproxy/guard/*/*.zig src/nodegate/haproxy/guard/*.c)
+GUARD := src/nodegate/haproxy/guard
+LIBRARY := $(GUARD)/libguard-$(shell uname -m).so
+SOURCES := scripts/build_guard.py $(wildcard $(GUARD)/*.zig $(GUARD)/*/*.zig $(GUARD)/*.c)
 
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
@@ -57,6 +58,8 @@ explore: .venv/.ready-dev $(LIBRARY) ## the randomised tests with a new seed, or
 check: .venv/.ready-check ## types, style, import contracts, the Ansible role
 	@$(VENV)/ruff format --check .
 	@$(VENV)/ruff check .
+	@$(VENV)/python -m ziglang fmt --check $(GUARD)
+	@! LC_ALL=C.UTF-8 grep -rnE --include='*.zig' '^.{121}' $(GUARD) || { echo "Zig lines may have 120 columns" >&2; exit 1; }
 	@$(VENV)/mypy
 	@$(VENV)/lint-imports --no-logo
 	@PATH="$(CURDIR)/$(VENV):$$PATH" ansible-lint --offline -qq src/nodegate/tools/host/provision/role
@@ -64,6 +67,7 @@ check: .venv/.ready-check ## types, style, import contracts, the Ansible role
 format: .venv/.ready-check ## put the code into its form, the references into the manual, the dashboards into the chart
 	@$(VENV)/ruff format .
 	@$(VENV)/ruff check --fix .
+	@$(VENV)/python -m ziglang fmt $(GUARD)
 	@$(VENV)/python scripts/reference.py
 	@$(VENV)/python scripts/contract.py
 	@$(VENV)/nodegate render grafana --output deploy/chart > /dev/null 2>&1 && rm -r deploy/chart/provisioning
@@ -74,7 +78,7 @@ docs: .venv/.ready-docs ## the manual as a site with search, in build/site
 bench: .venv/.ready-bench $(LIBRARY) ## figures, as a table and in bench/results/
 	@$(VENV)/python -m bench $(ARGS)
 
-fuzz: .venv/.ready-dev $(LIBRARY) ## look for requests that the guard fails on, for an hour or ARGS seconds
+fuzz: .venv/.ready-dev $(LIBRARY) ## look for input that the guard fails on, for an hour or ARGS seconds
 	@$(VENV)/python scripts/fuzz_guard.py $(ARGS)
 
 dist: .venv/.ready-check ## the files of a release, in dist/: a wheel for each architecture, and the sdist
