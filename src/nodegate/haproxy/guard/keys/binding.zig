@@ -35,7 +35,9 @@ const Conversion = struct {
 
     fn withPolicy(self: *const Conversion) ?[]const u8 {
         const bar = std.mem.lastIndexOfScalar(u8, self.input, '|') orelse return null;
-        const text, const policy = .{ self.input[0..bar], &(pools.policyOf(self.input[bar + 1 ..]) orelse return null).policy };
+        const text = self.input[0..bar];
+        const loaded = pools.policyOf(self.input[bar + 1 ..]) orelse return null;
+        const policy = &loaded.policy;
         if (self.converter == .url_without_key) return credentials.splitTarget(policy, text).target;
         if (self.converter == .url_key) return credentials.splitTarget(policy, text).secret;
         var headers: Headers = .{};
@@ -67,7 +69,9 @@ fn convert(converter: Converter, input: []const u8) []const u8 {
 
 pub fn register() !void {
     try usage_binding.register();
-    inline for (comptime std.enums.values(Converter)) |each| try haproxy.addConverter("lua.nodegate_" ++ @tagName(each), native, @backingInt(each));
+    inline for (comptime std.enums.values(Converter)) |each| {
+        try haproxy.addConverter("lua.nodegate_" ++ @tagName(each), native, @backingInt(each));
+    }
 }
 
 fn native(_: ?*const anyopaque, sample: *haproxy.Sample, private: ?*anyopaque) callconv(.c) c_int {
@@ -81,12 +85,13 @@ fn native(_: ?*const anyopaque, sample: *haproxy.Sample, private: ?*anyopaque) c
 
 /// convert_key(TEXT, CONVERTER): same as that converter.
 fn luaConvert(lua: *Lua) callconv(.c) c_int {
-    const output = convert(std.meta.stringToEnum(Converter, api.toString(lua, 2)) orelse return 0, api.toString(lua, 1));
+    const converter = std.meta.stringToEnum(Converter, api.toString(lua, 2)) orelse return 0;
+    const output = convert(converter, api.toString(lua, 1));
     return if (output.len > 0) api.pushString(lua, output) else 0;
 }
 
-/// refresh_keys(FILE): load the stored keys if they have changed. Returns how many requests could not be counted since the
-/// last call.
+/// refresh_keys(FILE): load the stored keys if they have changed. Returns how many requests could not be counted since
+/// the last call.
 fn luaRefresh(lua: *Lua) callconv(.c) c_int {
     table.refresh(@ptrCast(api.toString(lua, 1).ptr)); // Lua strings end in NUL
     return api.pushInteger(lua, @intCast(usage.uncounted.swap(0, .monotonic)));
@@ -101,8 +106,8 @@ export fn guard_refresh_keys(path: [*:0]const u8) void {
     table.refresh(path);
 }
 
-/// Write the rule that refuses a key now to `out`, which holds 32 bytes, and return its length; 0 if it is valid. Without a
-/// policy, only stored keys are known.
+/// Write the rule that refuses a key now to `out`, which holds 32 bytes, and return its length; 0 if it is valid.
+/// Without a policy, only stored keys are known.
 export fn guard_key_refusal(
     loaded: ?*const guard.LoadedPolicy,
     secret: guard.String,
