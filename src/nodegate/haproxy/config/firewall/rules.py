@@ -85,6 +85,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from _keyed_exit(gateway, returned=returned)
     if not returned:
         yield from api_keys.header_lines()
+    yield words("http-request", "allow", "if", *if_outcome(Outcome.REFUSED))
     yield from tokens.issuer_lines(gateway.guarded)
     further = if_outcome(Outcome.EXTRA_RULES)
     yield api_keys.redaction_line()

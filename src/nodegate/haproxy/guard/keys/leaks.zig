@@ -37,15 +37,24 @@ pub const Leaks = struct {
     }
 
     pub fn next(self: *Leaks) ?[]const u8 {
+        const min_length = self.minLength();
         while (find(self.rest, 0, '\n')) |end| {
             const line = self.rest[0..end];
             self.rest = self.rest[end + 1 ..];
+            if (line.len < min_length) continue;
             const colon = find(line, 0, ':') orelse continue;
             const name = line[0..colon];
             const value = line[colon + 1 ..];
-            if (value.len >= min_secret_length and !self.isExempt(name, value) and self.leaks(value)) return name;
+            if (value.len >= min_length and !self.isExempt(name, value) and self.leaks(value)) return name;
         }
         return null;
+    }
+
+    /// No shorter text can leak a key. That clears most headers.
+    fn minLength(self: *const Leaks) usize {
+        const min_stored = credentials.prefix.len + min_stored_rest;
+        const secret = self.secret orelse return min_stored;
+        return std.math.clamp(secret.len, min_secret_length, min_stored);
     }
 
     /// HAProxy's rules remove the headers in which a key is meant to be sent. A body's length must stay intact, and so
