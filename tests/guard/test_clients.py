@@ -1,4 +1,4 @@
-"""Who asks, as the guard's library finds it out: whose counters go up, and which limits hold."""
+"""How the guard's library identifies a client: whose counters go up, and which limits apply."""
 
 from __future__ import annotations
 

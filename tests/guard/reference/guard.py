@@ -36,7 +36,7 @@ class Facts(product.RequestFacts):
         """`ok` or the relay's route, `|method|class|lane|cost|idempotent|timeout ms|cached for|` then the rates per client
         (10 s, 1 m) and overall (10 s, 1 m), 0 for none, and the count. `cached for` is what ends the life of a cached answer:
         that the pool's `head` moves, or only that the pool gets another `chain`; `calls` for a batch, each call of which has
-        its own answer; `0` where no answer is cached."""
+        its own response; `0` where no response is cached."""
         rates = (self.rate.per_10s, self.rate.per_1m, self.rate_overall.per_10s, self.rate_overall.per_1m)
         count = len(self.methods)
         cached = "0" if not self.cache else "calls" if count > 1 else "chain" if self.final else "head"
@@ -66,7 +66,7 @@ def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
     """The verdict on `request`: network first, then head, key and body. Never raises, whatever the bytes."""
     client = Client()
     try:
-        # No browser sends a key with the question whether it may send one.
+        # Browsers send no key with a CORS preflight request.
         client = identify(policy, request.peer, request.headers, keyless=request.method == "OPTIONS")
         policy = policy_for(policy, client, request.peer, request.headers)
         outcome, rest_method = check_head(policy, request.method, request.target, request.headers)

@@ -107,7 +107,7 @@ def test_clients_of_an_old_worker_are_closed_gradually(connections: int) -> None
     assert (most <= connections / OLD_WORKER_SPREAD_SECONDS + 1, left) == (True, 0)
 
 
-async def test_only_under_a_new_policy_is_haproxy_asked_again_until_it_has_decided_on_all(
+async def test_connections_are_rechecked_only_under_a_new_policy_and_until_all_are_decided(
     haproxy: Haproxy,
 ) -> None:
     names = ("served", "refused", "waits", "unheard", "failing")

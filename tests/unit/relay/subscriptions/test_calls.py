@@ -118,7 +118,9 @@ async def test_only_a_filter_of_logs_has_logs_of_the_past(calls: SubscriptionCal
     assert await answer(calls, "eth_getFilterLogs", logs) == ["eth_getLogs", {}]
 
 
-async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: SubscriptionCalls) -> None:
+async def test_a_clients_filters_are_limited_and_uninstalling_one_frees_a_slot(
+    calls: SubscriptionCalls,
+) -> None:
     first, _ = [await answer(calls, "eth_newBlockFilter") for _ in range(2)]
     assert await answer(calls, "eth_newBlockFilter") == LIMIT_EXCEEDED
     assert isinstance(await answer(calls, "eth_newBlockFilter", caller=replace(CALLER, client_id="y")), str)
@@ -126,7 +128,7 @@ async def test_a_client_has_only_so_many_and_what_goes_makes_room(calls: Subscri
     assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
 
 
-async def test_what_no_node_offers_is_refused_and_leaves_nothing_behind(
+async def test_a_filter_that_no_node_supports_is_refused_and_leaks_nothing(
     calls: SubscriptionCalls, pools: dict[str, Pool]
 ) -> None:
     pools["main"].offered = False
@@ -136,9 +138,7 @@ async def test_what_no_node_offers_is_refused_and_leaves_nothing_behind(
     assert isinstance(await answer(calls, "eth_newBlockFilter"), str)
 
 
-async def test_filters_that_nobody_asks_for_are_forgotten(
-    calls: SubscriptionCalls, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unpolled_filters_expire(calls: SubscriptionCalls, monkeypatch: pytest.MonkeyPatch) -> None:
     await answer(calls, "eth_newBlockFilter")
     expiring = asyncio.create_task(calls.expire())
     await asyncio.sleep(0)

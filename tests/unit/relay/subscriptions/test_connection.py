@@ -216,7 +216,7 @@ async def test_the_refusal_of_a_whole_message_reaches_each_call(
     )
 
 
-async def test_news_wait_for_the_answer_that_names_the_subscription_but_not_for_ever(
+async def test_notifications_are_held_until_the_subscribe_response_up_to_a_limit(
     service: Service,
 ) -> None:
     async with service.session.ws_connect("http://x/") as client:

@@ -90,7 +90,7 @@ def test_nothing_is_left_of_who_has_gone() -> None:
     assert (feed.has_subscribers, feed.has_log_subscribers) == (False, False)
 
 
-def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
+def test_an_unpolled_filter_stops_growing() -> None:
     feed = Feed()
     filter_ = Filter(pool="main", client_id="x", topic=Topic("syncing"), used=0)
     feed.add(filter_)
@@ -117,12 +117,12 @@ def test_a_filter_that_nobody_asks_for_stops_growing() -> None:
         ["logs", {"topics": A}],
     ],
 )
-def test_what_cannot_be_subscribed_to_is_malformed(params: object) -> None:
+def test_invalid_subscription_parameters_are_malformed(params: object) -> None:
     with pytest.raises(Malformed):
         parse_topic(params)
 
 
-def test_nodes_are_asked_for_what_cannot_be_fetched() -> None:
+def test_only_topics_that_cannot_be_fetched_are_subscribed_to_upstream() -> None:
     feed = Feed()
     client = Client()
     names = (("newPendingTransactions", True), ("syncing",), ("newHeads",))

@@ -43,7 +43,7 @@ def changes(filter_: Filter) -> list[Any]:
     return [json.loads(item) for item in filter_.take()]
 
 
-async def test_logs_are_retained_for_reorganisations_within_a_bound(
+async def test_logs_are_retained_for_reorgs_up_to_a_limit(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "MAX_RETAINED_BYTES", 3000)
@@ -85,7 +85,7 @@ async def look(follower: Follower, monkeypatch: pytest.MonkeyPatch, *heads: int)
         await follower._poll()
 
 
-async def test_the_logs_of_new_blocks_are_asked_for_once_somebody_wants_them(
+async def test_the_logs_of_new_blocks_are_fetched_only_once_they_have_a_subscriber(
     follower: Follower, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[int] = []
@@ -169,9 +169,7 @@ async def test_a_blocks_logs_are_retried_until_they_are_complete_or_the_block_is
     assert not logs.lost
 
 
-async def test_a_height_without_a_block_is_no_gap(
-    follower: Follower, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_skipped_height_is_not_a_gap(follower: Follower, monkeypatch: pytest.MonkeyPatch) -> None:
     heads = wish(follower, "newHeads")
     logs = wish(follower, "logs")
     blocks = {

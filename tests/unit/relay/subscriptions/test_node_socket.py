@@ -16,7 +16,7 @@ from nodegate.relay.subscriptions.topics import HEADS, PENDING, Topic
 from support import TEST_TIMEOUT, until
 
 
-async def test_when_a_node_refuses_websockets_the_next_ones_are_asked_and_their_news_are_passed_on(
+async def test_when_a_node_refuses_websockets_the_next_is_tried_and_its_notifications_are_forwarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", TEST_TIMEOUT)
