@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.facts import State
 from nodegate.tools.host.doctor.gather import base, network, system
+from support.fakehost import FakeHost
 from support.recordedhost import audited, recorded
 
 PORTS = """\

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import base, gateway, login, network, process, system
+from support.fakehost import FakeHost
 
 
 @pytest.fixture

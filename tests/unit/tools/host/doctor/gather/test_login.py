@@ -8,10 +8,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import login
 from nodegate.tools.host.doctor.gather.base import Unknown
+from support.fakehost import FakeHost
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as what it tests does")
 

@@ -6,11 +6,11 @@ import os
 import socket
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import network
 from nodegate.tools.host.doctor.gather.base import Unknown
 from nodegate.tools.host.doctor.gather.network import LISTEN
+from support.fakehost import FakeHost
 
 
 @pytest.mark.parametrize(

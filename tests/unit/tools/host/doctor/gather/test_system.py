@@ -7,10 +7,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from support.fakehost import FakeHost
 
 from nodegate.tools.host.doctor.gather import system
 from nodegate.tools.host.doctor.gather.base import Unknown
+from support.fakehost import FakeHost
 
 APT = """\
 APT::Periodic::Unattended-Upgrade "{on}";
