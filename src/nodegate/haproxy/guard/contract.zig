@@ -123,4 +123,6 @@ pub const fields = struct {
 pub const variables = struct {
     pub const decision = "txn.decision";
     pub const lookups = "txn.lookups";
+    pub const pool = "txn.pool";
+    pub const verdict = "txn.verdict";
 };

@@ -31,6 +31,9 @@ from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
 
+MIN_TARGET_WITH_KEY = len("/?apikey=")
+"""Bytes, as in `credentials.splitTarget`. Checking the length is cheaper than calling the guard."""
+
 
 def _for_pool(sample: str, converter: str) -> str:
     return f"{sample},concat(|,{Var.POOL}),lua.nodegate_{converter}"
@@ -47,7 +50,8 @@ def extraction_lines() -> Iterator[Words]:
     has_authorization = cond("req.hdr(authorization)", "-m", "found")
     yield set_var(Var.AUTHORIZATION_KEY, _for_pool("req.hdrs", "authorization_key"), *has_authorization)
     yield words("http-request", "del-header", "Authorization", "if", *if_found(Var.AUTHORIZATION_KEY))
-    yield set_var(Var.URL_KEY, _for_pool("pathq", "url_key"))
+    has_long_target = cond("pathq,length", "ge", MIN_TARGET_WITH_KEY)
+    yield set_var(Var.URL_KEY, _for_pool("pathq", "url_key"), *has_long_target)
     without_key = f"%[{_for_pool('pathq', 'url_without_key')}]"
     yield words("http-request", "set-pathq", without_key, "if", *if_found(Var.URL_KEY))
 

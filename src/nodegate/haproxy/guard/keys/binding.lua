@@ -23,10 +23,10 @@ if not native then
   core.register_fetches("nodegate_settle", function(txn)
     local receipt = txn:get_var(Var.CHARGED)
     if not receipt then return end
-    guard.settle(receipt .. "|" .. txn:get_var(Var.POOL) .. "|" .. (txn:get_var(Var.VERDICT) or ""), txn.f:status())
+    guard.settle(receipt, txn:get_var(Var.POOL), txn:get_var(Var.VERDICT) or "", txn.f:status())
   end)
 end
-local NATIVE_SETTLE = string.format("var(%s),concat(|,%s),concat(|,%s),nodegate_settle", Var.CHARGED, Var.POOL, Var.VERDICT)
+local NATIVE_SETTLE = "var(" .. Var.CHARGED .. "),nodegate_settle"
 guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle")
 
 -- The headers stay, because their presence matters: a request with Origin or Via is never local, in the relay either.

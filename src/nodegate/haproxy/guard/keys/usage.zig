@@ -277,7 +277,8 @@ fn sharedHolds() !*holding.Holds {
     return &open_holds.?;
 }
 
-threadlocal var receipt_buffer: [4096]u8 = undefined;
+pub const max_receipt_bytes = 4096;
+threadlocal var receipt_buffer: [max_receipt_bytes]u8 = undefined;
 
 /// Admit a request within its key's quotas. Returns a receipt or `charged`, or the rule that refuses it, or nothing if
 /// there is nothing to charge. A request that cannot be counted, as on a full disk, is served.

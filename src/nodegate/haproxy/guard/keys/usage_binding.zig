@@ -2,10 +2,11 @@
 
 const std = @import("std");
 const api = @import("../lua.zig");
+const failover = @import("../failover/binding.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const usage = @import("usage.zig");
-const findLast = @import("../headers.zig").findLast;
+const variables = @import("../contract.zig").variables;
 const Lua = api.Lua;
 
 /// Call `function` so that a panic only makes it return `fallback`.
@@ -26,13 +27,10 @@ inline fn protected(comptime function: anytype, arguments: anytype, fallback: an
 
 const nothing: []const u8 = "";
 
-/// Settle `RECEIPT|POOL|VERDICT` for a response with `status`. The verdict is `served` unless the response is
-/// HAProxy's.
-fn settleResponse(input: []const u8, status: i64) void {
-    const pool_end = findLast(input, '|') orelse return;
-    const receipt_end = findLast(input[0..pool_end], '|') orelse return;
-    const is_own_error = !std.mem.eql(u8, input[pool_end + 1 ..], "served");
-    usage.settle(input[0..receipt_end], input[receipt_end + 1 .. pool_end], usage.isServed(status, is_own_error));
+/// Settle `receipt` for a response with `status`. The verdict is `served` unless the response is HAProxy's.
+fn settleResponse(receipt: []const u8, pool: []const u8, verdict: []const u8, status: i64) void {
+    const is_own_error = !std.mem.eql(u8, verdict, "served");
+    usage.settle(receipt, pool, usage.isServed(status, is_own_error));
 }
 
 /// HAProxy's response to a relay that has closed its connection, with the missing verdict.
@@ -67,10 +65,16 @@ fn Converter(comptime function: fn ([]const u8) []const u8) type {
     };
 }
 
+threadlocal var receipt_copy: [usage.max_receipt_bytes]u8 = undefined;
+
+/// The receipt is copied, because HAProxy alternates between two scratch buffers, and the other variables take both.
 fn settleConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
-    const input = sample.bytes();
+    const receipt = receipt_copy[0..@min(sample.bytes().len, receipt_copy.len)];
+    @memcpy(receipt, sample.bytes()[0..receipt.len]);
+    const pool = failover.variable(sample, variables.pool) orelse "";
+    const verdict = failover.variable(sample, variables.verdict) orelse "";
     const status = if (status_fetch.of(sample)) sample.value.number else @backingInt(std.http.Status.bad_gateway);
-    protected(settleResponse, .{ input, status }, {});
+    protected(settleResponse, .{ receipt, pool, verdict, status }, {});
     return 0;
 }
 
@@ -86,9 +90,10 @@ fn LuaConverter(comptime function: fn ([]const u8) []const u8) type {
     };
 }
 
-/// settle(TEXT, STATUS): see `settleResponse`.
+/// settle(RECEIPT, POOL, VERDICT, STATUS): see `settleResponse`.
 fn luaSettle(lua: *Lua) callconv(.c) c_int {
-    protected(settleResponse, .{ api.toString(lua, 1), api.toInteger(lua, 2) }, {});
+    const arguments = .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3), api.toInteger(lua, 4) };
+    protected(settleResponse, arguments, {});
     return 0;
 }
 
