@@ -18,7 +18,7 @@ from nodegate.haproxy.runtime.alive import find_processes
 from scenarios.test_api_keys import respond
 from support import TEST_TIMEOUT, until
 from support.dataplane_support import Node, Request, http
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import AFFINE, Gateway, calm_lab, quick_lab
 from support.keys import add_key, calls_by_method, outcome, post
 from support.rpc_nodes import ADDRESS, NONCE, rpc
 
@@ -170,3 +170,16 @@ async def test_notifications_are_counted_until_the_key_is_exhausted() -> None:
             received = 1 + len([message async for message in socket])
         rows = (await gateway.api("GET", "/api/v1/usage?by=pool&since=2020-01-01"))["rows"]
         assert [(row["pool"], row["calls"], row["notifications"]) for row in rows] == [("main", 2, received)]
+
+
+async def test_a_quorum_read_with_a_large_body_is_refused_once_the_quota_is_exhausted() -> None:
+    async with (
+        calm_lab() as lab,
+        Gateway(await lab.start(3, kind="evm"), toml=AFFINE, policy=POLICY) as gateway,
+        aiohttp.ClientSession() as session,
+    ):
+        await gateway.until_serving(*await gateway.nodes())
+        url = await add_key(gateway, "bridge", quorum=2, calls_per_month=1)
+        large = rpc("eth_call", {"to": ADDRESS, "data": "0x" + "00" * 20_000}, "latest")
+        await until(lambda: is_outcome(session, url, "key-quota-month"), what="the quota is exhausted")
+        assert await outcome(session, url, large) == "key-quota-month"

@@ -41,6 +41,9 @@ SPARE_NODES = 2
 OUTVOTED, FAILED = "outvoted", "failed"
 """The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
 
+_CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
+"""The beginnings of the rules that refuse a call for its cost."""
+
 _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """Bitcoin nodes return status 500 for a client's mistake."""
 
@@ -206,6 +209,9 @@ async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int, pi
                 pick = calls.pop(call)
                 if (response := call.result()) is None:
                     continue
+                if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
+                    votes.refusal = response
+                    return votes  # only the first call is charged, so the others must not serve the client
                 if PICK in response.headers:  # the lane has no further node
                     max_calls = started
                 else:
