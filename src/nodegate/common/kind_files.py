@@ -61,7 +61,7 @@ def read_kind_files(folder: Path | None) -> KindFiles:
 def built_in_kind_files() -> Mapping[str, Path]:
     """The shipped kind files, by kind. The other files in their folder are the policies of kinds written in Python."""
     paths = kind_paths(_BUILT_IN_FOLDER)
-    return {kind: path for kind, path in paths.items() if b"\n[probe]" in path.read_bytes()}
+    return {kind: path for kind, path in paths.items() if b"[probe]" in path.read_bytes().splitlines()}
 
 
 @dataclass(slots=True)
