@@ -11,6 +11,8 @@ import aiohttp
 import pytest
 from eth_utils import keccak
 
+from nodegate.core.policy.values import key_hash
+from nodegate.haproxy.runtime.key_files import KeyFiles
 from support import until
 from support.dataplane_support import Request, http
 from support.policy_rig import BEHIND
@@ -149,3 +151,26 @@ async def test_an_unmatched_error_is_counted_until_the_policy_gets_an_entry_for_
             return "result" in await pool.call(NONCE)
 
         await until(is_retried, what="the entry is active")
+
+
+@pytest.mark.parametrize("binding", ["native", "lua"])
+async def test_a_resent_transaction_that_the_gateway_confirms_is_billed_once(binding: str) -> None:
+    secret = "k" * 40
+    policy = f'[keys.acme]\nhash = "{key_hash(secret.encode())}"\n'
+    async with rpc_pool(policy, **({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+        # HAProxy bills the single call, and the relay the batch.
+        for request in (send(), [NONCE, send()]):
+            pool.reset()
+            await pool.call(send())
+            pool.nodes.sort(key=lambda node: not node.requests)
+            pool.reset(dies, KNOWN, KNOWN)
+            assert success()["result"] in json.dumps(await pool.call(request, X_Api_Key=secret))
+
+        def billed_calls() -> int:
+            files = KeyFiles(pool.rig.driver.paths)
+            parts = [part for each in files.counter_files().items() for part in files.read_counters(*each)[1]]
+            counts = (count for part in parts for count in part.counts)
+            return sum(count.calls for count in counts if count.method == "eth_sendRawTransaction")
+
+        await until(lambda: billed_calls() >= 2, what="both calls are billed")
+        assert billed_calls() == 2

@@ -325,7 +325,7 @@ do
 
   local function replace_response(txn, reply)
     end_uncached(txn)
-    txn:done(reply)
+    end_with(txn, reply)
   end
 
   local function resent_reply(txn, socket, max_bytes, finder, own)

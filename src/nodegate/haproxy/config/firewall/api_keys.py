@@ -107,7 +107,7 @@ def settling_line(*, returned: bool) -> Words:
     """Bill the calls of a request if its response serves them. The relay does that for the requests that it has `returned`,
     so it gets their receipts."""
     if not returned:
-        return words("http-after-response", f"set-var({Var.STORED})", SETTLE)
+        return words("http-after-response", f"set-var({Var.STORED})", SETTLE, "if", *if_found(Var.CHARGED))
     receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
     has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")
     return words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt)

@@ -106,5 +106,5 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
   end
   txn:set_var(Var.VERDICT, "served")
   end_uncached(txn)
-  txn:done(reply)
+  end_with(txn, reply)
 end, 3)

@@ -14,17 +14,32 @@
 local DIRECTORY = string.match(LIBRARY, "^(.*)/")
 local KEYS_FILE = DIRECTORY .. "/api-keys" -- as in paths.py
 
+local function settle(txn, status)
+  guard.settle(txn:get_var(Var.CHARGED), txn:get_var(Var.POOL), txn:get_var(Var.VERDICT) or "", status)
+end
+
+-- End the request with `reply`. `txn:done` runs the http-after-response rules, and HAProxy crashes if one of them calls Lua
+-- again. So without native converters, the receipt is settled or handed over here.
+local function end_with(txn, reply)
+  local receipt = txn:get_var(Var.CHARGED)
+  if receipt and not native then
+    if txn.f:fe_name() ~= "calls" then
+      settle(txn, reply.status)
+    elseif receipt ~= "charged" then
+      reply:add_header(Header.CHARGED, receipt)
+    end
+    txn:unset_var(Var.CHARGED)
+  end
+  txn:done(reply)
+end
+
 if not native then
   for _, name in ipairs({ "url_key", "url_without_key", "authorization_key", "leaking_headers", "logged_path" }) do
     core.register_converters("nodegate_" .. name, function(text) return guard.convert_key(text or "", name) end)
   end
   core.register_converters("nodegate_charge", guard.charge)
   core.register_converters("nodegate_hand_over", guard.hand_over)
-  core.register_fetches("nodegate_settle", function(txn)
-    local receipt = txn:get_var(Var.CHARGED)
-    if not receipt then return end
-    guard.settle(receipt, txn:get_var(Var.POOL), txn:get_var(Var.VERDICT) or "", txn.f:status())
-  end)
+  core.register_fetches("nodegate_settle", function(txn) settle(txn, txn.f:status()) end)
 end
 local NATIVE_SETTLE = "var(" .. Var.CHARGED .. "),nodegate_settle"
 guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle")
