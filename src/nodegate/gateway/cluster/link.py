@@ -132,7 +132,10 @@ def _handler(handler: PeerHandler, secret: bytes) -> Callable[[web.Request], Awa
             )
         if abs(time.time() - float(timestamp)) > MAX_CLOCK_SKEW:  # it is signed, so it is a number
             return web.Response(status=403, text=f"the clocks differ by more than {MAX_CLOCK_SKEW:g} s")
-        body, state = await handler(request.query)
+        try:
+            body, state = await handler(request.query)
+        except Unavailable as error:  # such as a long poll whose store a reload has closed
+            return web.Response(status=503, text=str(error))
         signed = {SIGNATURE_HEADER: response_signature(secret, nonce=nonce, body=body), STATE_HEADER: state}
         return web.Response(body=body, content_type="application/json", headers=signed)
 
