@@ -50,7 +50,7 @@ def extraction_lines() -> Iterator[Words]:
     has_authorization = cond("req.hdr(authorization)", "-m", "found")
     yield set_var(Var.AUTHORIZATION_KEY, _for_pool("req.hdrs", "authorization_key"), *has_authorization)
     yield words("http-request", "del-header", "Authorization", "if", *if_found(Var.AUTHORIZATION_KEY))
-    has_long_target = cond("pathq,length", "ge", MIN_TARGET_WITH_KEY)
+    has_long_target = cond("pathq", "-m", "len", "ge", MIN_TARGET_WITH_KEY)
     yield set_var(Var.URL_KEY, _for_pool("pathq", "url_key"), *has_long_target)
     without_key = f"%[{_for_pool('pathq', 'url_without_key')}]"
     yield words("http-request", "set-pathq", without_key, "if", *if_found(Var.URL_KEY))
