@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from datetime import UTC, date, datetime, timedelta
-from typing import Annotated
+from typing import Annotated, Any
 
 from typer import Argument, Option
 
@@ -12,7 +12,7 @@ from nodegate.cli.common import output
 from nodegate.cli.common.options import JsonOptions, span_seconds
 from nodegate.common.errors import BadDocument
 from nodegate.common.model.api_keys import KEY_PREFIX
-from nodegate.core.views.key_usage import ALL_DIMENSIONS, UsageDocument, usage_csv
+from nodegate.core.views.key_usage import ALL_DIMENSIONS, UsageDocument
 
 CHART_WIDTH = 40
 
@@ -54,19 +54,19 @@ def usage(
     options: JsonOptions,
 ) -> None:
     """Show the calls, compute units and notifications that keys were served, for the whole cluster."""
-    document = options.call(
-        UsageDocument,
-        "GET",
-        "usage",
-        key=name and key_name(name),
-        by=_groups(by),
-        month=month,
-        since=_first_day(since),
-        until=_day(until, "--until"),
-    )
+    query: dict[str, Any] = {
+        "key": name and key_name(name),
+        "by": _groups(by),
+        "month": month,
+        "since": _first_day(since),
+        "until": _day(until, "--until"),
+    }
     if as_csv:
-        sys.stdout.write(usage_csv(document, notifications=month is not None))
-    elif not options.printed(document):
+        with options.client() as client:
+            sys.stdout.write(client.send("GET", "usage", format="csv", **query).text)
+        return
+    document = options.call(UsageDocument, "GET", "usage", **query)
+    if not options.printed(document):
         _print_usage(document, is_bill=month is not None, chart=chart)
 
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import csv
 import io
 import re
+from collections.abc import Iterator, Sequence
 from datetime import date, timedelta
-from functools import lru_cache
+from operator import attrgetter
 from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -82,7 +83,7 @@ def usage_csv(usage: UsageDocument, *, notifications: bool = False) -> str:
     text = io.StringIO()
     writer = csv.writer(text)
     writer.writerow(columns)
-    writer.writerows([_cell(getattr(row, name)) for name in columns] for row in rows)
+    writer.writerows(zip(*(_column(rows, name) for name in columns), strict=True))
     return text.getvalue()
 
 
@@ -92,7 +93,13 @@ _CONVERTED = re.compile(
 )
 
 
-@lru_cache(maxsize=1024)
+def _column(rows: Sequence[UsageRow], name: str) -> Iterator[object]:
+    """The cells of a column. Each distinct value is converted once, since a bill repeats its names many times."""
+    values = list(map(attrgetter(name), rows))
+    cells = {value: _cell(value) for value in set(values)}
+    return map(cells.__getitem__, values)
+
+
 def _cell(value: object) -> object:
     if isinstance(value, str) and _CONVERTED.fullmatch(value):
         return f"'{value}"

@@ -10,6 +10,8 @@ from datetime import date, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from pydantic import TypeAdapter
+
 from nodegate.common.errors import Unsafe
 from nodegate.common.model.api_keys import (
     NOTIFICATIONS,
@@ -110,6 +112,7 @@ _WITHOUT_DAY = """
 """
 
 _NOTHING = (0, 0)
+_ROWS = TypeAdapter(tuple[UsageRow, ...])
 
 
 class Period(NamedTuple):
@@ -235,7 +238,8 @@ class UsageStore(SqliteStore):
         if len(found) > MAX_ROWS:
             raise Unsafe(f"the usage has more than {MAX_ROWS:,} rows: choose fewer days, or one key")
         names = (*by, "calls", "units", "notifications")
-        return await self._run(lambda: tuple(UsageRow(**dict(zip(names, row, strict=True))) for row in found))
+        fields = (dict(zip(names, row, strict=True)) for row in found)
+        return await self._run(lambda: _ROWS.validate_python(fields))
 
     async def calls_without_day(self, since: date, until: date, key: str | None) -> list[tuple[str, int]]:
         """The months of a period whose totals have more calls than their days, and how many more."""
