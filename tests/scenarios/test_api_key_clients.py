@@ -11,7 +11,7 @@ import pytest
 from playwright.async_api import expect
 
 from support import TEST_TIMEOUT
-from support.anvil import CHAIN_ID, Anvil, SharedChain, ask, cast, needs_anvil
+from support.anvil import CHAIN_ID, Anvil, SharedChain, cast, mine_empty_blocks, needs_anvil
 from support.browser import chromium, is_live, needs_chromium, tab
 from support.gateway import AFFINE, Gateway, quick_lab
 from support.keys import add_key, calls_by_method, outcome
@@ -57,7 +57,7 @@ async def test_calls_that_the_gateway_repeats_splits_or_serves_from_disk_count_o
     policy = 'kind = "evm"\n[methods.eth_getLogs.range]\nsplit = 10\n'
     async with SharedChain("a", "b") as chain, aiohttp.ClientSession() as session:
         for peer in chain.peers:
-            await ask(peer, [("anvil_mine", 200, 1)])
+            await mine_empty_blocks(peer, 200)
         async with Gateway(chain.peers, toml=AFFINE, policy=policy) as gateway:
             await gateway.until_serving("a", "b")
             plain = await add_key(gateway, "plain")

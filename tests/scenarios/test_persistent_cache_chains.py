@@ -13,7 +13,7 @@ import pytest
 from nodegate.gateway.relay.process import KNOWN_MODULES
 from nodegate.haproxy.runtime.alive import find_processes
 from support import until
-from support.anvil import Anvil, SharedChain, ask, needs_anvil
+from support.anvil import Anvil, SharedChain, ask, mine_empty_blocks, needs_anvil
 from support.cache_rig import get_logs, rpc
 from support.gateway import QUICK, Gateway, declared
 from support.valkey import cache_server
@@ -59,7 +59,7 @@ async def extend(chain: SharedChain, blocks: int) -> None:
     for _ in range(blocks):
         await chain.mine()
     for peer in chain.peers:
-        await ask(peer, [("anvil_mine", 70, 1)])
+        await mine_empty_blocks(peer, 70)
 
 
 async def until_final(gateway: Gateway) -> None:

@@ -152,6 +152,13 @@ async def _add(peer: Anvil, number: int, birth: int) -> None:
     await ask(peer, calls)
 
 
+async def mine_empty_blocks(peer: Anvil, count: int) -> None:
+    """Mine the same blocks as any other peer would. An interval given to `anvil_mine` is added to the real clock."""
+    await ask(peer, [("anvil_setBlockTimestampInterval", 1)])
+    await ask(peer, [("anvil_mine", count)])
+    await ask(peer, [("anvil_removeBlockTimestampInterval",)])
+
+
 async def ask(peer: Anvil, calls: Sequence[tuple[object, ...]]) -> None:
     """Calls in one batch, each a method with its arguments, which all succeed."""
     batch = [
