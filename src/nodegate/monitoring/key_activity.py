@@ -192,7 +192,7 @@ class KeyActivity:
                 record.append(name, lines)
 
     def _record(self, key: bytes, pool: bytes, now: Instant) -> _Record | None:
-        """Find or create a record, and mark it as used. None if there is no room for it."""
+        """Find or create a record, and mark it as used. None if the capacity is exhausted."""
         name = (key.decode(errors="replace"), pool.decode(errors="replace"))
         if name not in self._records:
             if len(self._records) >= MAX_RECORDS:

@@ -4,7 +4,7 @@ Every gateway copies all parts, so its queries need no other gateway, and the us
 writes the parts of which it has higher counts than the store: normally only its own, and all if the store has lost them.
 
 The totals of each past month are shared in the same way, under `nodegate/key-usage/MONTH/NUMBER`. They outlive the days in a
-store that has room for only some.
+store whose capacity is too small for all.
 """
 
 from __future__ import annotations
