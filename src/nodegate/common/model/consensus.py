@@ -114,7 +114,7 @@ class BlockReport:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpotCheck:
     """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`. A repeated
-    check adds `indexed`, an earlier block whose data all nodes have returned: a late index cannot explain its loss."""
+    check adds `indexed`, an earlier block whose data the nodes have returned: a late index cannot explain its loss."""
 
     activity: BlockSample
     state: BlockSample

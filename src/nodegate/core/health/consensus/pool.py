@@ -32,6 +32,7 @@ from nodegate.core.health.consensus.disputes import (
     MAX_PROPAGATION,
     RECHECK_DELAY,
     Disputes,
+    Key,
     Progress,
 )
 from nodegate.core.health.consensus.doubts import Doubts
@@ -52,7 +53,7 @@ MAX_SPOT_INTERVAL = Seconds(12.0)
 """Slow chains get one spot check per block, but at least one in this many seconds."""
 
 MAX_INDEXED_AGE = 32
-"""Blocks after which `PoolState.indexed` is replaced even by a block without logs."""
+"""Blocks after which `PoolState.indexed` is replaced even by a block without logs, or one that fewer nodes have returned."""
 
 MAX_SAMPLE_DEPTH = 1000
 """While blocks have no logs or transactions, the last one that had any is checked, until it is this far below the head."""
@@ -95,8 +96,8 @@ class Round:
 class PoolState:
     """All that is remembered between rounds. `passed` are the nodes that have been on the majority's chain, and
     `conflicts` the (height, hash) pairs from probes that the last round has looked into. `indexed` is the last block
-    with logs or a receipt on which all nodes agreed. The chain `has_stray_blooms` if no node has returned logs for a
-    block whose bloom shows some.
+    with logs or a receipt on which the nodes agreed, and `indexed_by` has who returned which of its data. The chain
+    `has_stray_blooms` if no node has returned logs for a block whose bloom shows some.
 
     A round has three steps, between which the daemon queries the nodes: `next_round`, `spot_check` and `after`. These
     invariants hold after each round:
@@ -117,6 +118,7 @@ class PoolState:
     conflicts: frozenset[tuple[int, str]] = frozenset()
     spot: SpotCheck | None = None
     indexed: BlockSample | None = None
+    indexed_by: frozenset[Key] = frozenset()
     has_stray_blooms: bool = False
     round_at: float = -inf
     spot_at: float = -inf
@@ -258,7 +260,8 @@ class PoolState:
         results += votes.compare_finality(sound, heads, planned.unit)
         compared: list[votes.Result] = []
         if spot is not None:
-            compared += spot_checks.compare(spot, responses or {}, self.disputes.ejected)
+            evidence = {name: self._admissible(name, each) for name, each in (responses or {}).items()}
+            compared += spot_checks.compare(spot, evidence, self.disputes.ejected)
         results += compared
         finalized_height = None
         if self.history.is_current and self.history.finalized is not None:
@@ -280,6 +283,14 @@ class PoolState:
             planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
         )
 
+    def _admissible(self, name: str, responses: Mapping[Check, Evidence]) -> dict[Check, Evidence]:
+        """A node's evidence, without the `indexed` data that it has never returned. It may have been behind then, and be
+        indexing that block only now."""
+        return {
+            check: evidence if (name, check) in self.indexed_by else replace(evidence, indexed=None)
+            for check, evidence in responses.items()
+        }
+
     def _with_spot_check(
         self,
         spot: SpotCheck,
@@ -291,12 +302,14 @@ class PoolState:
         differs = any(each.mismatch for each in results if each.node_id not in ejected)
         logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
         if results and not differs and any(_activity(spot.activity)):
-            # Without blooms, a sample may have no logs. It could not tell a lost log index from a late one.
-            if self.indexed is not None and not any(each.items for each in logs):
+            returned_by = frozenset((each.node_id, each.check) for each in results if not each.mismatch)
+            # A sample without logs cannot tell a lost log index from a late one, nor can one that a node has missed.
+            is_weaker = not any(each.items for each in logs) or not _logs_of(self.indexed_by) <= returned_by
+            if self.indexed is not None and is_weaker:
                 age = spot.activity.block.height - self.indexed.block.height
                 if 0 <= age < MAX_INDEXED_AGE:
                     return self
-            return replace(self, indexed=spot.activity)
+            return replace(self, indexed=spot.activity, indexed_by=returned_by)
         is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
         if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):
             return replace(self, has_stray_blooms=True)
@@ -325,6 +338,10 @@ class PoolState:
 def _minority(hashes: Mapping[str, str]) -> list[str]:
     common = Counter(hashes.values()).most_common(1)[0][0]
     return [name for name, each in hashes.items() if each != common]
+
+
+def _logs_of(keys: Collection[Key]) -> set[Key]:
+    return {(name, check) for name, check in keys if check is Check.LOGS}
 
 
 def _activity(sample: BlockSample) -> tuple[bool, bool]:

@@ -81,6 +81,36 @@ def test_late_indexes_eject_no_node(bloom: str, delays: tuple[int, ...]) -> None
     assert not pool.ever_ejected
 
 
+@pytest.mark.parametrize("absence", [8, 60])
+def test_a_node_that_returns_gets_time_to_index_the_blocks_that_it_has_missed(absence: int) -> None:
+    pool = pool_with("exact", block_time=1.0)
+    pool.run(10)
+    last_indexed = pool.chain.height(pool.now)
+    pool.silent.add("n0")
+    pool.run(absence)
+
+    def without_new_blocks(logs: Any) -> Any:
+        return [log for log in logs if int(log["blockNumber"], 16) <= last_indexed]
+
+    pool.override("eth_getLogs", without_new_blocks, "n0")
+    pool.silent.clear()
+    pool.run(12)
+    assert not pool.ever_ejected
+    pool.run(12)
+    assert pool.ever_ejected == {"n0"}
+
+
+def test_a_lost_index_is_found_within_ten_seconds_although_its_node_has_missed_a_round() -> None:
+    pool = pool_with("exact", block_time=1.0)
+    pool.run(10)
+    pool.silent.add("n0")
+    pool.run(4)
+    pool.override("eth_getLogs", lambda _: [], "n0")
+    pool.silent.clear()
+    pool.run(10)
+    assert pool.ever_ejected == {"n0"}
+
+
 @pytest.mark.parametrize("start", [10, 19])
 def test_without_blooms_a_block_without_logs_does_not_excuse_a_lost_index(start: int) -> None:
     def has_logs(item: Any) -> bool:
