@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from nodegate.common.model import Heights
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.relay.subscriptions import block_logs
+from nodegate.relay.subscriptions.log_index import LogIndex
 from support import until
 from support.dataplane_support import Answer, Request, server
 from support.rpc_nodes import ADDRESS, RpcPool, responding, rpc, rpc_pool
@@ -180,6 +182,30 @@ async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrive
         async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
             nonlocal has_imported
             has_imported = False
+            response = await call_as_new_client(pool, to_latest)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused")
+
+
+async def test_a_range_up_to_latest_fails_if_the_relay_dies_before_it_has_checked_a_new_last_block(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+    partial_logs = responding({"result": [{**LOGS[0], "blockNumber": hex(HEAD + 1)}]})
+
+    def dying_relay(request: Request) -> bytes | None:
+        if hex(HEAD - 5).encode() not in request.body:
+            return node_with(4)(request)
+        monkeypatch.setattr(LogIndex, "states", Mock(side_effect=ConnectionResetError))
+        return partial_logs(request)
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(dying_relay)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            monkeypatch.undo()
             response = await call_as_new_client(pool, to_latest)
             return "logs of the newest blocks" in response.get("error", {}).get("message", "")
 

@@ -176,7 +176,9 @@ do
   local function may_end_in_late_block(pool, node, height, text)
     local newest = newest_block_in(text)
     if newest and newest <= height then return false end
-    local _, head = match(ask_relay(pool, "latest " .. node.server) or "", STATE_LINE)
+    local lines = ask_relay(pool, "latest " .. node.server)
+    if not lines then return true end -- the relay has died, perhaps before it could find the first late node
+    local _, head = match(lines, STATE_LINE)
     return has_late_nodes(pool) and tonumber(head) ~= height
   end
 
@@ -187,7 +189,9 @@ do
     local state, height, hash = state_of(lines, node.server)
     -- A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if not state or state == "absent" then
-      state, height, hash = state_of(ask_relay(pool, block .. " " .. node.server) or "", node.server)
+      lines = ask_relay(pool, block .. " " .. node.server)
+      if not lines then return false end
+      state, height, hash = state_of(lines, node.server)
     end
     if not state or state == "slow" then return not (is_unindexed(txn, node.server) or has_late_nodes(pool)) end
     if state ~= "indexed" then return state == "unknown" or (state == "absent" and not is_unindexed(txn, node.server)) end
