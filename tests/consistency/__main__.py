@@ -12,7 +12,7 @@ from functools import partial
 
 import uvloop
 
-from consistency.report import format_seed, format_summary
+from consistency.report import format_counterexamples, format_seed, format_summary
 from consistency.runner import Options, Result, run_seed
 
 WORKLOADS = {
@@ -80,6 +80,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with ProcessPoolExecutor(parsed.jobs) as processes:
         for result in processes.map(partial(_run, options), parsed.seeds):
             print(format_seed(result), flush=True)
+            if not result.passed and result.seed != parsed.seeds[-1]:  # a long run need not be waited for
+                print(format_counterexamples(result, parsed.examples), end="\n\n", flush=True)
             results.append(result)
     print(format_summary(results, parsed.examples))
     return 0 if all(result.passed for result in results) else 1

@@ -24,6 +24,11 @@ def count_violations(results: Sequence[Result]) -> dict[Guarantee, int]:
     return {guarantee: counts[guarantee] for guarantee in Guarantee}
 
 
+def format_counterexamples(result: Result, examples: int = 1) -> str:
+    """For each rule that a seed has broken, up to `examples` counterexamples; and its faults."""
+    return "\n".join(_counterexamples([result], examples))
+
+
 def format_summary(results: Sequence[Result], examples: int = 1) -> str:
     """The totals, and for each broken rule up to `examples` counterexamples, from different seeds where possible."""
     return "\n".join((*_counterexamples(results, examples), *_totals(results)))

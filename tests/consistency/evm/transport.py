@@ -117,6 +117,9 @@ class Transport:
         except _FAILURES as error:
             document = {"error": {"message": type(error).__name__}}
             source = None
+            # Or a client with a backlog would fail call after call, before the reader has had a turn.
+            if via == "ws" and isinstance(error, ConnectionError):
+                await self.disconnect()
         completed = self._now()
         via = " ".join(filter(None, (via, batch and "batch", source)))
         exchanges = []
