@@ -16,6 +16,8 @@ import pytest
 from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.relay.announcements import announce_block
+from nodegate.relay.jsonrpc import hash_prefix
 from support import until
 from support.dataplane_support import Node, Request, Response, drained, http, server
 from support.policy_rig import BEHIND, PolicyRig, rule
@@ -318,6 +320,23 @@ async def test_a_receipt_from_a_competing_block_holds_its_client_after_the_node_
         assert rule(response) == "block-unavailable" or has_floor_expired
         pool.other.height = 7
         assert await pool.read(*NONCE) == "7a"
+
+
+async def test_a_client_whose_orphaned_block_is_given_up_does_not_return_to_a_stalled_node() -> None:
+    async with two_nodes() as pool:
+        pool.other.height = 8
+        pool.other.branch = "b"
+        await pool.probe()
+        pool.own.branch = "c"
+        await pool.probe()
+        reads_socket = pool.rig.driver.paths.reads_socket
+        orphan = hash_prefix(Chain(branch="d").hash(7))
+        await announce_block(reads_socket, "main", height=7, hashes=orphan, clients=["192.0.2.1"])
+
+        async def result() -> Any:
+            return (await pool.send(*NONCE)).json.get("result")
+
+        assert await until(result, what="the client gets a result") == "8b"
 
 
 async def test_a_client_that_has_seen_both_blocks_of_an_undecided_fork_reads_from_the_winner() -> None:

@@ -44,6 +44,16 @@ pub const Floor = struct {
         verify(self.block.height == @max(height, other.block.height));
     }
 
+    /// Give up a floor that no node has, in two steps. First only its hash goes: if the block is an orphan, the nodes
+    /// that have passed it are still newer than one that has stalled below it.
+    pub fn release(self: *Floor) void {
+        if (self.block.hash == 0) {
+            self.* = .{};
+        } else {
+            self.* = .{ .block = .{ .height = self.block.height }, .at = self.at };
+        }
+    }
+
     fn moveTo(self: *Floor, other: Floor) void {
         const keeps_hash = other.block.hash == 0 and other.block.height == self.block.height;
         const hash = if (keeps_hash) self.block.hash else other.block.hash;

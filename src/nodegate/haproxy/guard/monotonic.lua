@@ -20,6 +20,7 @@ do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_FAILED_RESENDS = 2
+  local RELEASE_STEPS = 2 -- see `Floor.release` in floors.zig
   local NODE_LINE = "\n(%d+) (%d) (%d) (%d) (%d) (%d) (%d) ([^\n]+)" -- see `writeState` in monotonic.zig
   local MIN_HASH_LENGTH = 43 -- 32 bytes in base64; an EVM address is shorter
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
@@ -51,7 +52,7 @@ do
   end)
 
   -- The client's floor as of now: a ticket, the height, whether it is still held, the nodes with open reads, and the usable
-  -- nodes of the lane. With `release`, the floor is given up first.
+  -- nodes of the lane. With `release`, the floor is first given up by one step.
   local function read_state(txn, release)
     local text = guard.floor_state(txn:get_var(Var.FLOOR), release)
     local ticket, height, held, writing = match(text, "^([^\n]*)\n(%d+) (%d) (%d)\n")
@@ -155,7 +156,8 @@ do
         state = read_state(txn)
         node = best_node(state, turn)
       end
-      if not node and look > 2 and not state.is_held then
+      for _ = 1, RELEASE_STEPS do
+        if node or look <= 2 or state.is_held then break end
         state = read_state(txn, true)
         node = best_node(state, turn)
       end

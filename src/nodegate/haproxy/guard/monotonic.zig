@@ -543,14 +543,13 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
 }
 
 /// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
-/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node. With `release`, the client gives its floor up
-/// first.
+/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node. With `release`, it calls `Floor.release` first.
 fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return;
     const client = node_heights.client(pool, ticket.client, now);
-    if (release) client.floor = .{};
+    if (release) client.floor.release();
     _ = ticket.copyFrom(client);
     ticket.route = .any;
     ticket.routed = pool.stamp(now);
