@@ -128,6 +128,30 @@ async def test_logs_by_hash_avoid_a_node_that_lacked_the_block_at_the_check() ->
         await until(all_are_complete, what="only the node with the block responds")
 
 
+async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behind() -> None:
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
+    has_imported = False
+
+    def catching_up(request: Request) -> bytes | None:
+        nonlocal has_imported
+        has_imported = has_imported or b"blockHash" in request.body
+        if has_imported:
+            return node_with(0, head=HEAD + 2)(request)
+        return node_with(4)(request)
+
+    async with rpc_pool(size=2) as pool:
+        await set_heights(pool)
+        pool.reset(catching_up, node_with(4, head=HEAD + 2))
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_imported
+            has_imported = False
+            response = await call_as_new_client(pool, by_hash)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the call is refused")
+
+
 async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
     by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
     indexed = node_with(4)

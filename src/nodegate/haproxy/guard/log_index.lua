@@ -20,7 +20,7 @@ do
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
 
   -- txn.indexed has the block that was checked, the request's `range_end`, and the relay's lines.
-  local CHECK_RECORD = "^(%S+) (%a+)\n(.*)$"
+  local CHECK_RECORD = "^(%S+) (%w+)\n(.*)$"
 
   local last_check = {} -- by pool
   local relay_socket
@@ -46,27 +46,37 @@ do
   end
 
   -- What can change the request's last block after the check: nothing (`fixed`), a `reorg`, or also a `new` block.
+  -- For a call by hash, it is that hash.
   local function range_end_of(txn, block, is_final)
-    if is_final or block_hash(txn) then return "fixed" end
-    return block == "latest" and "new" or "reorg"
+    if is_final then return "fixed" end
+    return block_hash(txn) or (block == "latest" and "new" or "reorg")
   end
 
   local function has_late_nodes(pool) return (guard.log_checks(pool)) end
 
-  -- True if a node is known to have a newer block than any in the relay's lines.
-  local function has_new_head(pool, lines)
+  local function newest_checked(lines)
     local newest = 0
     for _, height in string.gmatch(lines, STATE_LINE) do newest = math.max(newest, tonumber(height)) end
-    return string.find("\n" .. guard.nodes_by_block(pool, newest + 1), "\n%d+ %d 1 ") ~= nil
+    return newest
+  end
+
+  -- True if a node is known to have a newer block than any in the relay's lines.
+  local function has_new_head(pool, lines)
+    return string.find("\n" .. guard.nodes_by_block(pool, newest_checked(lines) + 1), "\n%d+ %d 1 ") ~= nil
   end
 
   -- The relay's lines `STATE HEIGHT HASH SERVER` for the query `BLOCK SERVER...`; nil if it does not respond.
   local function ask_relay(pool, query)
+    local started = now_ms()
     local response = core.httpclient():get({
       url = "http://relay/", dst = "unix@" .. relay_socket, timeout = CHECK_TIMEOUT_MS,
       headers = { [Header.POOL] = { pool }, [Header.LOG_INDEX] = { query } },
     })
-    if not response or response.status ~= 200 then return nil end
+    if not response or response.status ~= 200 then
+      -- A relay that is only starting or overloaded is waited for, even before its first check.
+      if now_ms() - started > CHECK_TIMEOUT_MS / 2 then guard.record_log_check(pool, false) end
+      return nil
+    end
     local lines = response.body or ""
     guard.record_log_check(pool, string.find("\n" .. lines, "\nlate ") ~= nil)
     return lines
@@ -182,20 +192,35 @@ do
     return has_late_nodes(pool) and tonumber(head) ~= height
   end
 
+  -- For a call by hash, of which only the heads were checked. True if the node was behind at `height`, and may have imported
+  -- that block only since.
+  local function may_be_new_block(txn, lines, height, text)
+    if height >= newest_checked(lines) then return false end
+    local newest = not has_batch(txn) and newest_block_in(text) or 0
+    return newest == 0 or newest > height
+  end
+
   function has_complete_logs(txn, reads, node, text)
     local pool = txn:get_var(Var.POOL)
     local block, range_end, lines = match(txn:get_var(Var.INDEXED) or "", CHECK_RECORD)
     if not block then return true end
     local state, height, hash = state_of(lines, node.server)
+    local is_by_hash = string.find(range_end, "^0x")
+    if is_by_hash and block == "latest" and (state ~= "indexed" or may_be_new_block(txn, lines, height, text)) then
+      block = range_end
+      if state == "indexed" then state = "absent" end
+    end
     -- A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if not state or state == "absent" then
       lines = ask_relay(pool, block .. " " .. node.server)
       if not lines then return false end
       state, height, hash = state_of(lines, node.server)
     end
+    -- The check that was too slow may be about to find the first late node.
+    if state == "slow" and not has_late_nodes(pool) then ask_relay(pool, block .. " " .. node.server) end
     if not state or state == "slow" then return not (is_unindexed(txn, node.server) or has_late_nodes(pool)) end
     if state ~= "indexed" then return state == "unknown" or (state == "absent" and not is_unindexed(txn, node.server)) end
-    if range_end == "fixed" or hash == "-" then return true end
+    if range_end == "fixed" or is_by_hash or hash == "-" then return true end
     local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
     if may_grow and may_end_in_late_block(pool, node, height, text) then return false end
     local request = block_requests(pool, height)[1]
