@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from math import inf
 from statistics import median_low
 
 from nodegate.common.model import Check, Instant, Mismatch, Seconds
@@ -42,7 +43,8 @@ Key = tuple[str, Check]
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dispute:
     """A check that a node has failed at `height` without interruption from `since` to `failed_at`. For a fork,
-    `expected` is the other nodes' hash. `head` was the node's head at the first failure. See `Result.may_be_late`."""
+    `expected` is the other nodes' hash. `head` was the node's head at the first failure. See `Result.may_be_late`.
+    It is confirmed if it still fails at `due_at`, as far as that is known now."""
 
     mismatch: Mismatch
     height: int
@@ -51,6 +53,7 @@ class Dispute:
     expected: str | None = None
     head: int = 0
     may_be_late: bool = False
+    due_at: float = inf
     confirmed: bool = False
 
     @property
@@ -66,16 +69,15 @@ class Progress:
     finalized: int | None = None
     block_time: Seconds | None = None
 
-    def confirms(self, node_id: str, dispute: Dispute) -> bool:
-        """True if the dispute has lasted too long to be harmless."""
-        duration = dispute.failed_at - dispute.since
+    def grace(self, node_id: str, dispute: Dispute) -> float:
+        """Seconds after which the dispute has lasted too long to be harmless."""
         if dispute.mismatch.check is Check.FORK:
-            return duration >= self._fork_grace(node_id, dispute)
+            return self._fork_grace(node_id, dispute)
         if dispute.mismatch.check is Check.FINALITY and self.heads[node_id] <= dispute.head:
-            return False  # on an idle chain, finality reaches the head
+            return inf  # on an idle chain, finality reaches the head
         if dispute.may_be_late:
-            return duration >= INDEX_GRACE
-        return duration >= RECHECK_DELAY
+            return INDEX_GRACE
+        return RECHECK_DELAY
 
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
         head = median_low(self.heads.values())
@@ -145,12 +147,9 @@ class Disputes:
         for key in {**self.open, **by_key}:
             name = key[0]
             old = self.open.get(key)
-            name = key[0]
-            old = self.open.get(key)
             dispute = _continued(old, by_key.get(key, ()), progress.heads.get(name, 0), now)
             if dispute is not None:
-                confirmed = dispute.confirmed or progress.confirms(name, dispute)
-                disputes[key] = replace(dispute, confirmed=confirmed)
+                disputes[key] = _confirmed_if_due(name, dispute, progress)
             elif old is not None:
                 hold = self._hold(name, old, passed=key in by_key, responded=name in responded)
                 if now - old.failed_at < hold:
@@ -173,7 +172,15 @@ class Disputes:
             return min(MAX_EJECTION, MIN_EJECTION * 2.0 ** min(relapses, 10))
         if responded:
             return MAX_EJECTION
-        return float("inf")
+        return inf
+
+
+def _confirmed_if_due(name: str, dispute: Dispute, progress: Progress) -> Dispute:
+    if dispute.confirmed:
+        return dispute
+    grace = progress.grace(name, dispute)
+    is_due = dispute.failed_at - dispute.since >= grace
+    return replace(dispute, due_at=dispute.since + grace, confirmed=is_due)
 
 
 def _continued(old: Dispute | None, results: Collection[Result], head: int, now: Instant) -> Dispute | None:

@@ -162,8 +162,11 @@ class PoolState:
         pending = self.disputes.pending
         heads = conflicting_heads([each for each in candidates if each.node.id not in disputed])
         conflicts = frozenset((height, each) for height, hashes in heads.items() for each in hashes.values())
-        if pending:  # all rechecks keep their distance, since a round without a tie-breaker decides nothing
-            is_due = now - self.round_at >= RECHECK_DELAY
+        if pending:
+            # Rechecks keep their distance, since a round without a tie-breaker decides nothing. Only an ejection is urgent.
+            deadlines = [each.due_at for each in pending.values() if each.mismatch.decided]
+            is_urgent = any(self.round_at < deadline <= now for deadline in deadlines)
+            is_due = is_urgent or now - self.round_at >= RECHECK_DELAY
         else:
             is_due = not conflicts <= self.conflicts or now - self.round_at >= ROUND_INTERVAL
         suspects = {name for name, _ in pending} | {

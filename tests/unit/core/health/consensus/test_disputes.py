@@ -15,4 +15,4 @@ def test_being_ahead_excuses_a_fork_only_above_the_finalized_block(
     progress = Progress(heads={"a": 100, "b": 100, "forked": 104}, finalized=finalized, block_time=Seconds(1))
     mismatch = Mismatch(check=Check.FORK, text="on a minority fork", decided=True)
     dispute = Dispute(mismatch=mismatch, height=90, since=Instant(0), failed_at=Instant(RECHECK_DELAY))
-    assert progress.confirms("forked", dispute) is is_confirmed
+    assert (progress.grace("forked", dispute) <= RECHECK_DELAY) is is_confirmed
