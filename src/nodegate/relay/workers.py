@@ -1,13 +1,14 @@
 """Worker processes, with which the relay uses more than one core.
 
 Large bodies, batches and block ranges need no state, so any process can serve them: all accept from one socket. The main
-process also holds the WebSockets. It starts a worker while all processes are busy, and stops one when the load has passed.
+process also holds the WebSockets. It starts a worker while all processes are busy and a core is free, and stops one when the load has passed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import socket
 import sys
@@ -29,7 +30,11 @@ CHECK_INTERVAL = 1.0
 """Seconds between load measurements."""
 
 BUSY_SHARE = 0.7
-"""A worker is added above this mean load of the processes."""
+BUSY_CHECKS = 3
+"""A worker is added after this many checks in a row above this mean load of the processes. Its start takes about a second."""
+
+MIN_IDLE_CORES = 0.7
+"""A worker also needs this much CPU that nothing else uses. Otherwise it would only take that from HAProxy and the relay."""
 
 IDLE_SHARE = 0.4
 IDLE_CHECKS = 60
@@ -67,6 +72,22 @@ async def measure_load() -> float:
     return (time.process_time() - cpu) / (time.monotonic() - start)
 
 
+async def measure_idle_cores() -> float:
+    """How many cores the machine leaves unused during the next `CHECK_INTERVAL`. Infinite if that is unknown."""
+    try:
+        before = _idle_seconds()
+        await asyncio.sleep(CHECK_INTERVAL)
+        return (_idle_seconds() - before) / CHECK_INTERVAL
+    except (OSError, ValueError):
+        return math.inf
+
+
+def _idle_seconds() -> float:
+    """Of all cores together, since the boot."""
+    _, idle = Path("/proc/uptime").read_text(encoding="ascii").split()
+    return float(idle)
+
+
 async def report_load() -> None:
     """In a worker: report its load on standard output. Returns when the main process is gone."""
     with suppress(BrokenPipeError):
@@ -86,11 +107,16 @@ class Workers:
     async def run(self) -> None:
         """Follow the load until cancelled, which stops all workers."""
         idle_checks = 0
+        busy_checks = 0
         async with asyncio.TaskGroup() as tasks:
             while True:
-                loads = [await measure_load(), *self._loads.values()]
+                own_load, idle_cores = await asyncio.gather(measure_load(), measure_idle_cores())
+                loads = [own_load, *self._loads.values()]
                 idle_checks = idle_checks + 1 if has_spare_worker(loads) else 0
-                if is_overloaded(loads) and len(self._loads) < self._limit:
+                needs_worker = is_overloaded(loads) and idle_cores >= MIN_IDLE_CORES
+                busy_checks = busy_checks + 1 if needs_worker else 0
+                if busy_checks >= BUSY_CHECKS and len(self._loads) < self._limit:
+                    busy_checks = 0
                     task = tasks.create_task(self._supervise())
                     self._loads[task] = 0.0
                     task.add_done_callback(lambda done: self._loads.pop(done, None))

@@ -28,7 +28,7 @@ def test_the_number_of_workers_follows_the_load(loads: list[float], change: int)
 
 @asynccontextmanager
 async def relay_with_load(
-    load: list[float], monkeypatch: pytest.MonkeyPatch
+    load: list[float], monkeypatch: pytest.MonkeyPatch, idle_cores: float = 1.0
 ) -> AsyncIterator[aiohttp.ClientSession]:
     """A session for a shared socket that only workers accept from. The main process reports `load[0]`."""
 
@@ -36,7 +36,11 @@ async def relay_with_load(
         await asyncio.sleep(0.01)
         return load[0]
 
+    async def measure_idle_cores() -> float:
+        return idle_cores
+
     monkeypatch.setattr(workers, "measure_load", measure_load)
+    monkeypatch.setattr(workers, "measure_idle_cores", measure_idle_cores)
     with tempfile.TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as listener:
         listener.bind(path := f"{directory}/shared")
         listener.listen()
@@ -73,3 +77,16 @@ async def test_a_worker_serves_under_load_is_replaced_if_it_dies_and_ends_when_i
         second = await serving_pid(session)
         load[0] = 0.0
         await until(lambda: not is_running(second), what="the idle worker has ended")
+
+
+async def test_no_worker_starts_while_the_machine_has_no_free_core(monkeypatch: pytest.MonkeyPatch) -> None:
+    loads = []
+
+    def overloaded(measured: list[float]) -> bool:
+        loads.append(measured)
+        return True
+
+    monkeypatch.setattr(workers, "is_overloaded", overloaded)
+    async with relay_with_load([1.0], monkeypatch, idle_cores=0.3):
+        await until(lambda: len(loads) > 2 * workers.BUSY_CHECKS)
+    assert loads[-1] == [1.0]
