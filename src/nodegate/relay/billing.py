@@ -7,8 +7,9 @@ is not billed if its response is lost in between."""
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Self
+
+from msgspec.structs import replace
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import CHARGED, ROUTE, RULE

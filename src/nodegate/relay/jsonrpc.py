@@ -21,6 +21,11 @@ Buffer = bytes | bytearray | memoryview
 
 NULL = Raw(b"null")
 
+_MAX_ENVELOPE_BYTES = 64
+"""Of a response, before its result."""
+
+_PLACEHOLDER = b'"the result"'
+
 
 class Call(msgspec.Struct, frozen=True):
     """A JSON-RPC call. `text` and `id` are JSON, as the client wrote them; a notification's id is `null`."""
@@ -107,6 +112,16 @@ def result_of(response: Buffer, call_id: str) -> Raw | None:
     if not is_own:
         return None
     return members.successful_result
+
+
+def has_result(response: bytes, call_id: str, result: bytes) -> bool:
+    """Whether a response is known to have exactly this well-formed `result`, without parsing that again."""
+    envelope, name, _ = response[:_MAX_ENVELOPE_BYTES].partition(b'"result":')
+    start = len(envelope) + len(name)
+    if not name or not response.startswith(result, start):
+        return False
+    emptied = response[:start] + _PLACEHOLDER + response[start + len(result) :]
+    return result_of(emptied, call_id) == Raw(_PLACEHOLDER)
 
 
 def is_error(response: Buffer) -> bool:

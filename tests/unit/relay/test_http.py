@@ -6,13 +6,13 @@ import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 import uvloop
+from msgspec.structs import replace
 
 from nodegate.haproxy.contract.decision import AccountLimits, AllowedCall, Decision, Outcome
 from nodegate.haproxy.contract.headers import CLIENT, ROUTE, SOURCE

@@ -18,10 +18,13 @@ account, which readers find from the end.
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum, IntEnum, StrEnum, auto
 from functools import lru_cache
 from typing import NamedTuple, Self
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 LINES = 6
 
@@ -199,8 +202,7 @@ class MethodRates(NamedTuple):
     all_1m: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AllowedCall:
+class AllowedCall(Struct, frozen=True, kw_only=True):
     """How to handle a request that may go to a node. `DecisionField` describes the fields."""
 
     idempotent: bool
@@ -210,13 +212,12 @@ class AllowedCall:
     newest_block: int = 0
     timeout_ms: int
     batch_size: int = 1
-    rates: MethodRates = MethodRates()  # noqa: RUF009 -- immutable
+    rates: MethodRates = MethodRates()
     nodes: int = 1
     rate_key: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Refusal:
+class Refusal(Struct, frozen=True, kw_only=True):
     """Why a request is refused. `status` is HTTP's, `code` JSON-RPC's; `method` is None if unknown or unsafe to log."""
 
     rule: str
@@ -226,8 +227,7 @@ class Refusal:
     reason: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CallSummary:
+class CallSummary(Struct, frozen=True, kw_only=True):
     """The call as the access log records it; `-` stands for unknown. `calls` is what an API key is charged: `METHOD CALLS UNITS`
     for each method of a mixed batch, `-` for nothing, and otherwise empty. `traceparent` is that header, if it is
     valid; the log field `trace` is its trace id."""
@@ -245,8 +245,7 @@ _RATES = (DecisionField.CLIENT_10S, DecisionField.CLIENT_1M, DecisionField.ALL_1
 _ALLOWING = frozenset({Outcome.ALLOWED, Outcome.OTHER_LANE, Outcome.FAN_OUT, Outcome.EXTRA_RULES})
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Decision:
+class Decision(Struct, frozen=True, kw_only=True):
     """The guard's decision on one request. `allowed` is set if it may go to a node, `refusal` if it is refused, and
     neither for other outcomes. `key` is the name of the API key, or `-`. The module describes the other fields."""
 
@@ -268,7 +267,7 @@ class Decision:
         key, call = _parse_log_fields(log_fields)
         return cls(
             outcome=outcome,
-            route=Route(route),
+            route=_parse_route(route),
             limits=limits,
             allowed=allowed,
             refusal=refusal,
@@ -316,6 +315,10 @@ class Decision:
             return self
         return replace(self, outcome=Outcome.OTHER_LANE if self.allowed.other_lane else Outcome.ALLOWED)
 
+    def without_retries(self) -> Self:
+        """For one of several copies of a call, each of which is meant for its own node."""
+        return replace(self, allowed=self.allowed and replace(self.allowed, idempotent=False))
+
     def uncached(self) -> Self:
         """Bypass the head cache. A large body has to, because HAProxy holds only its beginning."""
         return replace(self, allowed=self.allowed and replace(self.allowed, cached_for=CachedFor.NOTHING))
@@ -337,6 +340,8 @@ class Decision:
 
 # The first and third lines of most decisions repeat, and the relay reads and writes them for every request.
 _MEMOISED_LINES = 1024
+
+_parse_route = lru_cache(Route)
 
 
 @lru_cache(_MEMOISED_LINES)

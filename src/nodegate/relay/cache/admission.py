@@ -85,9 +85,15 @@ class Admission:
             self._start(group)  # which stops its timer
         await self._tasks.close()
 
+    def is_pending(self, name: tuple[str, str]) -> bool:
+        """Whether the entry with this pool and key waits for evidence."""
+        return name in self._pending
+
     async def wait_for(self, cache: PoolCache, keys: Iterable[str], node_seconds: float = 0.0) -> None:
         """Wait briefly for those of these entries that are about to be stored. `node_seconds` is how long the first node
         has taken, if that is known."""
+        if not self._pending:
+            return
         if groups := {group for key in keys if (group := self._pending.get((cache.name, key)))}:
             await asyncio.wait([self._start(group) for group in groups], timeout=PENDING_WAIT + node_seconds)
 
@@ -189,7 +195,7 @@ class Admission:
             return
         method = proven[0].query.method
         spans = {each.span for each in proven}
-        trusted = {span for span in spans if all(cache.accepts(node, method, span) for node in nodes)}
+        trusted = _trusted_spans(cache, nodes, method, spans)
         if trusted:
             entries = [entry for each in proven if each.span in trusted for entry in _entries(cache, each)]
             cache.put(nodes, max(span.last for span in trusted), entries)
@@ -257,6 +263,15 @@ def _group_key(cache: PoolCache, node: str, method: str, span: Span) -> _GroupKe
     return id(state), node, method, witnesses
 
 
+def _trusted_spans(cache: PoolCache, nodes: Sequence[str], method: str, spans: set[Span]) -> set[Span]:
+    """Those for which all `nodes` are trusted with `method`. Usually one check covers them all."""
+    firsts, lasts = zip(*spans, strict=True)
+    whole = Span(min(firsts), max(lasts))
+    if all(cache.accepts(node, method, whole) for node in nodes):
+        return spans
+    return {span for span in spans if all(cache.accepts(node, method, span) for node in nodes)}
+
+
 def _needs_no_witness(cache: PoolCache, candidate: Candidate) -> bool:
     value = candidate.entry.value
     if cache.settings.trust_single_node:
@@ -319,7 +334,9 @@ def _entries(cache: PoolCache, candidate: Candidate) -> list[Entry]:
     if candidate.log_query is None or not cache.settings.combine_log_ranges:
         return [entry]
     segments = logs.segments_of(entry.value, candidate.span) or ()
-    return [entry._replace(key=candidate.log_query.key(span), value=value) for span, value in segments]
+    return [
+        structs.replace(entry, key=candidate.log_query.key(span), value=value) for span, value in segments
+    ]
 
 
 async def _cached(cache: PoolCache, query: Query) -> bytes | None:

@@ -6,12 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from msgspec import Struct
+
 MAX_REQUEST_CHARS = 2048
 """A longer request is not recorded with its entry, which then matches every purge by text."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Origin:
+class Origin(Struct, frozen=True, kw_only=True, gc=False):
     """Where an entry came from. `request` is the lower-case text of the call's arguments; `stored_at` is Unix time.
 
     `node` has the labels (`ID@DIGEST`) of the nodes that returned the value, separated by spaces. `anchor` is
@@ -27,7 +28,7 @@ class Origin:
     anchor: str = ""
 
 
-class Stored(NamedTuple):
+class Stored(Struct, frozen=True, gc=False):
     """An entry as read; see `Origin`. `value` is None if it was too large to load together with the others."""
 
     node: str

@@ -3,43 +3,47 @@
 from __future__ import annotations
 
 import threading
-from typing import NamedTuple
 
 import zstandard
+from msgspec import Struct
 
 MAX_VALUE_BYTES = 16 * 2**20
 """Before compression. A larger response is passed on without being stored."""
 
 COMPRESSION_LEVEL = 1
 
+MAX_SHORT_BYTES = 256
+SHORT_LEVEL = -1
+"""For short values. This level builds no Huffman table, which would take most of the time and save a few bytes."""
+
 
 class _Codecs(threading.local):
     def __init__(self) -> None:
         self.compressor = zstandard.ZstdCompressor(COMPRESSION_LEVEL, write_checksum=True)
+        self.short_compressor = zstandard.ZstdCompressor(SHORT_LEVEL, write_checksum=True)
         self.decompressor = zstandard.ZstdDecompressor()
 
 
 _codecs = _Codecs()
 
 
-class Compressed(NamedTuple):
+class Compressed(Struct, gc=False):
     """A value as stored: a Zstandard frame with a checksum. The frame starts with the `key`, to detect mix-ups.
-    `nodes` are the labels of the nodes that returned it."""
+    `nodes` are the labels of the nodes that returned it. `size` becomes the bytes that `decompress` needs; 0 if the frame
+    is damaged."""
 
     key: str
     frame: bytes
     nodes: tuple[str, ...] = ()
+    size: int = 0
 
-    @property
-    def size(self) -> int:
-        """The bytes that `decompress` needs; 0 if the frame is damaged."""
+    def __post_init__(self) -> None:
         try:
             size = zstandard.frame_content_size(self.frame)
         except zstandard.ZstdError:
-            return 0
+            return
         if 0 < size <= MAX_VALUE_BYTES + len(self.key):
-            return size
-        return 0
+            self.size = size
 
     def decompress(self) -> memoryview | None:
         """None if the frame is damaged."""
@@ -55,4 +59,5 @@ class Compressed(NamedTuple):
 
 
 def compress(key: str, value: bytes) -> bytes:
-    return _codecs.compressor.compress(key.encode() + value)
+    compressor = _codecs.short_compressor if len(value) <= MAX_SHORT_BYTES else _codecs.compressor
+    return compressor.compress(key.encode() + value)

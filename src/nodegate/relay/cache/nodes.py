@@ -14,7 +14,7 @@ from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.relay.cache.evidence import Query, pack_document
 from nodegate.relay.cache.state import PoolState
 from nodegate.relay.http.client import Client
-from nodegate.relay.jsonrpc import encode_call, result_of
+from nodegate.relay.jsonrpc import encode_call, has_result, result_of
 
 SPARE_BYTES = 2**20
 """A response may exceed three times the expected size by this much. A larger one counts as none."""
@@ -32,10 +32,11 @@ class Nodes:
         self._client.close()
 
     async def fetch(
-        self, pool: str, state: PoolState, node: str, query: Query, expected_bytes: int = 0
+        self, pool: str, state: PoolState, node: str, query: Query, expected: bytes = b""
     ) -> bytes | None:
-        """The result from one of the pool's sources, as it would be stored. None after any error, and for `null`."""
-        max_bytes = 3 * expected_bytes + SPARE_BYTES
+        """The result from one of the pool's sources, as it would be stored. None after any error, and for `null`.
+        `expected` is what another node has returned."""
+        max_bytes = 3 * len(expected) + SPARE_BYTES
         if query.target:
             headers = _headers(pool, state, node)
             if query.accept:
@@ -46,7 +47,11 @@ class Nodes:
             return pack_document(*document)
         body = encode_call(query.method, query.params)
         response = await self.post(pool, state, node, body, max_bytes)
-        if response is None or (result := result_of(response, "1")) is None:
+        if response is None:
+            return None
+        if expected and has_result(response, "1", expected):
+            return expected
+        if (result := result_of(response, "1")) is None:
             return None
         return bytes(result)
 

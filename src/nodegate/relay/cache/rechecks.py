@@ -85,7 +85,7 @@ class Rechecks:
         self, cache: PoolCache, node: str, query: Query, span: Span | None, value: bytes
     ) -> bool:
         """An error is no difference. Nor is an empty result, which may come from pruning, except for retained logs."""
-        result = await self._nodes.fetch(cache.name, cache.state, node, query, len(value))
+        result = await self._nodes.fetch(cache.name, cache.state, node, query, value)
         has_logs = query.method == LOGS and span is not None
         if result is None or (is_empty(result) and not has_logs):
             return False

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import shutil
 import sqlite3
@@ -12,6 +13,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -107,6 +109,7 @@ class SqliteBackend:
 
     def __init__(self, directory: Path, max_bytes: int) -> None:
         self._path = directory / FILE_NAME
+        self._name = str(self._path)
         self._max_bytes = max_bytes
         self._connections: dict[int, tuple[sqlite3.Connection, int]] = {}  # by thread, with the file's inode
         self._nowait: tuple[sqlite3.Connection, int] | None = None  # for the event loop
@@ -287,7 +290,7 @@ class SqliteBackend:
 
     def _inode(self) -> int | None:
         try:
-            return self._path.stat().st_ino
+            return os.stat(self._name).st_ino
         except FileNotFoundError:
             return None
 
@@ -315,6 +318,8 @@ def _row(columns: int) -> str:
 
 def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
     """Values within an equal share of `max_bytes` come with their entries; larger ones are read one by one."""
+    if len(keys) == 1:
+        return [_select(db, keys, sys.maxsize).get(keys[0])]
     found: dict[str, Stored] = {}
     for part in _parts(keys):
         found.update(_select(db, part, max_bytes // len(keys)))
@@ -332,13 +337,17 @@ def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[S
 
 def _select(db: sqlite3.Connection, keys: Sequence[str], max_size: int) -> dict[str, Stored]:
     """Entries over `max_size` lack their value."""
-    query = (
+    rows = db.execute(_select_statement(len(keys)), (max_size, *keys))
+    return {key: Stored(node, str(chain).partition(" ")[2], value) for key, node, chain, value in rows}
+
+
+@cache
+def _select_statement(keys: int) -> str:
+    return (
         "SELECT key, node, identity, "
         "CASE WHEN size <= ? THEN coalesce((SELECT value FROM blobs WHERE blobs.id = entries.id), x'') END "
-        f"FROM entries WHERE key IN {_row(len(keys))}"
+        f"FROM entries WHERE key IN {_row(keys)}"
     )
-    rows = db.execute(query, (max_size, *keys))
-    return {key: Stored(node, str(chain).partition(" ")[2], value) for key, node, chain, value in rows}
 
 
 def _replace(db: sqlite3.Connection, entries: Sequence[tuple[str, Origin, bytes]], limit: int) -> None:

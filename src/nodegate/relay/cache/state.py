@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from pathlib import Path
 from typing import Any
@@ -137,13 +138,14 @@ class StateFile:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / "state-2.json"
+        self._name = str(self._path)
         self._state: CacheState | None = None
         self._version = (0, 0)
 
     def read(self, max_age: float = MAX_AGE) -> CacheState | None:
         """None if the file is missing, damaged or older than `max_age` seconds."""
         try:
-            status = self._path.stat()
+            status = os.stat(self._name)
             if (version := (status.st_ino, status.st_mtime_ns)) != self._version:
                 self._state = msgspec.json.decode(self._path.read_bytes(), type=CacheState)
                 self._version = version

@@ -10,7 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import TypeVar
+
+from msgspec import Struct
 
 from nodegate.common.errors import Unavailable
 from nodegate.relay.cache.anchors import Anchors
@@ -47,7 +49,7 @@ def open_backend(directory: Path, location: Location) -> Backend:
     return ValkeyBackend(location.url, location.max_bytes, location.gateway)
 
 
-class Entry(NamedTuple):
+class Entry(Struct, frozen=True, gc=False):
     """A value to store under `key`, for a call of `method` with the arguments `request`."""
 
     key: str
@@ -136,13 +138,17 @@ class PoolCache:
         rows = await self._rows(full)
         found: dict[str, Compressed | None] = {}
         used = []
-        if unchecked := {row[:2] for row in rows if row and row[:2] not in self._sources}:
-            await self._check(unchecked)
+        is_checked = False
         for key, full_key, row in zip(keys, full, rows, strict=False):
-            if row is None or (nodes := self._sources.get(row[:2])) is None:
+            if row is None:
                 continue
-            found[key] = None if row.value is None else Compressed(full_key, row.value, nodes)
-            used.append(full_key)
+            origin = row.node, row.anchor
+            if origin not in self._sources and not is_checked:
+                is_checked = True
+                await self._check({(each.node, each.anchor) for each in rows if each})
+            if (nodes := self._sources.get(origin)) is not None:
+                found[key] = None if row.value is None else Compressed(full_key, row.value, nodes)
+                used.append(full_key)
         if used:
             self._writer.mark_used(used)
         return found

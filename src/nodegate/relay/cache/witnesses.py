@@ -118,7 +118,7 @@ class Witnesses:
             query = query.for_span(evidence.widened(candidate.span, candidate.log_count, retained))
             compare = partial(evidence.confirms_complete, query, candidate.span, value)
         async with self._slots[node]:
-            other = await self._nodes.fetch(cache.name, cache.state, node, query, len(value))
+            other = await self._nodes.fetch(cache.name, cache.state, node, query, value)
             if other is None:
                 return None
             if other == value and not needs_more_logs:

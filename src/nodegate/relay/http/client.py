@@ -25,25 +25,20 @@ soon enough for an old worker to exit after a reload."""
 
 
 class Reply:
-    """A response whose head has arrived. Closing it, also as a context manager, abandons the rest of the body."""
+    """A response whose head has arrived. As a context manager, it abandons the rest of the body."""
 
-    __slots__ = ("_transport", "content", "headers", "status")
+    __slots__ = ("content", "headers", "status")
 
     def __init__(self, transport: asyncio.Transport, status: int, headers: CIMultiDict[str]) -> None:
         self.status = status
         self.headers = headers
         self.content = Content(transport)
-        self._transport = transport
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        if not self.content.is_eof():
-            self._transport.abort()
+        self.content.abandon()
 
 
 class Client:
@@ -149,7 +144,7 @@ class _Connection(asyncio.Protocol):
             if waiter.cancelled():
                 self.transport.abort()
             elif (reply := waiter.result()) is not None:
-                reply.close()
+                reply.content.abandon()
             raise
         if reply is None:
             raise ConnectionResetError("HAProxy has closed the connection")
@@ -167,9 +162,8 @@ class _Connection(asyncio.Protocol):
                 self.data_received(os.read(self.transport.get_extra_info("socket").fileno(), MAX_HEAD_BYTES))
         self._parser = None  # it refers back to this object
         if self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(
-                None
-            )  # an exception would keep the request in memory, in a reference cycle
+            # An exception would keep the request in memory, in a reference cycle.
+            self._waiter.set_result(None)
         if self._reply is not None:
             self._reply.content.fail("the response was cut off")
         self._waiter = None

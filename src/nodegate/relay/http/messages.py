@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
-from collections import deque
 from collections.abc import Collection, Sequence
 
 from multidict import CIMultiDict
@@ -22,6 +22,15 @@ MAX_UNREAD_BYTES = 32_768
 
 _MAX_JOINED_BYTES = 16_384
 """Up to this size, joining a message's parts is cheaper than a vectored write."""
+
+_FIELD = re.compile(r"\r\n([^:\r]+):[ \t]*([^\r]*)")
+
+
+def parse_headers(message: bytes) -> CIMultiDict[str]:
+    """The headers of a message whose head httptools has accepted. Its callback for each header would cost several times
+    as much."""
+    head = message[: message.index(b"\r\n\r\n")]
+    return CIMultiDict(_FIELD.findall(decode(head)))
 
 
 def encode_head(first_line: str, fields: Fields) -> bytes:
@@ -55,11 +64,11 @@ class Content:
 
     __slots__ = ("_chunks", "_error", "_is_complete", "_paused", "_size", "_transport", "_waiter", "trailers")
 
-    def __init__(self, transport: asyncio.ReadTransport) -> None:
+    def __init__(self, transport: asyncio.Transport) -> None:
         self._is_complete = False
         self.trailers: CIMultiDict[str] | None = None
         self._transport = transport
-        self._chunks: deque[bytes] = deque()
+        self._chunks: list[bytes] = []
         self._size = 0
         self._paused = False
         self._error = ""
@@ -82,19 +91,15 @@ class Content:
                 raise ConnectionResetError(self._error)
             self._waiter = asyncio.get_running_loop().create_future()
             await self._waiter
-        taken = []
-        while self._chunks and max_bytes:
-            chunk = self._chunks.popleft()
-            if len(chunk) > max_bytes:
-                self._chunks.appendleft(chunk[max_bytes:])
-                chunk = chunk[:max_bytes]
-            taken.append(chunk)
-            max_bytes -= len(chunk)
-        data = b"".join(taken)
-        self._size -= len(data)
-        if self._paused and self._size <= MAX_UNREAD_BYTES:
-            self._resume()
+        data = self._take(max_bytes)
+        self._limit_unread()
         return data
+
+    def read_if_complete(self, max_bytes: int) -> bytes | None:
+        """The rest of the body, if all of it has arrived and it has at most `max_bytes`. Most bodies are read this way."""
+        if self._is_complete and self._size <= max_bytes:
+            return self._take(max_bytes)
+        return None
 
     async def readany(self) -> bytes:
         """Like `read`, without a limit."""
@@ -103,10 +108,10 @@ class Content:
     def feed(self, chunk: bytes) -> None:
         self._chunks.append(chunk)
         self._size += len(chunk)
-        if self._size > MAX_UNREAD_BYTES and not self._paused:
-            self._paused = True
-            self._transport.pause_reading()
-        self._wake()
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)  # the reader makes room before the connection is read again
+        elif self._size > MAX_UNREAD_BYTES:
+            self._limit_unread()
 
     def add_trailer(self, name: str, value: str) -> None:
         if self.trailers is None:
@@ -117,7 +122,7 @@ class Content:
         """The whole body has arrived. The connection may go on to its next message."""
         self._is_complete = True
         if self._paused:
-            self._resume()
+            self._limit_unread()
         self._wake()
 
     def fail(self, reason: str) -> None:
@@ -125,9 +130,29 @@ class Content:
         self._error = reason
         self._wake()
 
-    def _resume(self) -> None:
-        self._paused = False
-        if not self._transport.is_closing():
+    def abandon(self) -> None:
+        """Close the connection, unless the whole body has arrived."""
+        if not self._is_complete:
+            self._transport.abort()
+
+    def _take(self, max_bytes: int) -> bytes:
+        data = b"".join(self._chunks)
+        self._chunks.clear()
+        if len(data) > max_bytes:
+            self._chunks.append(data[max_bytes:])
+            data = data[:max_bytes]
+        self._size -= len(data)
+        return data
+
+    def _limit_unread(self) -> None:
+        """Pause or resume the connection. After the end of this body, it belongs to the next message."""
+        is_full = self._size > MAX_UNREAD_BYTES and not self._is_complete
+        if is_full == self._paused or self._transport.is_closing():
+            return
+        self._paused = is_full
+        if is_full:
+            self._transport.pause_reading()
+        else:
             self._transport.resume_reading()
 
     def _wake(self) -> None:

@@ -14,7 +14,14 @@ from urllib.parse import unquote
 import httptools
 from multidict import CIMultiDict
 
-from nodegate.relay.http.messages import MAX_HEAD_BYTES, Content, decode, encode_head, write_message
+from nodegate.relay.http.messages import (
+    MAX_HEAD_BYTES,
+    Content,
+    decode,
+    encode_head,
+    parse_headers,
+    write_message,
+)
 from nodegate.relay.jsonrpc import Buffer
 
 log = logging.getLogger("nodegate.relay")
@@ -185,7 +192,6 @@ class _Connection(asyncio.Protocol):
         self._served = 0
         self._received = b""  # of a request that no handler has yet
         self._target = b""
-        self._headers: CIMultiDict[str] = CIMultiDict()
         self._request: Request | None = None  # until its response has ended
         self._task: asyncio.Task[None] | None = None
         self._successor: asyncio.Protocol | None = None
@@ -264,20 +270,16 @@ class _Connection(asyncio.Protocol):
     def on_url(self, part: bytes) -> None:
         self._target += part
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        if self._request is None:  # trailers could forge HAProxy's headers
-            self._headers.add(name.decode(), value.decode("utf-8", "surrogateescape"))
-
     def on_headers_complete(self) -> None:
         parser = self._parser
         assert parser is not None
         target = decode(self._target)
         if not target.startswith("/"):
             target = _ORIGIN.sub("/", target)
-        request = Request(self, parser.get_method().decode(), target, self._headers, Content(self.transport))
+        headers = parse_headers(self._received)  # no trailers, which could forge HAProxy's headers
+        request = Request(self, parser.get_method().decode(), target, headers, Content(self.transport))
         self._request = request
         self._target = b""
-        self._headers = CIMultiDict()
         self._successor = self._server.takeover(request)
         if self._successor is not None:
             return

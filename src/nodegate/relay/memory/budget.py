@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Self
@@ -38,7 +37,7 @@ class MemoryBudget:
     def __init__(self, total: int = TOTAL_BYTES) -> None:
         self.total = total
         self.used = 0
-        self._held: Counter[str] = Counter()
+        self._held: dict[str, int] = {}  # by client
         self._waiters: list[_Waiter] = []
 
     def reserve(self, client: str) -> Reservation:
@@ -54,13 +53,15 @@ class MemoryBudget:
     def _resize(self, reservation: Reservation, size: int) -> bool:
         client = reservation.client
         change = size - reservation.size
-        if change > 0 and not self._allows(self._held[client] + change, self.used + change):
+        held = self._held.get(client, 0) + change
+        if change > 0 and not self._allows(held, self.used + change):
             return False
         reservation.size = size
         self.used += change
-        self._held[client] += change
-        if not self._held[client]:
-            del self._held[client]
+        if held:
+            self._held[client] = held
+        else:
+            self._held.pop(client, None)
         if change < 0:
             for waiter in self._waiters:
                 if not waiter.granted.is_set() and waiter.reservation.try_grow(waiter.size):
@@ -104,7 +105,7 @@ class Reservation:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        self.budget._resize(self, 0)
 
     def try_resize(self, size: int) -> bool:
         """Hold `size` bytes from now on, if they are available. Shrinking always succeeds."""
@@ -112,7 +113,7 @@ class Reservation:
 
     def try_grow(self, size: int) -> bool:
         """Hold `size` more bytes, if they are available now."""
-        return self.try_resize(self.size + size)
+        return self.budget._resize(self, self.size + size)
 
     async def grow(self, size: int, within: float | None = None) -> None:
         """Hold `size` more bytes as soon as they are available. Raises OverBudget unless that is `within` seconds (by default
@@ -122,4 +123,4 @@ class Reservation:
 
     def release(self, size: int | None = None) -> None:
         """Return `size` bytes to the budget, or all of them."""
-        self.try_resize(0 if size is None else max(0, self.size - size))
+        self.budget._resize(self, 0 if size is None else max(0, self.size - size))

@@ -7,8 +7,8 @@ that writes runs alone, so that a later read in the batch sees the write."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from enum import Enum, auto
 from itertools import groupby
@@ -97,26 +97,26 @@ class Batches:
         waiting = list(groups.values())
         positions = {group: index for index, group in enumerate(groups)}
         parts: dict[int, asyncio.Task[Part]] = {}  # by index in `waiting`, until they are forwarded
-        resources: list[AsyncExitStack] = []  # of each part that has started
-        async with AsyncExitStack() as stack:
+        resources: list[ExitStack] = []  # of each part that has started
+        with ExitStack() as stack:
             try:
                 for group, run in groupby(calls, key=attrgetter("group")):
                     index = positions[group]
                     while _may_start(waiting, following := len(resources), index):
-                        resources.append(await stack.enter_async_context(AsyncExitStack()))
+                        resources.append(stack.enter_context(ExitStack()))
                         opening = self._open(sender, waiting[following], resources[following], paid)
                         parts[following] = asyncio.create_task(opening)
                     adjacent = list(run)
                     await (await parts[index]).forward(len(_ids(adjacent)), writer)
                     if adjacent[-1] is waiting[index][-1]:
                         await parts.pop(index).result().finish()
-                        await resources[index].aclose()
+                        resources[index].close()
             finally:
                 await cancel_all(parts.values())
         await writer.end()
 
     async def _open(
-        self, batch: Sender, calls: Sequence[BatchCall], resources: AsyncExitStack, paid: Paid
+        self, batch: Sender, calls: Sequence[BatchCall], resources: ExitStack, paid: Paid
     ) -> Part:
         """Begin to serve a part. Its memory and its connection are released with `resources`."""
         reservation = resources.enter_context(batch.reservation.budget.reserve(batch.reservation.client))
@@ -128,7 +128,7 @@ class Batches:
         return part
 
     async def _send(
-        self, sender: Sender, calls: Sequence[BatchCall], resources: AsyncExitStack, paid: Paid
+        self, sender: Sender, calls: Sequence[BatchCall], resources: ExitStack, paid: Paid
     ) -> Part:
         text = join_batch(call.text for call in calls) if len(calls) > 1 else calls[0].text
         decision = await self._decide(sender, calls, text, paid)
@@ -136,7 +136,7 @@ class Batches:
             if decision and decision.route is Route.FINALIZED and len(calls) > 1:
                 parsed = ParsedRequest(decision, text, [parse_call(call.text) for call in calls])
                 return await self._finalized.open_part(sender, parsed, resources)
-            response = await resources.enter_async_context(self._respond(sender, decision, text))
+            response = resources.enter_context(await self._respond(sender, decision, text))
         except OSError:
             response = failure(MISSING_RESPONSE)
         except OverBudget:
@@ -163,9 +163,7 @@ class Batches:
             return decision.uncached().without_cost()
         return decision.uncached()
 
-    def _respond(
-        self, sender: Sender, decision: Decision | None, text: bytes
-    ) -> AbstractAsyncContextManager[HttpResponse]:
+    def _respond(self, sender: Sender, decision: Decision | None, text: bytes) -> Awaitable[HttpResponse]:
         if decision is None or decision.route is Route.NODE:
             return sender.send(text, decision)
         call = parse_call(text)

@@ -7,8 +7,8 @@ from __future__ import annotations
 import asyncio
 import time
 import zlib
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Awaitable, Iterator
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import NamedTuple, Self
@@ -74,11 +74,11 @@ class RangeSender:
         self.sender = sender
         self._encoded = encoded
 
-    def send(
-        self, call: Call, decision: Decision, *, whole: bool
-    ) -> AbstractAsyncContextManager[HttpResponse]:
-        """See `Sender.send`."""
-        return self.sender.send(call.text, decision, whole=whole, encoded=self._encoded and not whole)
+    def send(self, call: Call, decision: Decision, *, whole: bool) -> Awaitable[HttpResponse]:
+        """`Sender.fetch` if `whole`, or else `Sender.send`."""
+        if whole:
+            return self.sender.fetch(call.text, decision)
+        return self.sender.send(call.text, decision, encoded=self._encoded)
 
 
 class BlockRanges:
@@ -88,13 +88,10 @@ class BlockRanges:
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         """Raises OverBudget, and OSError once the response has begun."""
         decision = admitted(request.decision, sender.request)
-        async with self.respond(RangeSender(sender, encoded=True), decision, request.calls[0]) as response:
+        with await self.respond(RangeSender(sender, encoded=True), decision, request.calls[0]) as response:
             await sender.relay(response)
 
-    @asynccontextmanager
-    async def respond(
-        self, ranges: RangeSender, decision: Decision, call: Call
-    ) -> AsyncIterator[HttpResponse]:
+    async def respond(self, ranges: RangeSender, decision: Decision, call: Call) -> HttpResponse:
         """The response to an admitted call. Raises OverBudget."""
         sender = ranges.sender
         try:
@@ -106,16 +103,17 @@ class BlockRanges:
         refusal = None
         # A remembered limit only saves a request. It never refuses one: that is up to a node.
         if requested is None or until < time.monotonic() or not blocks < len(requested) <= blocks * MAX_PARTS:
-            async with AsyncExitStack() as stack:
+            with ExitStack() as stack:
                 try:
-                    response = await stack.enter_async_context(ranges.send(call, decision, whole=False))
+                    response = stack.enter_context(await ranges.send(call, decision, whole=False))
                 except OSError:
                     response = failure(MISSING_RESPONSE)
                 refusal = _error_in(response)
                 error = None if refusal is None else _classify(sender, response)
                 if requested is None or error is None or (limit := block_limit(error)) is None:
-                    yield await as_response_to(call.id, response, sender.reservation)
-                    return
+                    response = await as_response_to(call.id, response, sender.reservation)
+                    stack.pop_all()  # the caller closes it
+                    return response
             blocks = limit
             decision = decision.without_cost()
             # A limit on results depends on how many logs this one filter matches.
@@ -130,7 +128,7 @@ class BlockRanges:
             headers = {**RESPONSE_HEADERS, **failed.headers}
             body = error_responses([call.id], failed.error)
             response = HttpResponse(status=failed.status, headers=headers, body=body)
-        yield response
+        return response
 
 
 async def _fetch_parts(
@@ -208,13 +206,12 @@ class _RangeFetcher:
             decision = self._decision
             self._decision = decision.without_cost()
             try:
-                async with self._ranges.send(with_range(self._call, part), decision, whole=True) as response:
-                    items = items_of(response.body, self._call.id)
+                response = await self._ranges.send(with_range(self._call, part), decision, whole=True)
             except OSError as cause:
                 raise CallFailed(_PART_FAILED, HTTPStatus.BAD_GATEWAY) from cause
             except OverBudget:
                 raise CallFailed(TOO_LARGE) from None
-        if items is not None:
+        if (items := items_of(response.body, self._call.id)) is not None:
             return [items]
         refusal = _error_in(response) or _PART_FAILED
         limit = block_limit(_classify(self._ranges.sender, response))

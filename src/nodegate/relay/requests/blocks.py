@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from nodegate.common.model import BlockRef
 from nodegate.common.offload import offload
@@ -36,10 +37,10 @@ async def fetch_block(
     result. Raises OverBudget."""
     body = encode_call("eth_getBlockByNumber", [name, False])
     try:
-        async with sender.send(body, decision.without_cost(), whole=True, node=node) as response:
-            return await block_in_response(sender, response)
+        response = await sender.fetch(body, decision.without_cost(), node)
     except OSError:
         return None
+    return await block_in_response(sender, response)
 
 
 async def block_in_response(sender: Sender, response: HttpResponse) -> BlockRef | None:

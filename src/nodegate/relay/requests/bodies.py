@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import lru_cache
 from http import HTTPStatus
+from typing import Self
+
+from msgspec import Struct
 
 from nodegate.relay.http.client import Reply
 from nodegate.relay.http.messages import Content
@@ -29,14 +30,31 @@ STREAM_BYTES = 6 * CHUNK_BYTES
 """Reserved for the socket buffers of a response that is streamed."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HttpResponse:
-    """An HTTP response from HAProxy. `body` is complete, or only the beginning if there is a `rest`."""
+class HttpResponse(Struct, kw_only=True):
+    """An HTTP response from HAProxy. `body` is complete, or only the beginning if there is a `rest`.
+
+    Whoever gets one from a call closes it, usually as a context manager. That abandons the rest, and releases the
+    `reserved` bytes of the `reservation`."""
 
     status: int
     headers: Mapping[str, str]
     body: bytes | bytearray
     rest: Content | None = None
+    reservation: Reservation | None = None
+    reserved: int = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        if self.rest is not None:
+            self.rest.abandon()
+        if self.reservation is not None and self.reserved:
+            self.reservation.release(self.reserved)
+            self.reserved = 0
 
 
 def failure(error: object) -> HttpResponse:
@@ -48,56 +66,51 @@ class Read(Enum):
     """How much of a response `receive` waits for."""
 
     HEAD = auto()
-    FIRST_CHUNK = auto()  # reserved while the context lasts
+    FIRST_CHUNK = auto()  # reserved until the response is closed
     WHOLE = auto()  # stays reserved
 
 
-@asynccontextmanager
-async def receive(
-    reply: Reply, reservation: Reservation, read: Read = Read.FIRST_CHUNK
-) -> AsyncIterator[HttpResponse]:
-    """The response, whose rest is abandoned when the context ends. Raises OverBudget and OSError."""
+async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRST_CHUNK) -> HttpResponse:
+    """Raises OverBudget and OSError."""
     content = reply.content
+    if read is not Read.HEAD and (small := content.read_if_complete(SMALL_RESPONSE_BYTES)) is not None:
+        return HttpResponse(status=reply.status, headers=reply.headers, body=small)
     text = bytearray()
-    reserved = 0
-    try:
-        if read is Read.HEAD:
-            yield HttpResponse(status=reply.status, headers=reply.headers, body=text, rest=content)
-            return
-        try:
-            while not content.at_eof() and (read is Read.WHOLE or len(text) < CHUNK_BYTES):
-                text += await content.read(CHUNK_BYTES)
-                size = len(text)
-                if read is not Read.WHOLE and size >= CHUNK_BYTES and not content.at_eof():
-                    size += STREAM_BYTES
-                if size > SMALL_RESPONSE_BYTES:
-                    await reservation.grow(size - reserved)
-                    reserved = size
-        except BaseException:
-            text.clear()  # the traceback may keep this frame until the next garbage collection
-            raise
-        if read is Read.WHOLE:
-            reserved = 0
-        rest = None if content.at_eof() else content
-        yield HttpResponse(status=reply.status, headers=reply.headers, body=text, rest=rest)
-    finally:
-        reply.close()
-        if reserved:
-            reservation.release(reserved)
-
-
-async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> HttpResponse:
-    """Read the rest of a response, as far as `limit` bytes and the memory budget allow. Raises OSError."""
-    if response.rest is None:
+    response = HttpResponse(
+        status=reply.status, headers=reply.headers, body=text, rest=content, reservation=reservation
+    )
+    if read is Read.HEAD:
         return response
-    body = bytearray(response.body)
-    while len(body) <= limit and reservation.try_grow(CHUNK_BYTES):
+    try:
+        while not content.at_eof() and (read is Read.WHOLE or len(text) < CHUNK_BYTES):
+            text += await content.read(CHUNK_BYTES)
+            size = len(text)
+            if read is not Read.WHOLE and size >= CHUNK_BYTES and not content.at_eof():
+                size += STREAM_BYTES
+            if size > SMALL_RESPONSE_BYTES:
+                await reservation.grow(size - response.reserved)
+                response.reserved = size
+    except BaseException:
+        text.clear()  # the traceback may keep this frame until the next garbage collection
+        response.close()
+        raise
+    if read is Read.WHOLE:
+        response.reserved = 0
+    if content.at_eof():
+        response.rest = None
+    return response
+
+
+async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> None:
+    """Move the rest of a response to its body, as far as `limit` bytes and the memory budget allow. Raises OSError."""
+    while response.rest is not None and len(response.body) <= limit:
+        if not reservation.try_grow(CHUNK_BYTES):
+            return
         chunk = await response.rest.read(CHUNK_BYTES)
         reservation.release(CHUNK_BYTES - len(chunk))
-        body += chunk
-        if not chunk:
-            return replace(response, body=body, rest=None)
-    return replace(response, body=body)
+        response.body += chunk
+        if response.rest.at_eof():
+            response.rest = None
 
 
 @lru_cache(maxsize=1)

@@ -84,8 +84,7 @@ async def _send_as_client(
     sender: Sender, decision: Decision, body: bytes, headers: Mapping[str, str] | None = None
 ) -> bytes | bytearray:
     try:
-        async with sender.send(body, decision, whole=True, node=headers) as response:
-            pass
+        response = await sender.fetch(body, decision, headers)
     except OSError:
         response = failure(MISSING_RESPONSE)
     except OverBudget:

@@ -4,9 +4,10 @@ what HAProxy needs to know about a miss."""
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
-from dataclasses import dataclass, replace
 from http import HTTPStatus
+
+from msgspec import Struct
+from multidict import CIMultiDict
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import RATED, SOURCE, UNFINALIZED
@@ -14,22 +15,21 @@ from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.calls import CacheableCall, as_cacheable
-from nodegate.relay.cache.compression import Compressed
+from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
 from nodegate.relay.cache.envelopes import Envelopes
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer, Call, result_of, result_start
 from nodegate.relay.memory.budget import OverBudget, Reservation
-from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.bodies import SMALL_RESPONSE_BYTES, HttpResponse, read_ahead
 from nodegate.relay.requests.sender import Sender, heights_of
 
 MAX_REPORTED_HASHES = 32
 """Per response, in the header `UNFINALIZED`."""
 
 
-@dataclass(slots=True)
-class CacheAccess:
+class CacheAccess(Struct):
     """A pool's cache as one request sees it, with the ways in and out. `finalized` is the highest cacheable block."""
 
     cache: PoolCache
@@ -71,11 +71,12 @@ class CacheAccess:
     async def reserved_entry(self, key: str, reservation: Reservation) -> Compressed | None:
         """The entry, if there is one, and memory for its value."""
         entry = (await self.cache.get([key])).get(key)
-        if entry is not None:
-            with suppress(OverBudget):
+        if entry is not None and entry.size > SMALL_RESPONSE_BYTES:
+            try:
                 await reservation.grow(entry.size)
-                return entry
-        return None
+            except OverBudget:
+                return None
+        return entry
 
     def result_in(self, entry: Compressed, call: CacheableCall) -> memoryview | None:
         """The result that is about to be served from the call's entry, which may be rechecked. None if it is damaged."""
@@ -85,6 +86,18 @@ class CacheAccess:
             span = log_query.span if log_query else span_of(call.block)
             self.rechecks.start(self.cache, Query(method=call.method, params=call.params), span, entry, value)
         return value
+
+    async def take_miss(self, sender: Sender, call: CacheableCall | None, response: HttpResponse) -> None:
+        """Read a node's response, `offer` it, and mark it as a miss. After an error, it is closed."""
+        unfinalized = {}
+        try:
+            await read_ahead(response, sender.reservation, MAX_VALUE_BYTES)
+            if call is not None:
+                unfinalized = await self.offer(call, response)
+        except BaseException:
+            response.close()
+            raise
+        mark_as_miss(sender, response, unfinalized)
 
     async def offer(self, call: CacheableCall, response: HttpResponse) -> dict[str, int | None]:
         """`Admission.offer` for the response to a single call, unless that is incomplete."""
@@ -128,10 +141,9 @@ def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[
     return headers
 
 
-def as_miss(sender: Sender, response: HttpResponse, unfinalized: Mapping[str, int | None]) -> HttpResponse:
-    """A successful response with the `miss_headers` added, unless it has them: the head cache may have served it."""
-    if response.status != HTTPStatus.OK:
-        return response
-    headers = miss_headers(sender, unfinalized)
-    headers.update((name.lower(), text) for name, text in response.headers.items())
-    return replace(response, headers=headers)
+def mark_as_miss(sender: Sender, response: HttpResponse, unfinalized: Mapping[str, int | None]) -> None:
+    """Add the `miss_headers` to a successful response, unless it has them: the head cache may have served it."""
+    if response.status == HTTPStatus.OK:
+        headers = CIMultiDict(miss_headers(sender, unfinalized))
+        headers.update(response.headers)
+        response.headers = headers

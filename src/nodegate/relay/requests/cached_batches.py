@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import ExitStack
 from http import HTTPStatus
 from itertools import groupby
 
@@ -44,7 +44,7 @@ class CachedBatch:
         self._misses: NodePart | None = None
         self._next = 0
 
-    async def open(self, resources: AsyncExitStack, *, is_part: bool) -> None:
+    async def open(self, resources: ExitStack, *, is_part: bool) -> None:
         """Look the calls up, and send the misses. See `charge_hits` for `is_part`. Raises OSError and OverBudget."""
         cacheable = [call for call in self._calls if isinstance(call, CacheableCall)]
         if hits := await self._look_up(cacheable):
@@ -110,13 +110,13 @@ class CachedBatch:
         body = join_batch(call.text for call in calls)
         return body, await self._validator.validate(self._sender.request, body)
 
-    async def _send(self, calls: Sequence[Call], resources: AsyncExitStack) -> None:
+    async def _send(self, calls: Sequence[Call], resources: ExitStack) -> None:
         sender = self._sender
         body, decision = await self._subset(calls)
         # The policy may have changed since the batch was admitted.
         sending = sender.send(body, for_nodes(decision, sender, body) if decision.allowed else None)
-        response = await resources.enter_async_context(sending)
-        response = await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
+        response = resources.enter_context(await sending)
+        await read_ahead(response, sender.reservation, MAX_PARSED_BYTES)
         self._bill_only_hits_unless_served(response)
         node = source_of(response)
         access = self._access
@@ -193,7 +193,7 @@ class CachedBatch:
         # The entry is damaged, has just been evicted, or does not fit into memory. The client has paid for a hit.
         decision = await self._validator.validate(sender.request, call.text)
         decision = for_nodes(decision, sender, call.text).without_cost()
-        async with sender.send(call.text, decision if decision.allowed else None) as response:
+        with await sender.send(call.text, decision if decision.allowed else None) as response:
             fetched = NodePart(response, [call.id], sender.reservation)
             await fetched.forward(1, writer)
             await fetched.finish()

@@ -4,21 +4,20 @@
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.relay.cache import logs
 from nodegate.relay.cache.calls import CacheableCall
-from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
+from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.store import PoolCache
 from nodegate.relay.jsonrpc import Buffer, Call, items_of, result_response
 from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.block_ranges import RangeSender
-from nodegate.relay.requests.bodies import HttpResponse, read_ahead
-from nodegate.relay.requests.cache_access import CacheAccess, as_miss
+from nodegate.relay.requests.bodies import HttpResponse
+from nodegate.relay.requests.cache_access import CacheAccess
 from nodegate.relay.requests.coalescing import Flight
 from nodegate.relay.requests.hits import charge_hits
 from nodegate.relay.requests.sender import Sender
@@ -91,19 +90,14 @@ class CachingRangeSender(RangeSender):
         self._access = access
         self._flight = flight
 
-    @asynccontextmanager
-    async def send(self, call: Call, decision: Decision, *, whole: bool) -> AsyncIterator[HttpResponse]:
+    async def send(self, call: Call, decision: Decision, *, whole: bool) -> HttpResponse:
         cacheable = self._access.as_cacheable(call)
-        if cacheable and (cached := await self._from_cache(cacheable, decision)) is not None:
-            self._flight.release()
-            yield cached
-            return
-        async with super().send(call, decision, whole=whole) as begun:
-            response = await read_ahead(begun, self.sender.reservation, MAX_VALUE_BYTES)
-            if cacheable:
-                await self._access.offer(cacheable, response)
-            self._flight.release()
-            yield as_miss(self.sender, response, {})
+        response = await self._from_cache(cacheable, decision) if cacheable else None
+        if response is None:
+            response = await super().send(call, decision, whole=whole)
+            await self._access.take_miss(self.sender, cacheable, response)
+        self._flight.release()
+        return response
 
     async def _from_cache(self, call: CacheableCall, decision: Decision) -> HttpResponse | None:
         cache = self._access.cache

@@ -19,14 +19,14 @@ _Name = tuple[str, str]
 
 
 class Flight:
-    """A call in flight, whose client has used `units`. As a context manager, it is released at the end."""
+    """The call of `request` in flight. As a context manager, it is released at the end."""
 
-    __slots__ = ("_leaders", "_name", "released", "started", "units")
+    __slots__ = ("_leaders", "_name", "_released", "request", "started")
 
-    def __init__(self, leaders: dict[_Name, Flight], name: _Name, units: int) -> None:
-        self.units = units
+    def __init__(self, leaders: dict[_Name, Flight], name: _Name, request: Request) -> None:
+        self.request = request
         self.started = time.monotonic()
-        self.released = asyncio.Event()
+        self._released: asyncio.Event | None = None  # only if another call waits
         self._leaders = leaders
         self._name = name
 
@@ -40,7 +40,14 @@ class Flight:
         """Wake the calls that wait for this one."""
         if self._leaders.get(self._name) is self:
             del self._leaders[self._name]
-        self.released.set()
+        if self._released is not None:
+            self._released.set()
+
+    async def wait(self) -> None:
+        """Until this leader is released."""
+        if self._released is None:
+            self._released = asyncio.Event()
+        await self._released.wait()
 
 
 class Coalescer:
@@ -52,22 +59,28 @@ class Coalescer:
         """Wait for an identical call that is in flight, and for its evidence, unless fair queuing puts its client far
         behind this one. The caller releases the flight once its result is in the cache, or has been offered to it."""
         name = cache.name, key
-        units = request.headers.get(UNITS, "")
-        flight = Flight(self._leaders, name, int(units) if units.isdecimal() else 0)
+        flight = Flight(self._leaders, name, request)
         leader = self._leaders.get(name)
         node_seconds = 0.0
-        if (
-            leader
-            and leader.units <= 2 * flight.units + LIGHT_CLIENT_UNITS
-            and is_likely_stored(cache, method)
-        ):
-            await leader.released.wait()
+        if leader and _is_worth_waiting_for(leader, request) and is_likely_stored(cache, method):
+            await leader.wait()
             node_seconds = time.monotonic() - leader.started
         else:
             self._leaders[name] = flight
-        try:
-            await self._admission.wait_for(cache, [key], node_seconds)
-        except asyncio.CancelledError:
-            flight.release()
-            raise
+        if self._admission.is_pending(name):
+            try:
+                await self._admission.wait_for(cache, [key], node_seconds)
+            except asyncio.CancelledError:
+                flight.release()
+                raise
         return flight
+
+
+def _is_worth_waiting_for(leader: Flight, request: Request) -> bool:
+    return _units_of(leader.request) <= 2 * _units_of(request) + LIGHT_CLIENT_UNITS
+
+
+def _units_of(request: Request) -> int:
+    """The cost units that the request's client has used recently."""
+    units = request.headers.get(UNITS, "")
+    return int(units) if units.isdecimal() else 0

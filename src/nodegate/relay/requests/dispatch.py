@@ -4,9 +4,10 @@ the calls, and runs the handler of the decision's route."""
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
+
+from msgspec.structs import replace
 
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.haproxy.contract.decision import Decision, Refusal, Route
@@ -44,8 +45,8 @@ RestHandler = Callable[[Sender, Decision, bytes], Awaitable[HttpResponse | None]
 _PARSED_ROUTES = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY, Route.QUORUM})
 """Their handlers read the calls' arguments."""
 
-_SMALL_BODY_BYTES = 256
-"""`REQUEST_BYTES` covers the parsed form of such a body."""
+_SMALL_BODY_BYTES = 512
+"""`REQUEST_BYTES` covers such a body, and its parsed form."""
 
 
 class Dispatcher:
@@ -108,11 +109,13 @@ class Dispatcher:
     async def _dispatch(self, sender: Sender) -> None:
         request = sender.request
         await sender.reservation.grow(REQUEST_BYTES)
-        try:
-            max_bytes = request.content_length or MAX_UNSIZED_BODY_BYTES
-            body = await read_body(request.content, sender.reservation, max_bytes)
-        except TimeoutError:
-            return await self._refuse(sender, "body-late")
+        body = request.content.read_if_complete(_SMALL_BODY_BYTES)
+        if body is None:
+            try:
+                max_bytes = request.content_length or MAX_UNSIZED_BODY_BYTES
+                body = await read_body(request.content, sender.reservation, max_bytes)
+            except TimeoutError:
+                return await self._refuse(sender, "body-late")
         decision = await self._validator.decide(request, body)
         if _needs_splitting(request, decision):
             decision = replace(decision, route=Route.BATCH)
@@ -150,7 +153,7 @@ async def _forward(sender: Sender, request: ParsedRequest) -> None:
 
 
 async def _notify(sender: Sender, request: ParsedRequest) -> None:
-    async with sender.send(request.body, admitted(request.decision, sender.request)) as response:
+    with await sender.send(request.body, admitted(request.decision, sender.request)) as response:
         sender.bill.check(response.status, response.headers)
         await sender.request.respond(HTTPStatus.OK, RESPONSE_HEADERS)
 

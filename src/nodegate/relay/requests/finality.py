@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Final
 
 from nodegate.common.model import BlockRef
@@ -29,13 +27,10 @@ class FinalityTags:
         self._seen: OrderedDict[tuple[str, str, str], BlockRef] = OrderedDict()
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        async with self.respond(
-            sender, admitted(request.decision, sender.request), request.calls[0]
-        ) as response:
-            await sender.relay(response)
+        decision = admitted(request.decision, sender.request)
+        await sender.relay(await self.respond(sender, decision, request.calls[0]))
 
-    @asynccontextmanager
-    async def respond(self, sender: Sender, decision: Decision, call: Call) -> AsyncIterator[HttpResponse]:
+    async def respond(self, sender: Sender, decision: Decision, call: Call) -> HttpResponse:
         """The response to an admitted call for a tag. If its node is behind, the client gets the block that it had
         before, unless the chain no longer has that block. Raises OverBudget."""
         tag, *others = call.params
@@ -52,7 +47,7 @@ class FinalityTags:
             self._seen.move_to_end(key)
             if len(self._seen) > MAX_CLIENTS:
                 self._seen.popitem(last=False)
-        yield await as_response_to(call.id, response, sender.reservation)
+        return await as_response_to(call.id, response, sender.reservation)
 
 
 async def _fetch(

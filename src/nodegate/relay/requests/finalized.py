@@ -4,8 +4,8 @@ The guard has validated each request. Whatever goes wrong with the cache, the re
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import Awaitable
+from contextlib import ExitStack
 from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import Decision
@@ -32,10 +32,10 @@ from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Call, result_response
 from nodegate.relay.requests.block_ranges import BlockRanges, RangeSender
 from nodegate.relay.requests.bodies import HttpResponse, read_ahead
-from nodegate.relay.requests.cache_access import CacheAccess, as_miss, for_nodes, source_of, span_of
+from nodegate.relay.requests.cache_access import CacheAccess, for_nodes, mark_as_miss, source_of, span_of
 from nodegate.relay.requests.cached_batches import CachedBatch
 from nodegate.relay.requests.cached_logs import CachingRangeSender, read_segments
-from nodegate.relay.requests.coalescing import Coalescer, Flight
+from nodegate.relay.requests.coalescing import Coalescer
 from nodegate.relay.requests.hits import charge_hits
 from nodegate.relay.requests.parsed import ParsedRequest
 from nodegate.relay.requests.parts import BatchWriter, NodePart, Part
@@ -71,7 +71,7 @@ class FinalizedRequests:
         elif request.decision.is_batch:
             await self._handle_batch(sender, request)
         else:
-            async with self.respond(sender, request.decision, request.calls[0], is_part=False) as response:
+            with await self.respond(sender, request.decision, request.calls[0], is_part=False) as response:
                 await sender.relay(response)
 
     def _access(self, sender: Sender) -> CacheAccess | None:
@@ -87,63 +87,53 @@ class FinalizedRequests:
 
     # Single calls
 
-    @asynccontextmanager
-    async def respond(
-        self, sender: Sender, decision: Decision, call: Call, *, is_part: bool
-    ) -> AsyncIterator[HttpResponse]:
+    async def respond(self, sender: Sender, decision: Decision, call: Call, *, is_part: bool) -> HttpResponse:
         """The response to a single call. `is_part`: the call belongs to a split batch."""
         access = self._access(sender)
         cacheable = access.as_cacheable(call) if access else None
         if access is None or cacheable is None:
-            async with self._send_uncached(sender, decision, call, encoded=not is_part) as response:
-                yield response
-            return
+            return await self._send_uncached(sender, decision, call, encoded=not is_part)
         with await self._coalescer.join(sender.request, access.cache, call.method, cacheable.key) as flight:
             body = await _read_hit(sender, access, cacheable)
             if body and (headers := await charge_hits(sender, decision, is_part=is_part)) is not None:
-                flight.release()
                 access.cache.count(hits=1)
                 headers["x-cache"] = "hit"
-                yield HttpResponse(status=HTTPStatus.OK, headers=headers, body=body)
-                return
+                return HttpResponse(status=HTTPStatus.OK, headers=headers, body=body)
             access.cache.count(misses=1)
-            send = self._send_range if _is_range(cacheable) else _send_miss
-            async with send(
-                sender, access, for_nodes(decision, sender, call.text), cacheable, flight
-            ) as response:
-                yield response
+            decision = for_nodes(decision, sender, call.text)
+            if _is_range(cacheable):
+                ranges = CachingRangeSender(sender, access, flight)
+                return await self._ranges.respond(ranges, decision, cacheable)
+            response = await sender.send(call.text, decision)
+            await access.take_miss(sender, cacheable, response)
+            return response
 
     def _send_uncached(
         self, sender: Sender, decision: Decision, call: Call, *, encoded: bool
-    ) -> AbstractAsyncContextManager[HttpResponse]:
+    ) -> Awaitable[HttpResponse]:
         decision = for_nodes(decision, sender, call.text)
         if call.method == logs.METHOD:
             return self._ranges.respond(RangeSender(sender, encoded=encoded), decision, call)
         return sender.send(call.text, decision, encoded=encoded)
 
-    def _send_range(
-        self, sender: Sender, access: CacheAccess, decision: Decision, call: CacheableCall, flight: Flight
-    ) -> AbstractAsyncContextManager[HttpResponse]:
-        return self._ranges.respond(CachingRangeSender(sender, access, flight), decision, call)
-
     # Batches
 
-    async def open_part(self, sender: Sender, request: ParsedRequest, resources: AsyncExitStack) -> Part:
+    async def open_part(self, sender: Sender, request: ParsedRequest, resources: ExitStack) -> Part:
         """Begin to serve some calls of a split batch."""
         if (batch := self._cached_batch(sender, request)) is not None:
             await batch.open(resources, is_part=True)
             return batch
         sending = sender.send(request.body, for_nodes(request.decision, sender, request.body))
-        response = await resources.enter_async_context(sending)
+        response = resources.enter_context(await sending)
         return NodePart(response, [call.id for call in request.calls], sender.reservation)
 
     async def _handle_batch(self, sender: Sender, request: ParsedRequest) -> None:
         batch = self._cached_batch(sender, request)
         if batch is None:
             decision = for_nodes(request.decision, sender, request.body)
-            async with sender.send(request.body, decision, encoded=True) as response:
+            with await sender.send(request.body, decision, encoded=True) as response:
                 return await sender.relay(response)
-        async with AsyncExitStack() as resources:
+        with ExitStack() as resources:
             await batch.open(resources, is_part=False)
             if batch.failure is not None:
                 return await sender.relay(batch.failure)
@@ -166,7 +156,7 @@ class FinalizedRequests:
         access = None if "cookie" in request.headers else self._access(sender)
         block = _path_block(request.path, decision.call.method, access) if access else None
         if access is None or block is None:
-            async with sender.get(for_nodes(decision, sender, b"")) as response:
+            with await sender.get(for_nodes(decision, sender, b"")) as response:
                 return await sender.relay(response)
         cache = access.cache
         query = Query(
@@ -190,11 +180,12 @@ class FinalizedRequests:
                     HTTPStatus.OK, {**headers, **stored_headers, "x-cache": "hit"}, body
                 )
             cache.count(misses=1)
-            async with sender.get(for_nodes(decision, sender, b"")) as begun:
-                response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
+            with await sender.get(for_nodes(decision, sender, b"")) as response:
+                await read_ahead(response, sender.reservation, MAX_VALUE_BYTES)
                 unfinalized = self._offer_document(access, query, key, block, response)
                 flight.release()
-                return await sender.relay(as_miss(sender, response, unfinalized))
+                mark_as_miss(sender, response, unfinalized)
+                return await sender.relay(response)
 
     def _offer_document(
         self, access: CacheAccess, query: Query, key: str, block: int | str, response: HttpResponse
@@ -214,9 +205,9 @@ class FinalizedRequests:
 
 def _must_bypass(request: Request) -> bool:
     headers = request.headers
-    return "no-cache" in headers.get("cache-control", "").lower() or any(
-        map(headers.__contains__, _BYPASS_HEADERS)
-    )
+    if "no-cache" in headers.get("cache-control", "").lower():
+        return True
+    return any(map(headers.__contains__, _BYPASS_HEADERS))
 
 
 def _is_range(call: CacheableCall) -> bool:
@@ -236,17 +227,6 @@ async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) ->
     if result is None:
         return None
     return access.hit(call, result)
-
-
-@asynccontextmanager
-async def _send_miss(
-    sender: Sender, access: CacheAccess, decision: Decision, call: CacheableCall, flight: Flight
-) -> AsyncIterator[HttpResponse]:
-    async with sender.send(call.text, decision) as begun:
-        response = await read_ahead(begun, sender.reservation, MAX_VALUE_BYTES)
-        unfinalized = await access.offer(call, response)
-        flight.release()
-        yield as_miss(sender, response, unfinalized)
 
 
 def _path_block(path: str, method: str, access: CacheAccess) -> int | str | None:

@@ -71,7 +71,7 @@ async def _fill(sender: Sender, decision: Decision, call: dict[str, object], fou
         with suppress(OverBudget, OSError):
             body = to_bytes({**call, "hashes": missing})
             node = {PICK: f"{seed} {index} primary"}
-            async with sender.send(body, decision, whole=True, node=node) as response:
-                if PICK in response.headers:  # the lane has no further node
-                    return
-                found.update(zip(missing, _transactions(response.body), strict=False))
+            response = await sender.fetch(body, decision, node)
+            if PICK in response.headers:  # the lane has no further node
+                return
+            found.update(zip(missing, _transactions(response.body), strict=False))

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
-from dataclasses import replace
+from contextlib import ExitStack
 from http import HTTPStatus
+
+from msgspec.structs import replace
 
 from nodegate.common.model.node_errors import ErrorClass
 from nodegate.haproxy.contract.decision import BatchCall
@@ -63,10 +64,10 @@ class LargeBatches:
         timeout = min(MAX_TIMEOUT_MS, decision.allowed.timeout_ms * -(-count // MAX_PART_CALLS))
         whole = replace(decision, allowed=replace(decision.allowed, timeout_ms=timeout)).uncached()
         writer = BatchWriter(sender.request)
-        async with AsyncExitStack() as stack:
+        with ExitStack() as stack:
             try:
-                response = await stack.enter_async_context(sender.send(body, whole))
-                response = await read_ahead(response, sender.reservation, MAX_COMPARED_BYTES)
+                response = stack.enter_context(await sender.send(body, whole))
+                await read_ahead(response, sender.reservation, MAX_COMPARED_BYTES)
             except OSError:
                 response = failure(MISSING_RESPONSE)
             except OverBudget:

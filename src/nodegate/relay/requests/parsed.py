@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import RATED
@@ -10,8 +10,7 @@ from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Call
 
 
-@dataclass(slots=True)
-class ParsedRequest:
+class ParsedRequest(Struct):
     """`calls` is empty unless the handler of the decision's route reads JSON-RPC arguments."""
 
     decision: Decision

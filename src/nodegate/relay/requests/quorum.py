@@ -6,7 +6,7 @@ import asyncio
 import random
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
 
@@ -100,7 +100,7 @@ async def handle_quorum_read(reads_socket: Path, sender: Sender, request: Parsed
     needed = decision.allowed.nodes
     method = decision.call.method
     # HAProxy must not move a call to a node that votes anyway.
-    decision = replace(decision, allowed=replace(decision.allowed, idempotent=False))
+    decision = decision.without_retries()
     try:
         votes, shown = await _decide(sender, decision, request.calls[0], needed)
         if shown is not None:
@@ -223,8 +223,7 @@ async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int, pi
 
 async def _call(sender: Sender, decision: Decision, body: bytes, pick: str) -> HttpResponse | None:
     try:
-        async with sender.send(body, decision, whole=True, node={PICK: pick}) as response:
-            return response
+        return await sender.fetch(body, decision, {PICK: pick})
     except OSError:
         return None
 

@@ -65,15 +65,17 @@ def _key(call_id: str | None) -> object:
 
 
 async def as_response_to(call_id: str, http: HttpResponse, reservation: Reservation) -> HttpResponse:
-    """`http` with only the response to this call, or else an error. One that is streamed or compressed stays as it is."""
+    """`http`, changed to have only the response to this call, or else an error. One that is streamed or compressed stays as
+    it is."""
     if http.rest is not None or "content-encoding" in http.headers:
         return http
-    body: bytes | bytearray = http.body
-    if not body.startswith(b"{") or parse_responses(body, [call_id]) is None:
-        body = b"".join([chunk async for chunk in Responses(http, [call_id], reservation).for_call(call_id)])
+    if not http.body.startswith(b"{") or parse_responses(http.body, [call_id]) is None:
+        chunks = Responses(http, [call_id], reservation).for_call(call_id)
+        http.body = b"".join([chunk async for chunk in chunks])
     headers = CIMultiDict(http.headers)
     headers["content-type"] = "application/json"
-    return HttpResponse(status=http.status, headers=headers, body=body)
+    http.headers = headers
+    return http
 
 
 class Responses:

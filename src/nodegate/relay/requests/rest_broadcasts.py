@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import Decision
@@ -37,7 +36,7 @@ class RestBroadcasts:
         assert decision.allowed is not None
         request = sender.request
         # HAProxy must not retry a copy on a node that gets its own.
-        once = replace(decision, allowed=replace(decision.allowed, idempotent=False))
+        once = decision.without_retries()
         lane = Lane(self._gateway, sender, once, backups=False)
         headers = {"content-type": request.headers.get("content-type", "application/json")}
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 import base64
 import random
 import re
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import Awaitable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import lru_cache
 from http import HTTPStatus
 
@@ -51,8 +51,10 @@ MAX_ATTEMPTS = 3
 _HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
 """They describe one connection, or the framing of one message."""
 
-_CLIENT_ONLY_HEADERS = _HOP_HEADERS | {"accept-encoding", "te", "upgrade"}
-_CLIENT_ONLY_PREFIXES = ("sec-websocket-", "x-forwarded-", "x-nodegate-")
+_CLIENT_ONLY_HEADERS = re.compile(
+    rf"x-nodegate-|x-forwarded-|sec-websocket-|(?:{'|'.join(sorted(_HOP_HEADERS))}|accept-encoding|te|upgrade)$",
+    re.IGNORECASE,
+)
 """Client headers that are not copied to its calls."""
 
 _TRACE_HEADERS = frozenset({"traceparent", "tracestate"})
@@ -131,13 +133,9 @@ def decision_header(decision: Decision | None) -> dict[str, str]:
 
 def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """The headers, in lower case, for calls made on behalf of a client's request with these `headers`."""
-    kept: dict[str, str] = {}
-    for name, text in headers.items():
-        lower = name.lower()
-        if lower in kept and lower in _TRACE_HEADERS:
-            kept[lower] += f",{text}"
-        elif not lower.startswith(_CLIENT_ONLY_PREFIXES) and lower not in _CLIENT_ONLY_HEADERS:
-            kept[lower] = text
+    kept = {name.lower(): text for name, text in headers.items() if not _CLIENT_ONLY_HEADERS.match(name)}
+    for name in _TRACE_HEADERS.intersection(kept):
+        kept[name] = ",".join(text for each, text in headers.items() if each.lower() == name)
     return {**kept, **identity_headers(headers), "content-type": "application/json"}
 
 
@@ -169,33 +167,29 @@ class Sender:
         return self.guards.for_policy(policy_of(self.request))
 
     def send(
-        self,
-        body: bytes,
-        decision: Decision | None = None,
-        *,
-        whole: bool = False,
-        encoded: bool = False,
-        node: Mapping[str, str] | None = None,
-    ) -> AbstractAsyncContextManager[HttpResponse]:
-        """Send a part, with the guard's `decision` if known. Yields the response once it has begun, or is `whole`;
-        if `encoded`, in an encoding that the client accepts. An idempotent part is retried if a node fails before
-        that. `node` are headers that choose the node. Raises OverBudget and OSError."""
+        self, body: bytes, decision: Decision | None = None, *, encoded: bool = False
+    ) -> Awaitable[HttpResponse]:
+        """Send a part, with the guard's `decision` if known. Returns the response once it has begun; if `encoded`, in an
+        encoding that the client accepts. An idempotent part is retried if a node fails before that. Raises OverBudget
+        and OSError."""
         headers = call_headers(self.request.headers)
         if encoded and (accepted := self.request.headers.get("accept-encoding")):
             headers["accept-encoding"] = accepted
-        read = Read.WHOLE if whole else Read.FIRST_CHUNK
-        return self._exchange("POST", headers.items(), body, decision, node or {}, read)
+        return self._exchange("POST", headers.items(), body, decision, {}, Read.FIRST_CHUNK)
 
-    def get(self, decision: Decision) -> AbstractAsyncContextManager[HttpResponse]:
+    def get(self, decision: Decision) -> Awaitable[HttpResponse]:
         """Like `send`, for the client's GET request."""
         headers = call_headers(self.request.headers)
         del headers["content-type"]
         return self._exchange("GET", headers.items(), b"", decision, {}, Read.FIRST_CHUNK)
 
-    async def fetch(self, body: bytes, decision: Decision | None = None) -> HttpResponse:
-        """Send a part and read the whole response, which stays reserved. Raises OverBudget and OSError."""
-        async with self.send(body, decision, whole=True) as response:
-            return response
+    def fetch(
+        self, body: bytes, decision: Decision | None = None, node: Mapping[str, str] | None = None
+    ) -> Awaitable[HttpResponse]:
+        """Like `send`, but read the whole response. It stays reserved, and need not be closed. `node` are headers that
+        choose the node."""
+        headers = call_headers(self.request.headers)
+        return self._exchange("POST", headers.items(), body, decision, node or {}, Read.WHOLE)
 
     @contextmanager
     def unbilled(self) -> Iterator[None]:
@@ -225,8 +219,9 @@ class Sender:
         dropped = _HOP_HEADERS | identity.keys()
         fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
         fields += identity.items()
-        exchange = self._exchange(request.method, fields, body, decision.uncached(), {}, Read.HEAD)
-        async with exchange as response:
+        with await self._exchange(
+            request.method, fields, body, decision.uncached(), {}, Read.HEAD
+        ) as response:
             assert response.rest is not None
             length = response.headers.get("content-length")
             self.bill.check(response.status, response.headers)
@@ -251,7 +246,6 @@ class Sender:
             await self.request.write(chunk)
         await self.request.end(content.trailers)
 
-    @asynccontextmanager
     async def _exchange(
         self,
         method: str,
@@ -260,12 +254,14 @@ class Sender:
         decision: Decision | None,
         node: Mapping[str, str],
         read: Read,
-    ) -> AsyncIterator[HttpResponse]:
-        """The relay's retry loop. Yields the first response that is not to be retried."""
+    ) -> HttpResponse:
+        """The relay's retry loop. Returns the first response that is not to be retried."""
         transaction = self._large_transaction(body, decision)
         attempts = MAX_ATTEMPTS if transaction else attempts_for(decision)
         has_reply = False
-        for attempt in range(1, attempts + 1):
+        attempt = 0
+        while True:
+            attempt += 1
             is_last = attempt == attempts
             # HAProxy has charged the first attempt. It closes an idle connection only long after the pool would have, or
             # when its process ends, which loses that process's counters as well. An API key's receipt comes with a reply.
@@ -274,22 +270,22 @@ class Sender:
             headers = [*fields, *decision_header(decision).items(), *node.items()]
             # An idle connection may be closing, which only a request that has a retry left can afford.
             reuse = attempt == 1 and not is_last and not transaction
-            has_yielded = False
             may_have_arrived = True
             try:
                 reply = await self._gateway.request(method, self.target, headers, body, reuse=reuse)
                 has_reply = True
                 self.bill.add(reply.headers.pop(CHARGED, ""))
-                async with receive(reply, self.reservation, read) as response:
-                    node = avoiding(response.headers.get(TRIED, ""))
-                    may_have_arrived = response.status >= HTTPStatus.INTERNAL_SERVER_ERROR
-                    if is_last or not (node or _needs_retry(response, body)):
-                        has_yielded = True
-                        yield response
-                        return
+                response = await receive(reply, self.reservation, read)
             except OSError:
-                if is_last or has_yielded:
+                if is_last:
                     raise
+            else:
+                tried = response.headers.get(TRIED, "")
+                if is_last or not (tried or _needs_retry(response, body)):
+                    return response
+                response.close()
+                node = avoiding(tried)
+                may_have_arrived = response.status >= HTTPStatus.INTERNAL_SERVER_ERROR
             if transaction and may_have_arrived:
                 fields = [*(field for field in fields if field[0] != RESENT), (RESENT, transaction)]
 

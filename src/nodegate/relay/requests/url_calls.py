@@ -3,7 +3,6 @@ charged, cached and retried like one."""
 
 from __future__ import annotations
 
-from dataclasses import replace
 from http import HTTPStatus
 
 from nodegate.common.errors import Malformed
@@ -22,8 +21,8 @@ async def handle_url_call(validator: Validator, sender: Sender, request: ParsedR
     except Malformed as error:
         return await sender.forward(request.decision.refused(refusal_for(error)), b"")
     sender.target = "/"
-    async with sender.send(call) as response:
+    with await sender.send(call) as response:
         # Clients of this form expect the status to show an error.
         if response.status == HTTPStatus.OK and response.rest is None and is_error(response.body):
-            return await sender.relay(replace(response, status=HTTPStatus.INTERNAL_SERVER_ERROR))
+            response.status = HTTPStatus.INTERNAL_SERVER_ERROR
         return await sender.relay(response)

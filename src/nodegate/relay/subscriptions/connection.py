@@ -183,7 +183,7 @@ class Connection:
                 reply = await gateway.request("POST", self.target, self.headers.items(), body, reuse=True)
                 bill.add(reply.headers.pop(CHARGED, ""))
                 self._api_key = self._api_key or bill.key
-                response = await stack.enter_async_context(receive(reply, reservation))
+                response = stack.enter_context(await receive(reply, reservation))
             except OSError:
                 response = failure(NO_RESPONSE)
             except OverBudget:

@@ -122,8 +122,7 @@ class Lane:
         try:
             reply = await self._gateway.request(method, target, own.items(), body or b"", reuse=False)
             self._bill.add(reply.headers.pop(CHARGED, ""))
-            async with receive(reply, self.reservation, Read.WHOLE) as response:
-                return response
+            return await receive(reply, self.reservation, Read.WHOLE)
         except OSError:
             return error_response(HTTPStatus.BAD_GATEWAY, errors.MESSAGES[HTTPStatus.BAD_GATEWAY])
 

@@ -10,9 +10,10 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable
-from dataclasses import replace
 from http import HTTPStatus
 from typing import Any
+
+from msgspec.structs import replace
 
 from nodegate.common.errors import Unavailable
 from nodegate.haproxy.contract.headers import ANSWERED
