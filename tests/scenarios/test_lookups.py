@@ -21,7 +21,7 @@ from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.relay.announcements import announce_block
 from nodegate.tools.lab.transaction import GENESIS, with_fields
-from support.dataplane_support import Request, http, resting, server
+from support.dataplane_support import Node, Request, http, resting, server
 from support.policy_rig import PolicyRig
 from support.rpc_nodes import ADDRESS, RpcPool, encoded, responding, rpc, rpc_pool
 
@@ -142,6 +142,27 @@ async def test_a_lookup_reaches_any_other_node_if_the_only_one_ahead_has_died(is
         if is_noticed:
             servers = [each for each in pool.rig.wanted.values() if each.name == pool.nodes[1].name]
             await pool.rig.do(ChangeKind.SET_STATE, *map(resting, servers))
+        assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
+
+
+async def prune(pool: RpcPool, node: Node) -> None:
+    """Take a node out of the lanes for old blocks and receipts."""
+    in_lane = [
+        resting(each)
+        for each in pool.rig.wanted.values()
+        if each.name == node.name and each.backend.endswith((BLOCKS_LANE, RECEIPTS_LANE))
+    ]
+    await pool.rig.do(ChangeKind.SET_STATE, *in_lane)
+
+
+async def test_a_lookup_reaches_a_pruned_node_if_the_only_one_ahead_has_died() -> None:
+    async with rpc_pool() as pool:
+        await prune(pool, pool.nodes[2])
+        await set_heights(pool, HEAD, HEAD + 1, HEAD)
+        kept = Retention(old=500)
+        await pool.rig.driver.set_heights({"main": Heights(head=HEAD, blocks=kept, receipts=kept)})
+        pool.reset(NULL, NULL, FOUND)
+        await pool.nodes[1].stop()
         assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
 
 
@@ -336,12 +357,7 @@ async def test_a_lookup_by_hash_reaches_a_pruned_node_that_is_ahead() -> None:
             return await pool.call(document, by=str(next(NEW_CLIENTS)))
 
         pruned = pool.nodes[2]
-        in_lane = [
-            resting(each)
-            for each in pool.rig.wanted.values()
-            if each.name == pruned.name and each.backend.endswith((BLOCKS_LANE, RECEIPTS_LANE))
-        ]
-        await pool.rig.do(ChangeKind.SET_STATE, *in_lane)
+        await prune(pool, pruned)
         await set_heights(pool, HEAD, HEAD, HEAD + 1)
         kept = Retention(old=500)
         await pool.rig.driver.set_heights({"main": Heights(head=HEAD, blocks=kept, receipts=kept)})

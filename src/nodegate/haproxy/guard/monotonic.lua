@@ -241,9 +241,15 @@ do
   -- A node of the lane that may have what the copy's lookups lack.
   local function node_ahead_of(txn, copy, state)
     if not txn:get_var(Var.LOOKUPS) then return end
-    for id in string.gmatch((read_lookups(txn, copy)), "%d+") do
+    local ids = read_lookups(txn, copy)
+    for id in string.gmatch(ids, "%d+") do
       local node = node_with_id(state, id)
       if node then return node end
+    end
+    if ids == "" then return end
+    -- Those nodes may have died. Any other may have got their block since it was last seen.
+    for _, node in ipairs(state.nodes) do
+      if node.server ~= copy.node.server then return node end
     end
   end
 
@@ -278,6 +284,7 @@ do
     local function is_usable(copy) return #copy.text <= max_bytes and has_complete_logs(txn, socket, copy.node, copy.text) end
     local deadline = now_ms() + LOOK_DEADLINE_MS
     local failures = 0
+    local has_lost_finder = false -- one that fails is replaced once
     for _, delay in ipairs(LOOK_DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
       local found = finder and call_finder(txn, socket, finder)
@@ -291,7 +298,12 @@ do
       if copy and not is_usable(copy) then return end
       if copy and is_new_enough(copy, state.ticket) then
         own = copy
-        if finder and (not found or is_found_orphan or not is_better(txn, found, own)) then return own end
+        if found and (is_found_orphan or not is_better(txn, found, own)) then return own end
+        if finder and not found then
+          if has_lost_finder then return own end
+          has_lost_finder = true
+          finder = nil
+        end
         finder = finder or node_ahead_of(txn, own, state)
         if not finder then return own end
       else

@@ -230,6 +230,15 @@ do
     return false
   end
 
+  -- `ids`, followed by those of the pool's other nodes, apart from the dead and the current one.
+  local function with_other_nodes(txn, ids, dead_id)
+    for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL))) do
+      local is_listed = string.find(" " .. ids, " " .. server.id .. " ", 1, true)
+      if not is_listed and server.id ~= dead_id and server.id ~= txn.f:srv_id() then ids = ids .. server.id .. " " end
+    end
+    return ids
+  end
+
   core.register_action("nodegate_retry_lookup", { "tcp-res" }, function(txn)
     local ids, is_usable = alternatives(txn)
     if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
@@ -246,7 +255,7 @@ do
     -- Any other node may have got the dead one's block since it was last seen.
     local function is_alive(server) return server.id ~= dead_id and is_able(server) end
     if dead_id and retry_elsewhere(txn, "behind", is_alive) then return end
-    choose_side_lookup(txn, ids, false)
+    choose_side_lookup(txn, dead_id and with_other_nodes(txn, ids, dead_id) or ids, false)
   end)
 
   core.register_action("nodegate_retry_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
