@@ -20,7 +20,7 @@ from nodegate.relay.jsonrpc import NULL, Buffer, Call
 
 _HEX_STRING = re.compile(rb'(?<!\\)"0x[0-9a-f]*+[A-F][0-9a-fA-F]*+"(?!:)')
 _PLAIN_ID = re.compile(r'0|-?[1-9][0-9]{0,14}|"[ !#-\[\]-~]*"')
-_EMPTY = re.compile(rb'\[\s*\]|\{\s*\}|"(?:0x)?"')
+_EMPTY = re.compile(rb'\[\s*\]|\{\s*\}|"(?:0x)?"|false')
 
 _SORTED = msgspec.json.Encoder(order="sorted")
 
@@ -52,8 +52,8 @@ class Item(msgspec.Struct, rename="camel", gc=False):
         }
 
 
-_RESULT: msgspec.json.Decoder[Item | list[Item | str] | int] = msgspec.json.Decoder(
-    Item | list[Item | str] | int
+_RESULT: msgspec.json.Decoder[Item | list[Item | str] | int | bool] = msgspec.json.Decoder(
+    Item | list[Item | str] | int | bool
 )
 
 

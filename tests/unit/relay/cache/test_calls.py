@@ -137,7 +137,7 @@ def test_an_expected_result_is_recognised_only_as_the_calls_own(response: bytes,
 
 
 def test_empty_results() -> None:
-    assert all(is_empty(Raw(text)) for text in (b"[]", b"[ \n]", b"{}", b'"0x"', b'""'))
+    assert all(is_empty(Raw(text)) for text in (b"[]", b"[ \n]", b"{}", b'"0x"', b'""', b"false"))
     assert not any(is_empty(Raw(text)) for text in (b'"0x0"', b"[{}]", b"0"))
 
 
@@ -156,6 +156,7 @@ def test_empty_results() -> None:
         ([{"blockNumber": 5, "transactionHash": HASH, "action": {}, "error": "Reverted"}], HASH, 5),
         ({"type": "CALL", "error": "execution reverted"}, HASH, Finding.NO_HEIGHT),
         ("0x1", 5, 5),
+        (True, 5, 5),
     ],
 )
 def test_a_result_must_be_about_the_requested_block(result: Any, block: int | str, height: object) -> None:
