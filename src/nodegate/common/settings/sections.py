@@ -231,8 +231,8 @@ class GatewaySettings(Section):
     """Seconds that a client's connection stays open between requests. It must exceed the idle timeout of a [load
     balancer in front](guides/behind-a-proxy.md#idle-connections), which is 60 seconds on AWS."""
     max_body: int = Field(16_384, ge=1024, le=4_194_304)
-    """Bytes of a request body that HAProxy buffers in order to retry the request on another node. Larger requests
-    are not retried. Only pools without a policy need it."""
+    """Bytes of a request body that HAProxy buffers in order to retry the request on another node. A larger request
+    may not be retried. Only pools without a policy need it."""
     access_log: bool = True
     """Write one JSON line per request to `access.log` in the state directory."""
     access_log_bytes: int = Field(50_000_000, ge=10_000)
