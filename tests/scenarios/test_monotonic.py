@@ -339,6 +339,26 @@ async def test_a_client_whose_orphaned_block_is_given_up_does_not_return_to_a_st
         assert await until(result, what="the client gets a result") == "8b"
 
 
+async def test_a_filters_block_still_counts_after_a_lookup_has_revealed_the_reorg_below_it() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = 6
+        pool.other.height = 7
+        pool.other.branch = "b"
+        await pool.probe()
+        shown = hash_prefix(pool.other.hash(7))
+        reads_socket = pool.rig.driver.paths.reads_socket
+        await announce_block(reads_socket, "main", height=7, hashes=shown, clients=["192.0.2.1"])
+        lookup = {
+            "jsonrpc": "2.0",
+            "id": 1,
+            "method": "eth_getBlockByHash",
+            "params": [pool.other.hash(5), False],
+        }
+        assert (await pool.rig.ask(json.dumps(lookup).encode(), by="192.0.2.2")).json["result"]
+        assert await pool.read(*NONCE) == "7b"
+
+
 async def test_a_client_that_has_seen_both_blocks_of_an_undecided_fork_reads_from_the_winner() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 6

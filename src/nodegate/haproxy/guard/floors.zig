@@ -240,10 +240,16 @@ pub const Client = struct {
     }
 
     /// Some node has gone back below the floor. Whether the floor still exists is up to the next head of its own node.
+    /// A filter's or a quorum's block has no such node. It may come from the highest one, or from the one that went
+    /// back, whose newer blocks have just been forgotten.
     fn reopenFloor(self: *Client, pool: *Pool) void {
-        const node = pool.byId(self.floor.node) orelse pool.highestNode() orelse return;
+        const own = pool.byId(self.floor.node);
+        const node = own orelse pool.highestNode() orelse return;
         self.floor = .{};
         self.addOpenRead(pool, .{ .node = node.id, .ended = pool.rewound_at });
+        if (own != null) return;
+        const rewound = pool.rewoundNode() orelse return;
+        if (rewound != node) self.addOpenRead(pool, .{ .node = rewound.id, .ended = pool.rewound_at });
     }
 
     /// True if the client may get the response to `read`, which may be an earlier one from the cache.

@@ -270,6 +270,14 @@ pub const Pool = struct {
         return highest;
     }
 
+    /// A listed node that has dropped blocks at `rewound_at` or since.
+    pub fn rewoundNode(self: *Pool) ?*Node {
+        for (self.nodes()) |*node| {
+            if (node.listed and node.history.reorg_at >= self.rewound_at) return node;
+        }
+        return null;
+    }
+
     /// Of all nodes, without the blocks that are doubted.
     pub fn greatestHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
