@@ -74,7 +74,7 @@ BENCHMARKS = {
         module="grpc", title="gRPC: 1,000 streams and 2,000 calls per second", entry_point="run"
     ),
     "streams": Benchmark(module="streams", title="the delay of events and other streamed messages"),
-    "dashboard": Benchmark(module="dashboard", title="20 dashboard viewers with 1,000 nodes"),
+    "dashboard": Benchmark(module="dashboard", title="20 dashboard viewers with 1,000 nodes, for 7 minutes"),
     "billing": Benchmark(module="billing", title="a month's bill for 10,000 API keys"),
     "provision": Benchmark(module="provision", title="provision a bare host, twice"),
     "purge": Benchmark(module="purge", title="purge 440 resources on a real Neutron", opt_in=True),

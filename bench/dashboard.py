@@ -1,4 +1,6 @@
-"""Dashboard with 1,000 nodes and 20 viewers: daemon CPU, first page load, bytes sent, and the effect on clients."""
+"""Dashboard with 1,000 nodes and 20 viewers: daemon CPU, first page load, bytes sent, and the effect on clients.
+
+It takes seven minutes, mostly in fixed waits for pages to expire and for the load to settle, so it reports each round."""
 
 from __future__ import annotations
 
@@ -79,7 +81,7 @@ async def _measure(daemon: Daemon) -> Outcome:
         await asyncio.sleep(PAGE_EXPIRY_SECONDS)
         return await _cores(daemon)
 
-    cores = await _alternate(daemon, received, lone_cores, watched_cores, CPU_ROUNDS)
+    cores = await _alternate(daemon, received, lone_cores, watched_cores, CPU_ROUNDS, what="CPU")
     viewer_cores: list[float] = []
 
     async def quiet_throughput() -> float:
@@ -94,7 +96,9 @@ async def _measure(daemon: Daemon) -> Outcome:
         viewer_cores.append((time.process_time() - before) / (time.monotonic() - began))
         return found
 
-    rounds = await _alternate(daemon, received, quiet_throughput, watched_throughput, ROUNDS)
+    rounds = await _alternate(
+        daemon, received, quiet_throughput, watched_throughput, ROUNDS, what="throughput"
+    )
     extra = [max(0.0, watched - alone) for alone, watched in cores]
     alone, watched = (median(side) for side in zip(*cores, strict=True))
     ratios = [busy / quiet for quiet, busy in rounds]
@@ -142,11 +146,12 @@ async def _measure(daemon: Daemon) -> Outcome:
 
 
 async def _alternate(
-    daemon: Daemon, received: list[int], quiet: Measure, busy: Measure, rounds: int
+    daemon: Daemon, received: list[int], quiet: Measure, busy: Measure, rounds: int, *, what: str
 ) -> list[tuple[float, float]]:
     """Measure pairs of `quiet` (no viewers) and `busy` (all viewers), alternating their order to even out noise."""
     found = []
     for number in range(rounds):
+        print(f"  {what}: round {number + 1} of {rounds}", flush=True)
         before = await quiet() if number % 2 == 0 else None
         async with _viewers(daemon, received):
             during = await busy()
