@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import gzip
 import json
+import struct
 import zlib
 from collections.abc import Callable
 
@@ -149,6 +150,20 @@ def test_no_truncation_of_a_compressed_body_causes_a_panic() -> None:
     before = panics()
     body = gzip.compress(_BODY)
     assert {classify("batch", 200, body[:cut]).is_fault for cut in range(len(body))} == {False}
+    assert panics() == before
+
+
+@pytest.mark.parametrize("opening", [b"", b"["])
+def test_an_uncompressed_deflate_block_after_a_compressed_one_causes_no_panic(opening: bytes) -> None:
+    start = opening + b'{"id":1,"error":{"code":-32000,"message":"header not found"}},'
+    compressor = zlib.compressobj()
+    compressed = compressor.compress(start) + compressor.flush(zlib.Z_SYNC_FLUSH)
+    length = 20_000
+    # A flush ends with the two length fields of an empty uncompressed block. This fills that block.
+    body = compressed[:-4] + struct.pack("<HH", length, length ^ 0xFFFF) + b" " * length
+    panics = ctypes.CDLL(str(library.FILE)).guard_panics
+    before = panics()
+    assert classify("batch" if opening else "eth_call", 200, body) == "missing"
     assert panics() == before
 
 

@@ -109,6 +109,8 @@ noinline fn inflate(raw: []const u8, extent: Extent) []const u8 {
     var out: std.Io.Writer = .fixed(&inflated);
     var limit: usize = if (extent == .all) max_batch_bytes else max_single_bytes;
     while (out.end < limit) {
+        // The buffer enforces the limit. In an uncompressed block, the library exceeds `.limited` and then panics.
+        out.buffer = inflated[0..limit];
         const count = stream.reader.stream(&out, .limited(limit - out.end)) catch break;
         if (count == 0) break;
         if (inflated[0] == '[') limit = max_batch_bytes;
