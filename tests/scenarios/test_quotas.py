@@ -46,6 +46,10 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
         said = await gateway.cli("nodes", "add", provider.url, "--kind", "evm", "--id", "paid", *grants)
         assert said.code == 0, said.err
         await gateway.until_serving("own", "paid")
+        for node in ("own", "paid"):
+            await gateway.until_node(
+                node, lambda row: row["height"] >= 3, "has the blocks whose logs are read"
+            )
 
         output = await output_of("provider.mjs", gateway.url)
         assert output == {"sent": 1, "single": 10, "batched": 20, "logs": 0}
