@@ -193,6 +193,8 @@ class Admission:
         ]
         if not proven:
             return
+        # They stay pending meanwhile. So a slow store turns new results away before they have cost a witness's call.
+        await cache.wait_for_room()
         method = proven[0].query.method
         spans = {each.span for each in proven}
         trusted = _trusted_spans(cache, nodes, method, spans)

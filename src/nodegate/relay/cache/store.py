@@ -176,6 +176,9 @@ class PoolCache:
             and self.state.sources[node].label == now.state.sources[node].label
         )
 
+    async def wait_for_room(self) -> None:
+        await self._writer.wait_for_room()
+
     def put(self, nodes: Sequence[str], height: int, entries: Sequence[Entry]) -> None:
         """Queue entries about the blocks up to `height`, which these `nodes` have returned and `accepts` has allowed.
         From now on `get` finds them."""

@@ -105,6 +105,12 @@ class Writer:
             await task
         await asyncio.to_thread(self._thread.shutdown)
 
+    async def wait_for_room(self) -> None:
+        """Until `put` accepts entries."""
+        while self._pending_bytes >= MAX_PENDING_BYTES:
+            oldest = next(iter(self._pending.values()))
+            await oldest.written.wait()
+
     def put(self, key: str, origin: Origin, value: bytes) -> None:
         """Queue an entry, unless the queue is full."""
         if self._pending_bytes >= MAX_PENDING_BYTES:

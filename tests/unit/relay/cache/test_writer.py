@@ -88,6 +88,20 @@ async def test_a_stalled_backend_costs_entries_and_not_memory(backend: GatedBack
     assert "later" in await backend.stored_keys()
 
 
+async def test_entries_that_wait_for_room_are_not_dropped(backend: GatedBackend) -> None:
+    async def queue(key: str) -> None:
+        await backend.writer.wait_for_room()
+        backend.queue(key, bytes(2**20))
+
+    keys = [f"{number:02}" for number in range(50)]
+    queuing = asyncio.gather(*map(queue, keys))
+    await until(lambda: backend.groups)
+    assert len(backend.writer.pending_keys) == writer.MAX_PENDING_BYTES // 2**20
+    backend.gate.set()
+    await queuing
+    assert await backend.stored_keys() == keys
+
+
 async def test_a_failed_write_does_not_stop_the_queue(backend: GatedBackend) -> None:
     backend.queue("failing")
     assert await backend.stored_keys() == []
