@@ -400,6 +400,40 @@ def test_a_coalesced_request_goes_to_a_node_if_the_response_is_not_cacheable() -
     assert cache.again(later).word == "alone"
 
 
+def sticky_cache() -> ResponseCache:
+    cache = new_cache()
+    cache.see(5, affine=True)
+    cache.probe(5)
+    return cache
+
+
+def read_other_state(cache: ResponseCache, client: str) -> None:
+    """The client gets a response that may be from a block which the gateway has not seen."""
+    lookup = cache.ask(rpc("eth_getBalance", "0x" + "b" * 40, "latest"), near="1", client=client)
+    cache.keep(lookup, result("0x2"))
+
+
+def test_a_call_does_not_wait_for_a_response_that_its_client_may_not_get() -> None:
+    cache = sticky_cache()
+    leader = cache.ask(PRICE, near="1", client="leader")
+    read_other_state(cache, "reader")
+    alone = cache.ask(PRICE, near="1", client="reader")
+    waiter = cache.ask(PRICE, near="1", client="waiter")
+    assert [leader.word, alone.word, waiter.word] == ["first", "alone", "later"]
+    cache.end(alone)
+    assert cache.again(waiter).word == "later"
+
+
+def test_a_waiter_gets_the_leaders_response_although_its_client_has_read_other_state_meanwhile() -> None:
+    cache = sticky_cache()
+    leader = cache.ask(PRICE, near="1", client="leader")
+    waiter = cache.ask(PRICE, near="1", client="reader")
+    read_other_state(cache, "reader")
+    cache.keep(leader, result("0x1"))
+    assert cache.again(waiter).json["result"] == "0x1"
+    assert cache.ask(PRICE, near="1", client="reader").word == "first"
+
+
 def test_a_new_head_invalidates_head_entries_and_a_new_chain_invalidates_all() -> None:
     cache = new_cache()
     number = rpc("eth_blockNumber")

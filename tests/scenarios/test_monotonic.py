@@ -3,7 +3,9 @@ a test reports as probed, and what responses show."""
 
 from __future__ import annotations
 
+import asyncio
 import gzip
+import itertools
 import json
 import time
 from collections.abc import AsyncIterator
@@ -15,6 +17,7 @@ import pytest
 
 from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
@@ -139,6 +142,33 @@ async def test_the_cache_serves_no_state_from_before_a_response_that_may_have_sh
         await pool.cache_call()
         pool.own.branch = "b"
         assert await pool.read(*NONCE) == await pool.read(*CALL) == "9b"
+
+
+async def test_a_busy_client_gets_hits_between_its_misses() -> None:
+    limits = (
+        "max_concurrent = 1000\nmax_connections = 1000\n[budget]\nper_10s = 10000000\nper_1m = 10000000\n"
+    )
+    async with two_nodes(policy=POLICY.replace(BEHIND, BEHIND + limits)) as pool:
+        gas = itertools.count(1)
+
+        async def hits_after_a_miss() -> bool:
+            for _ in range(MAX_REQUESTS_10S // 4):
+                await pool.send("eth_chainId")
+            await pool.probe()
+            await pool.read("eth_call", {"to": ADDRESS, "gas": hex(next(gas))}, "latest")
+            return (await pool.send(*CALL)).headers.get("x-cache") == "hit"
+
+        node = pool.own_node
+        stalled = node.gate
+        stalled.clear()
+        expected = len(node.requests) + MAX_IN_FLIGHT + 1
+        in_flight = asyncio.gather(*(pool.send(*NONCE) for _ in range(MAX_IN_FLIGHT + 1)))
+        await until(lambda: len(node.requests) == expected, what="the requests are in flight")
+        node.gate = asyncio.Event()
+        node.gate.set()
+        await until(hits_after_a_miss, what="the client gets a hit")
+        stalled.set()
+        await in_flight
 
 
 async def test_a_preconfirmed_receipt_neither_moves_the_head_nor_ends_caching() -> None:

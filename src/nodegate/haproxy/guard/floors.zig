@@ -211,6 +211,8 @@ pub const Client = struct {
     partial_lane_home: u64 = 0,
     /// Until then, in ms, only `home` may have the effects of the client's last write.
     writing_until: i64 = 0,
+    /// Until then, in ms, it counts as spread over the nodes. A read that goes to its own node ends that.
+    spread_until: i64 = 0,
     /// The last announcement to all clients that the floor includes.
     announced_at: Stamp = 0,
 
@@ -252,15 +254,24 @@ pub const Client = struct {
         if (rewound != node) self.addOpenRead(pool, .{ .node = rewound.id, .ended = pool.rewound_at });
     }
 
-    /// True if the client may get the response to `read`, which may be an earlier one from the cache.
-    pub fn allows(self: *const Client, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
+    /// True if the client has had a response that may be newer than that to the request which `started` then.
+    pub fn hasOpenReadAfter(self: *const Client, started: Stamp) bool {
         for (self.open) |open| {
-            if (open.node == 0) continue;
-            if (open.node != read.node) return false;
-            const may_be_older = read.started < open.ended and read.started != open.started;
-            if (may_be_older) return false;
+            if (open.node != 0 and started < open.ended and started != open.started) return true;
         }
+        return false;
+    }
+
+    /// True if the client may get the cached response to `read`, unless it `hasOpenReadAfter` that.
+    pub fn allows(self: *const Client, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
+        for (self.open) |open| if (open.node != 0 and open.node != read.node) return false;
         return self.floor.allows(pool, read, head, now);
+    }
+
+    /// False while the client is spread over the nodes, when the lanes open no reads for it either. It always has
+    /// requests in flight, so its reads would never close, and it would get no more hits.
+    pub fn tracksOpenReads(self: *const Client, pool: *const Pool, now: i64) bool {
+        return now >= self.spread_until or pool.isForked(now);
     }
 
     /// Record that the client gets the response to `read`. It `may_be_newer` than the block that it names, if any.

@@ -33,6 +33,8 @@ const ask_interval_ms = 100;
 /// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by
 /// then.
 const write_hold_ms = 10_000;
+/// How long a client counts as spread after such a request. Its hits do not reach a lane, which alone can tell.
+const spread_ms = 2000;
 const reorg_blocks = node_heights.reorg_blocks;
 /// A longer response is not searched for a null result, which shows nothing.
 const max_null_bytes = 256;
@@ -297,7 +299,9 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         .pool = request.pool,
     };
     if (options.is_routed) {
-        chooseRoute(&ticket, pool, node_heights.client(pool, ticket.client, now), request.pinned, now);
+        const client = node_heights.client(pool, ticket.client, now);
+        if (!is_pinned) client.spread_until = if (is_spread) now +| spread_ms else 0;
+        chooseRoute(&ticket, pool, client, request.pinned, now);
     } else if (options.is_checked) {
         _ = ticket.copyFrom(node_heights.client(pool, ticket.client, now));
     }

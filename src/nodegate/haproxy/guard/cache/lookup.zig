@@ -27,6 +27,7 @@ const responses = @import("responses.zig");
 const storage = @import("store.zig");
 const Miss = @import("miss.zig").Miss;
 const Action = @import("miss.zig").Action;
+const Leader = @import("coalescing.zig").Leader;
 const Piece = @import("delivery.zig").Piece;
 const Writer = std.Io.Writer;
 const append = keys.append;
@@ -202,8 +203,9 @@ pub const Cache = struct {
         } else if (request.isFinal() or !writes.isWriter(requester.pool, requester.client, self.now)) {
             var served = self.serve(store, &miss, request, .hit, out);
             if (!served and request.calls.len == 1) {
-                coalesce(store, &miss, null);
+                const leader = self.coalesce(store, &miss, null);
                 served = miss.action == .later and self.serve(store, &miss, request, .stale, out);
+                if (!served and miss.action == .later) self.followIfUseful(&miss, request, leader);
             }
             if (served) {
                 pool.stats.hits += request.calls.len;
@@ -226,7 +228,7 @@ pub const Cache = struct {
         if (miss.action != .later) {
             if (miss.action != .own) store.pools.getPtr(miss.pool).?.stats.misses += request.calls.len;
             miss.route = self.routeOf(store, miss.pool, request);
-            miss.started = stampOf(miss.pool, self.now);
+            if (miss.action != .first) miss.started = stampOf(miss.pool, self.now);
         }
         try miss.write(out, text);
     }
@@ -277,17 +279,33 @@ pub const Cache = struct {
             return;
         }
         if (store.coalescer.pending.contains(miss.key_hash)) {
-            coalesce(store, &miss, if (leader_gone) miss.ticket else null);
+            _ = self.coalesce(store, &miss, if (leader_gone) miss.ticket else null);
         } else {
             miss.action = .alone;
         }
         try self.writeMiss(store, &miss, request, text, out);
     }
 
-    fn coalesce(store: *storage.Store, miss: *Miss, leader_gone: ?u64) void {
-        const found = store.coalescer.join(store.allocator, miss.key_hash, leader_gone);
-        miss.action = if (found.is_leader) .first else .later;
-        miss.ticket = found.ticket;
+    fn coalesce(self: *const Cache, store: *storage.Store, miss: *Miss, leader_gone: ?u64) Leader {
+        const role = store.coalescer.join(store.allocator, miss.key_hash, leader_gone, stampOf(miss.pool, self.now));
+        miss.action = if (role.is_leader) .first else .later;
+        miss.ticket = role.leader.ticket;
+        if (role.is_leader) miss.started = role.leader.started;
+        return role.leader;
+    }
+
+    /// Let a new request wait for `leader` only if its client may get that response. Otherwise it would wait in vain,
+    /// and take longer than without a cache.
+    fn followIfUseful(self: *const Cache, miss: *Miss, request: Request, leader: Leader) void {
+        verify(miss.action == .later);
+        miss.started = leader.started;
+        if (miss.client == 0 or request.isFinal()) return;
+        defer node_heights.unlock();
+        const pool = node_heights.lock(miss.pool) orelse return;
+        const client = node_heights.client(pool, miss.client, self.now);
+        if (!client.hasOpenReadAfter(leader.started)) return;
+        miss.action = .alone;
+        miss.ticket = 0;
     }
 
     /// Write the response from cached entries; false if any is missing.
@@ -370,7 +388,11 @@ pub const Cache = struct {
         const pool = node_heights.lock(miss.pool) orelse return false;
         const client = node_heights.client(pool, miss.client, self.now);
         for (request.calls, entries) |call, entry| {
-            if (!call.method.final and !client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
+            if (call.method.final) continue;
+            // What a waiter's client has read since the waiter arrived does not precede it.
+            const is_awaited = miss.action == .later and miss.started > 0 and entry.read.started >= miss.started;
+            if (!is_awaited and client.hasOpenReadAfter(entry.read.started)) return false;
+            if (!client.allows(pool, entry.read, headOf(entry.shown), self.now)) return false;
         }
         for (request.calls, entries) |call, entry| {
             // A block that is found by its hash may be the client's first of a new branch.
@@ -378,7 +400,7 @@ pub const Cache = struct {
                 entry.shown != null and pool.branches.isWinner(entry.shown.?.block);
             const may_be_newer =
                 if (call.method.final) may_show_reorg else !pool.identifies(headOf(entry.shown), self.now);
-            client.record(pool, entry.read, entry.shown, may_be_newer);
+            client.record(pool, entry.read, entry.shown, may_be_newer and client.tracksOpenReads(pool, self.now));
         }
         return true;
     }
@@ -395,7 +417,8 @@ pub const Cache = struct {
         defer node_heights.unlock();
         const pool = node_heights.lock(miss.pool) orelse return;
         const client = node_heights.client(pool, miss.client, self.now);
-        client.record(pool, response, shown, !call.method.final and !pool.identifies(headOf(shown), self.now));
+        const may_be_newer = !call.method.final and !pool.identifies(headOf(shown), self.now);
+        client.record(pool, response, shown, may_be_newer and client.tracksOpenReads(pool, self.now));
     }
 
     fn headOf(shown: ?floors.Shown) ?@FieldType(floors.Shown, "block") {

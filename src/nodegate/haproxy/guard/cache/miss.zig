@@ -44,7 +44,7 @@ pub const Miss = struct {
     encoding: Encoding,
     /// `fill` if the response is expected to exceed HAProxy's buffer.
     route: Route = .lane,
-    /// When the request was forwarded: a `Stamp` of `block_history.zig`.
+    /// When the request was forwarded, or for a waiter its first leader: a `Stamp` of `block_history.zig`.
     started: u64 = 0,
     /// Identifies a single call for coalescing.
     key_hash: u64 = 0,
