@@ -41,8 +41,9 @@ panic_threshold = 1.0
 [pools.main]
 kind = "iri"
 max_lag = 1000
+affinity = false
 """
-"""Each node has its own chain, so their heights differ."""
+"""Each node has its own chain, so their heights differ. The pollers share one address, and must reach all nodes."""
 
 
 @asynccontextmanager
