@@ -155,7 +155,9 @@ async def test_a_busy_client_gets_hits_between_its_misses() -> None:
             for _ in range(MAX_REQUESTS_10S // 4):
                 await pool.send("eth_chainId")
             await pool.probe()
-            await pool.read("eth_call", {"to": ADDRESS, "gas": hex(next(gas))}, "latest")
+            new_call = ("eth_call", {"to": ADDRESS, "gas": hex(next(gas))}, "latest")
+            for _ in range(2):  # only its second occurrence is looked up
+                await pool.read(*new_call)
             return (await pool.send(*CALL)).headers.get("x-cache") == "hit"
 
         node = pool.own_node
