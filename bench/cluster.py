@@ -18,8 +18,9 @@ from functools import partial
 from typing import Any
 
 from bench import blocks, pods
-from bench.consulscene import BODY, Pollers, port_of, register, scene
+from bench.consulscene import BODY, Pollers, register, scene
 from bench.figures import Figure, Outcome
+from bench.node import Node, address
 from bench.rig import Usage, until
 from bench.testbed import ConsulAgent, Missing, skip_as_missing
 from nodegate.common.errors import NodegateError
@@ -197,9 +198,12 @@ async def _death() -> Outcome:
 
 async def _bulk() -> Outcome:
     """5,000 services, each with one instance that is a node, and one more."""
-    # One simulated node stands for all 5,000, and must not be what is measured.
-    async with scene(1, interval=30.0) as (consul, labs, (daemon,)):
-        add = partial(_add_services, consul, port_of(labs[0]))
+    # One fast node stands for all 5,000, each at its own address, and must not be what is measured.
+    async with (
+        Node("evm", BULK_SERVICES + ADDITIONS) as node,
+        scene(0, interval=30.0) as (consul, _, (daemon,)),
+    ):
+        add = partial(_add_services, consul, node.port)
         consul.put("/v1/catalog/register", {"Node": EXTERNAL_NODE, "Address": "127.0.0.1"})
         began = time.monotonic()
         await asyncio.to_thread(add, 0, BULK_SERVICES)
@@ -249,7 +253,13 @@ def _operations(number: int, port: int) -> list[dict[str, Any]]:
     """A service and its passing check on a machine without an agent."""
     name = f"b{number}"
     meta = {"nodegate-kind": "iri", "nodegate-pool": POOL}
-    service = {"ID": name, "Service": f"service-{number}", "Address": "127.0.0.1", "Port": port, "Meta": meta}
+    service = {
+        "ID": name,
+        "Service": f"service-{number}",
+        "Address": address(number),
+        "Port": port,
+        "Meta": meta,
+    }
     check = {
         "Node": EXTERNAL_NODE,
         "CheckID": f"{name}-c",
