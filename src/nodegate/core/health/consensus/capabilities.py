@@ -63,6 +63,10 @@ class NodeCapabilities:
         return lacks_logs or self.parameter.result not in {None, BlockParameter.HONOURED}
 
 
+_UNPROBED = NodeCapabilities()
+"""Shared, because each probe looks at all nodes of its pool, which may be thousands."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Capabilities:
     """The probes of a pool's `nodes`, by id."""
@@ -151,7 +155,7 @@ class Capabilities:
         return Capabilities(nodes={**self.nodes, node.id: new})
 
     def _of(self, node: Node) -> NodeCapabilities:
-        return self.nodes.get(node.id) or NodeCapabilities()
+        return self.nodes.get(node.id, _UNPROBED)
 
 
 def _can_afford(node: Node) -> bool:
