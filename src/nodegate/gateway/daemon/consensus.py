@@ -256,7 +256,7 @@ class ConsensusChecker:
         node = member.node
         ask = partial(self._ask, exchanger, node.id)
         identity = pool.state.history.identity
-        before = pool.capabilities.nodes.get(node.id, NodeCapabilities())
+        before = pool.capabilities.for_node(node)
         recent = recent_block(member.height, self._settings.pool(node.pool).recent_state)
         parameter = before.parameter.after(
             await ask(partial(evm_capabilities.balances, account=before.parameter.account, recent=recent))

@@ -102,8 +102,8 @@ class Capabilities:
         """The nodes to probe now. The pool's first node searches alone, which usually saves the others their search."""
         members = [each for each in candidates if each.node.kind == "evm" and _can_afford(each.node)]
         idle = [each for each in members if each.node.id not in in_flight]
-        due = [each for each in idle if self._of(each.node).due_at <= now]
-        due.sort(key=lambda each: (metered_interval(each.node) is not None, self._of(each.node).due_at))
+        due = [each for each in idle if self.for_node(each.node).due_at <= now]
+        due.sort(key=lambda each: (metered_interval(each.node) is not None, self.for_node(each.node).due_at))
         limit = MAX_ROUND_NODES if self.nodes else 1
         return due[: max(0, limit - (len(members) - len(idle)))]
 
@@ -111,7 +111,7 @@ class Capabilities:
         self, member: Candidate, candidates: Sequence[Candidate], ejected: Collection[str], now: Instant
     ) -> LogSearch:
         """The search for logs that the node's next probe runs."""
-        own = self._of(member.node)
+        own = self.for_node(member.node)
         search = own.logs
         floor = max(1, member.reading.first_block or 0, member.reading.first_receipt or 0)
         if DECLARED_LIMIT in member.node.options:
@@ -124,7 +124,7 @@ class Capabilities:
         trusted = [
             each.node for each in candidates if not each.node.is_third_party and each.node.id not in ejected
         ]
-        searches = [search, *(self._of(node).logs for node in trusted)]
+        searches = [search, *(self.for_node(node).logs for node in trusted)]
         oldest = _oldest([each.witness for each in searches if each.witness is not None], floor)
         has_searched = search.witness is not None or now - own.searched_at < SEARCH_INTERVAL
         has_complete_peer = floor == 1 and any(each.witness and each.limit == LogLimit() for each in searches)
@@ -141,7 +141,7 @@ class Capabilities:
         self, node: Node, logs: LogSearch, parameter: ParameterProbe, steps: int, now: Instant
     ) -> Capabilities:
         """The state after a probe of `node` that has looked at `steps` blocks."""
-        old = self._of(node)
+        old = self.for_node(node)
         if (interval := metered_interval(node)) is not None:
             calls = BALANCE_CALLS + CALLS_PER_STEP * steps
             pause = METERED_SLOWDOWN * interval * calls / CALLS_PER_ROUND
@@ -154,7 +154,7 @@ class Capabilities:
             new = replace(new, searched_at=now)
         return Capabilities(nodes={**self.nodes, node.id: new})
 
-    def _of(self, node: Node) -> NodeCapabilities:
+    def for_node(self, node: Node) -> NodeCapabilities:
         return self.nodes.get(node.id, _UNPROBED)
 
 
