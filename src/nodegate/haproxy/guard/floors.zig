@@ -211,7 +211,7 @@ pub const Client = struct {
     partial_lane_home: u64 = 0,
     /// Until then, in ms, only `home` may have the effects of the client's last write.
     writing_until: i64 = 0,
-    /// Until then, in ms, it counts as spread over the nodes. A read that goes to its own node ends that.
+    /// Until then, in ms, the client counts as spread over all nodes. A read that is routed with affinity resets it.
     spread_until: i64 = 0,
     /// The last announcement to all clients that the floor includes.
     announced_at: Stamp = 0,

@@ -33,7 +33,8 @@ const ask_interval_ms = 100;
 /// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by
 /// then.
 const write_hold_ms = 10_000;
-/// How long a client counts as spread after such a request. Its hits do not reach a lane, which alone can tell.
+/// How long a client counts as spread over all nodes after a request that was balanced without affinity. The cache
+/// needs this state, because a hit is served before load balancing.
 const spread_ms = 2000;
 const reorg_blocks = node_heights.reorg_blocks;
 /// A longer response is not searched for a null result, which shows nothing.
