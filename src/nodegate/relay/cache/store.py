@@ -185,6 +185,7 @@ class PoolCache:
         now = time.time()
         labels = " ".join(self.state.sources[node].label for node in nodes)
         anchor = self._store._anchors.for_entry(self.name, self.state, height)
+        rows = []
         for entry in entries:
             if len(entry.value) > MAX_VALUE_BYTES:
                 continue
@@ -197,7 +198,8 @@ class PoolCache:
                 node=labels,
                 stored_at=now,
             )
-            self._writer.put(self._prefix + entry.key, origin, entry.value)
+            rows.append((self._prefix + entry.key, origin, entry.value))
+        self._writer.put(rows)
 
     async def remove(self, entry: Compressed) -> None:
         await self._writer.remove(entry.key)

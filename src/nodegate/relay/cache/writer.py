@@ -27,7 +27,7 @@ MAX_GROUP_BYTES = 2**20
 """A group is full from this size, so that it holds the write lock only briefly."""
 
 MAX_PENDING_BYTES = 32 * 2**20
-"""Of all entries that wait to be written. Beyond that, new ones are dropped."""
+"""Of all entries that wait to be written. One `put` may pass this bound; further ones are dropped."""
 
 ENTRY_BYTES = 1000
 """What a waiting entry takes, besides its value and request."""
@@ -111,10 +111,14 @@ class Writer:
             oldest = next(iter(self._pending.values()))
             await oldest.written.wait()
 
-    def put(self, key: str, origin: Origin, value: bytes) -> None:
-        """Queue an entry, unless the queue is full."""
+    def put(self, rows: Iterable[tuple[str, Origin, bytes]]) -> None:
+        """Queue all of these entries (key, origin and value), or none if the queue is full."""
         if self._pending_bytes >= MAX_PENDING_BYTES:
             return
+        for key, origin, value in rows:
+            self._queue_entry(key, origin, value)
+
+    def _queue_entry(self, key: str, origin: Origin, value: bytes) -> None:
         if not self._queue or self._queue[-1].size >= MAX_GROUP_BYTES:
             self._queue.append(_Group())
         group = self._queue[-1]

@@ -41,7 +41,7 @@ class GatedBackend(SqliteBackend):
         super().put(entries)
 
     def queue(self, key: str, value: bytes = b"value") -> None:
-        self.writer.put(key, origin(), value)
+        self.writer.put([(key, origin(), value)])
 
     async def stored_keys(self) -> list[str]:
         """Once all that is pending has been written."""
@@ -99,6 +99,14 @@ async def test_entries_that_wait_for_room_are_not_dropped(backend: GatedBackend)
     assert len(backend.writer.pending_keys) == writer.MAX_PENDING_BYTES // 2**20
     backend.gate.set()
     await queuing
+    assert await backend.stored_keys() == keys
+
+
+async def test_entries_that_are_queued_together_are_all_kept_when_they_fill_the_queue(
+    backend: GatedBackend,
+) -> None:
+    keys = [f"{number:02}" for number in range(writer.MAX_PENDING_BYTES // 2**20 + 2)]
+    backend.writer.put([(key, origin(), bytes(2**20)) for key in keys])
     assert await backend.stored_keys() == keys
 
 
