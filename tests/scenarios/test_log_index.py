@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from ipaddress import ip_address
 from typing import Any
 from unittest.mock import Mock
@@ -22,6 +23,9 @@ HEAD = 1000
 """It has no transactions, so the block before it decides."""
 
 LOGS = [{"address": ADDRESS, "topics": [], "logIndex": hex(index)} for index in range(4)]
+
+SLOW_START = 5.0
+"""Seconds. Longer than a call waits for a late index."""
 
 
 def hash_of(height: int) -> str:
@@ -247,3 +251,23 @@ async def test_new_logs_are_refused_rather_than_unchecked_just_after_the_relay_h
         await pool.rig.stop_relay()
         response = await call_as_new_client(pool, other_range)
         assert "logs of the newest blocks" in response["error"]["message"]
+
+
+async def test_a_call_for_new_logs_waits_for_a_relay_that_is_slow_to_start(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    states = LogIndex.states
+    started = asyncio.Event()
+
+    async def states_once_started(*arguments: Any) -> object:
+        await started.wait()
+        return await states(*arguments)
+
+    monkeypatch.setattr(LogIndex, "states", states_once_started)
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(node_with(4))
+        asyncio.get_running_loop().call_later(SLOW_START, started.set)
+        response = await call_as_new_client(pool, by_range)
+        assert response.get("result") == LOGS

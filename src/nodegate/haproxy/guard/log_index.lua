@@ -14,7 +14,9 @@ do
   local RECENT_BLOCKS, RECENT_FINAL_BLOCKS = 128, 16 -- older blocks count as indexed
   local MAX_NODES = 16
   local RETRY_DELAYS_MS = { 100, 100, 200, 200, 400, 500, 500, 500 }
-  local DEADLINE_MS, CHECK_TIMEOUT_MS = 2500, 2000
+  local DEADLINE_MS, NODE_TIMEOUT_MS = 2500, 2000
+  local RELAY_TIMEOUT_MS = 10 * 1000 -- the first call may start the relay, which takes seconds on a busy machine
+  local SLOW_RELAY_MS = 1000 -- a relay that is down fails sooner
   local REUSE_MS = 100 -- of a check's result, per thread, unless a late node was seen
   local STATE_LINE = "(%a+) (%d+) (%S+) ([^\n]+)" -- from the relay: STATE HEIGHT HASH SERVER
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
@@ -69,12 +71,12 @@ do
   local function ask_relay(pool, query)
     local started = now_ms()
     local response = core.httpclient():get({
-      url = "http://relay/", dst = "unix@" .. relay_socket, timeout = CHECK_TIMEOUT_MS,
+      url = "http://relay/", dst = "unix@" .. relay_socket, timeout = RELAY_TIMEOUT_MS,
       headers = { [Header.POOL] = { pool }, [Header.LOG_INDEX] = { query } },
     })
     if not response or response.status ~= 200 then
       -- A relay that is only starting or overloaded is waited for, even before its first check.
-      if now_ms() - started > CHECK_TIMEOUT_MS / 2 then guard.record_log_check(pool, false) end
+      if now_ms() - started > SLOW_RELAY_MS then guard.record_log_check(pool, false) end
       return nil
     end
     local lines = response.body or ""
@@ -224,7 +226,7 @@ do
     local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
     if may_grow and may_end_in_late_block(pool, node, height, text) then return false end
     local request = block_requests(pool, height)[1]
-    local response = request and call_node(reads, pool, node, request, CHECK_TIMEOUT_MS)
+    local response = request and call_node(reads, pool, node, request, NODE_TIMEOUT_MS)
     if not response then return not has_late_nodes(pool) end
     return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil
   end
