@@ -8,6 +8,7 @@ import hmac
 import json
 import os
 import sys
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
@@ -207,26 +208,25 @@ async def test_an_undelivered_notification_survives_a_restart_and_is_delivered_o
 async def test_a_restart_repeats_no_event_and_reports_the_changes_made_meanwhile() -> None:
     async with quick_lab() as lab:
         await lab.start(5)
+        started_at = time.time()
         async with Gateway(lab.nodes, toml=PATIENT) as gateway:
             names = ids(lab.nodes)
             await gateway.until_serving(*names)
+            failed_at = time.time()
             await lab.fault(names[0], "refuse")
             await gateway.until_out(names[0])
-            before = {node: await since(gateway, node) for node in (names[0], names[2])}
+            await until(lambda: has_node_events(gateway, 1), what="an event reports the first node as down")
             await gateway.terminate()
+            stopped_at = time.time()
             await lab.fault(names[1], "refuse")
             await gateway.start()
             await gateway.until_out(names[1])
-
-            async def node_events() -> list[str]:
-                events = (await gateway.api("GET", "/api/v1/events?kind=node-down&kind=node-up"))["events"]
-                return [f"{event['kind']} {event['subject']}" for event in events]
-
-            await until(lambda: _holds(node_events, 2), what="an event reports the second node as down")
-            said = await node_events()
-            assert {node: await since(gateway, node) for node in before} == pytest.approx(before, abs=1.5)
+            await until(lambda: has_node_events(gateway, 2), what="an event reports the second node as down")
+            reported = await node_events(gateway)
+            assert started_at < await since(gateway, names[2]) < failed_at
+            assert failed_at < await since(gateway, names[0]) < stopped_at
             followed = await gateway.cli("events", "--json", "--kind", "node-down")
-    assert said == [f"node-down node/{names[0]}", f"node-down node/{names[1]}"]
+    assert reported == [f"node-down node/{names[0]}", f"node-down node/{names[1]}"]
     assert [event["subject"] for event in followed.json["events"]] == [f"node/{name}" for name in names[:2]]
 
 
@@ -236,8 +236,13 @@ async def since(gateway: Gateway, node: str) -> float:
     return datetime.fromisoformat(next(row["since"] for row in rows if row["id"] == node)).timestamp()
 
 
-async def _holds(node_events: Any, count: int) -> bool:
-    return len(await node_events()) >= count
+async def node_events(gateway: Gateway) -> list[str]:
+    events = (await gateway.api("GET", "/api/v1/events?kind=node-down&kind=node-up"))["events"]
+    return [f"{event['kind']} {event['subject']}" for event in events]
+
+
+async def has_node_events(gateway: Gateway, count: int) -> bool:
+    return len(await node_events(gateway)) >= count
 
 
 async def test_follow_prints_what_happens_and_survives_a_restart_of_the_gateway() -> None:
