@@ -371,6 +371,22 @@ async def test_a_client_whose_orphaned_block_is_given_up_does_not_return_to_a_st
         assert await until(result, what="the client gets a result") == "8b"
 
 
+async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has_seen_since() -> None:
+    """The relay is late with a rewind, so it may announce a block that all nodes have dropped."""
+    async with two_nodes() as pool:
+        pool.other.height = 6
+        await pool.probe()
+        reads_socket = pool.rig.driver.paths.reads_socket
+        for height in (9, 6):
+            hashes = hash_prefix(pool.other.hash(height))
+            await announce_block(reads_socket, "main", height=height, hashes=hashes, clients=["192.0.2.1"])
+
+        async def result() -> Any:
+            return (await pool.send(*NONCE)).json.get("result")
+
+        assert await until(result, what="the client gets a result") == "6a"
+
+
 async def test_a_filters_block_still_counts_after_a_lookup_has_revealed_the_reorg_below_it() -> None:
     async with two_nodes() as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=5)})

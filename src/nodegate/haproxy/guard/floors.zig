@@ -44,13 +44,17 @@ pub const Floor = struct {
         verify(self.block.height == @max(height, other.block.height));
     }
 
-    /// Give up a floor that no node has, in two steps. First only its hash goes: if the block is an orphan, the nodes
-    /// that have passed it are still newer than one that has stalled below it.
-    pub fn release(self: *Floor) void {
-        if (self.block.hash == 0) {
-            self.* = .{};
-        } else {
+    /// Give up a floor that no node has, in three steps. First only its hash goes: if the block is an orphan, the nodes
+    /// that have passed it are still newer than one that has stalled below it. Then it sinks to the highest block that
+    /// a node has, since it has hidden the lower blocks that the client has seen meanwhile. Then it goes altogether.
+    pub fn release(self: *Floor, pool: *Pool, now: i64) void {
+        const available = pool.greatestReachableHeight(now);
+        if (self.block.hash != 0) {
             self.* = .{ .block = .{ .height = self.block.height }, .at = self.at };
+        } else if (available < self.block.height) {
+            self.* = .{ .block = .{ .height = available }, .at = self.at };
+        } else {
+            self.* = .{};
         }
     }
 

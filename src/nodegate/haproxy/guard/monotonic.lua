@@ -20,7 +20,7 @@ do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_FAILED_RESENDS = 2
-  local RELEASE_STEPS = 2 -- see `Floor.release` in floors.zig
+  local RELEASE_STEPS = 3 -- see `Floor.release` in floors.zig
   local NODE_LINE = "\n(%d+) (%d) (%d) (%d) (%d) (%d) (%d) ([^\n]+)" -- see `writeState` in monotonic.zig
   local MIN_HASH_LENGTH = 43 -- 32 bytes in base64; an EVM address is shorter
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }

@@ -554,7 +554,7 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return;
     const client = node_heights.client(pool, ticket.client, now);
-    if (release) client.floor.release();
+    if (release) client.floor.release(pool, now);
     _ = ticket.copyFrom(client);
     ticket.route = .any;
     ticket.routed = pool.stamp(now);

@@ -285,6 +285,16 @@ pub const Pool = struct {
         return greatest;
     }
 
+    /// The highest block that a node which can take requests has proved.
+    pub fn greatestReachableHeight(self: *Pool, now: i64) u64 {
+        var greatest: u64 = 0;
+        for (self.nodes()) |*node| {
+            if (!node.listed or !node.isReachable(now)) continue;
+            greatest = @max(greatest, node.history.highest(self.last_stamp).height);
+        }
+        return greatest;
+    }
+
     pub fn nodes(self: *Pool) []Node {
         return self.slots[0..self.count];
     }
