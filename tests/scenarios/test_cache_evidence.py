@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import sqlite3
+import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -12,12 +13,16 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import BlockParameter, Check, Intent, Mismatch, Provider
+from nodegate.common.model import BlockParameter, Check, Instant, Intent, Mismatch, Provider
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.relay.announcements import announce_block
 from nodegate.relay.cache import admission, rechecks, sqlite, state
 from nodegate.relay.cache.nodes import Nodes
+from nodegate.relay.jsonrpc import hash_prefix
 from support import until
 from support.cache_rig import (
     FINALIZED,
+    HEAD,
     TOKEN,
     CacheRig,
     ChainNode,
@@ -28,7 +33,7 @@ from support.cache_rig import (
     rpc,
     without_deadlines,
 )
-from support.dataplane_support import Request, http
+from support.dataplane_support import Request, http, server
 from support.valkey import cache_server
 
 pytestmark = pytest.mark.scenario
@@ -434,3 +439,40 @@ async def test_a_file_of_release_0_4_0_opens_but_its_entries_are_not_served(comb
         await rig.cache.maintain()
         assert await entries(rig) == 2
         assert await is_cached(rig, BALANCE)
+
+
+async def test_a_node_does_not_confirm_its_own_result_that_has_replaced_an_older_one() -> None:
+    """During a fork, the response of a node that is behind the client is replaced with that of a node that is not."""
+    request = get_logs(101, 105)
+    with_gap = ChainNode()
+    with_gap.faults["eth_getLogs"] = lambda _: []
+    failures = [http(b"", status=503)]
+
+    def failing_once(received: Request) -> bytes:
+        if failures and b"eth_getLogs" in received.body:
+            return failures.pop()
+        return with_gap(received)
+
+    async with CacheRig() as rig:
+        behind = await rig.serve("behind", ChainNode())
+        ahead = await rig.serve("ahead", failing_once)
+        await rig.agree()
+        heights = []
+        for node, height in ((behind, HEAD), (ahead, HEAD + 1)):
+            head = ProbedHead(height=height, hash=hash_of(height), started=Instant(time.time()))
+            heights.append(NodeHeight(server=server(node), height=height, preferred=True, head=head))
+        await rig.driver.set_node_heights(
+            {"main": PoolHeights(height=HEAD, block_time=None, nodes=tuple(heights))}
+        )
+        await announce_block(
+            rig.driver.paths.reads_socket,
+            "main",
+            height=HEAD + 1,
+            hashes=hash_prefix(hash_of(HEAD + 1)),
+            clients=["192.0.2.1"],
+            is_reorg=True,
+        )
+
+        assert (await rig.post(request)).json["result"] == []
+        assert not failures
+        assert not await is_cached(rig, request)

@@ -130,6 +130,7 @@ class Var(StrEnum):
     RESEND = "txn.resend"  # the request's body, in case the response is older than that
     TARGET = "txn.target"  # for REST, also its path and query
     ACCEPT = "txn.accept"  # and its Accept header
+    RESENT_TO = "txn.resent_to"  # the id of the node whose response has replaced the first one
 
     # `hedging`.
     HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set

@@ -122,6 +122,7 @@ local Var = {
   RESEND = "txn.resend",
   TARGET = "txn.target",
   ACCEPT = "txn.accept",
+  RESENT_TO = "txn.resent_to",
   HEDGE_DELAY = "txn.hedge_delay",
   HEDGE_AT = "txn.hedge_at",
   OVERDUE = "txn.overdue",

@@ -333,6 +333,7 @@ do
         reply:add_header(name, values[0])
       end
     end
+    txn:set_var(Var.RESENT_TO, copy.headers[Header.NODE][0])
     txn:set_var(Var.VERDICT, "served")
     return reply
   end

@@ -57,8 +57,11 @@ def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     """For the frontends `calls` and `history`: name the node that responded, which a cache entry has to remember."""
     # The fill route and history retries take a further trip, which has named it.
     is_named = (*cond("be_name", "-m", "str", FILL_BACKEND), "or", *if_found(Var.NOT_FOUND))
+    is_resent = if_found(Var.RESENT_TO)
     return (
         words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]", "unless", *is_named),
+        # Otherwise that node could be asked to confirm its own result.
+        words("http-after-response", "set-header", SOURCE, f"%[var({Var.RESENT_TO})]", "if", *is_resent),
         *(words("http-response", "del-header", name) for name in (HITS, UNFINALIZED)),  # a node's
     )
 
