@@ -132,7 +132,10 @@ async def test_logs_by_hash_avoid_a_node_that_lacked_the_block_at_the_check() ->
         await until(all_are_complete, what="only the node with the block responds")
 
 
-async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behind() -> None:
+@pytest.mark.parametrize("is_leader_slow", [False, True])
+async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behind(
+    is_leader_slow: bool,
+) -> None:
     by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
     has_imported = False
 
@@ -146,6 +149,8 @@ async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behi
     async with rpc_pool(size=2) as pool:
         await set_heights(pool)
         pool.reset(catching_up, node_with(4, head=HEAD + 2))
+        if is_leader_slow:  # then the check does not show that the other node is behind
+            pool.nodes[1].gate.clear()
 
         async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
             nonlocal has_imported

@@ -194,10 +194,11 @@ do
     return has_late_nodes(pool) and tonumber(head) ~= height
   end
 
-  -- For a call by hash, of which only the heads were checked. True if the node was behind at `height`, and may have imported
-  -- that block only since.
+  -- For a call by hash, of which only the heads were checked. True if the node may have been behind at `height`, and have
+  -- imported that block only since. A slow node's head is unknown.
   local function may_be_new_block(txn, lines, height, text)
-    if height >= newest_checked(lines) then return false end
+    local has_slow_node = string.find("\n" .. lines, "\nslow ")
+    if height >= newest_checked(lines) and not has_slow_node then return false end
     local newest = not has_batch(txn) and newest_block_in(text) or 0
     return newest == 0 or newest > height
   end
