@@ -18,6 +18,7 @@ import pytest
 from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
+from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
@@ -385,6 +386,44 @@ async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has
             return (await pool.send(*NONCE)).json.get("result")
 
         assert await until(result, what="the client gets a result") == "6a"
+
+
+async def test_an_open_read_still_counts_if_its_node_reorganises_while_it_is_asked_for_its_head() -> None:
+    async with two_nodes() as pool:
+
+        async def start_read(node: Node) -> asyncio.Task[Any]:
+            """A read that is in flight until the node's gate is set."""
+            node.gate.clear()
+            count = len(node.requests)
+            read = asyncio.create_task(pool.read(*NONCE))
+            await until(lambda: len(node.requests) > count, what="the node has a request")
+            return read
+
+        # Overlapping reads leave one open at each node.
+        await pool.read(*LATEST)
+        at_own = await start_read(pool.own_node)
+        await pool.move_client()
+        at_other = await start_read(pool.other_node)
+        pool.own.height = 6
+        pool.own.branch = "b"
+        pool.own_node.gate.set()
+        assert await at_own == "6b"
+        pool.other_node.gate.set()
+        assert await at_other == "5a"
+
+        next_read = await start_read(pool.own_node)  # it waits for that node's head
+        own = server(pool.own_node)
+        await announce_block(
+            pool.rig.driver.paths.reads_socket,
+            "main",
+            height=5,
+            hashes=hash_prefix(pool.own.hash(5)),
+            clients=[],
+            server=f"{server_ids([own.name])[own.name]} {server_name(own)}",
+            is_reorg=True,
+        )
+        pool.own_node.gate.set()
+        assert await next_read == "6b"
 
 
 async def test_a_filters_block_still_counts_after_a_lookup_has_revealed_the_reorg_below_it() -> None:

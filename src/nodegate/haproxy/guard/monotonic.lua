@@ -20,6 +20,7 @@ do
   local MAX_ASKS = 3 -- nodes per look
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_FAILED_RESENDS = 2
+  local CLOSE_ROUNDS = 2 -- a head does not count if a reorg of its node is found meanwhile, and the chosen node may change
   local RELEASE_STEPS = 3 -- see `Floor.release` in floors.zig
   local NODE_LINE = "\n(%d+) (%d) (%d) (%d) (%d) (%d) (%d) ([^\n]+)" -- see `writeState` in monotonic.zig
   local MIN_HASH_LENGTH = 43 -- 32 bytes in base64; an EVM address is shorter
@@ -152,7 +153,8 @@ do
       state = read_state(txn)
       local node = best_node(state, turn)
       local is_balanced = not state.home and all_have_floor(state) -- load balancing is about to choose the client's node
-      if close_reads(socket, pool, state, not is_balanced and node) then
+      for _ = 1, CLOSE_ROUNDS do
+        if not close_reads(socket, pool, state, not is_balanced and node) then break end
         state = read_state(txn)
         node = best_node(state, turn)
       end
