@@ -73,7 +73,9 @@ def _check_end(
     last = _last_log(chain.views[version].head, stream.query)
     if last is None or last in current or not _is_due(last, stream, truth):
         return
-    if truth.is_canonical(last["blockHash"], version, truth.newest_version(stream.last_open)):
+    # A client with a backlog has `last_open` behind its deliveries, which may have removed the log since.
+    end = max([stream.last_open, *(delivery.completed for delivery in stream.deliveries)])
+    if truth.is_canonical(last["blockHash"], version, truth.newest_version(end)):
         line = f"{stream.last_open:7.3f} s  it is still open, and has not got {_label(last)}"
         yield _violation("stream is silent", stream, line)
 

@@ -165,3 +165,12 @@ def test_a_stream_starts_with_the_first_block_after_its_acknowledgement(world: W
 def test_an_open_stream_must_not_fall_silent(world: World) -> None:
     assert world.stream_rules(world.blocks[1].logs, last_open=5) == []
     assert world.stream_rules(world.blocks[1].logs, last_open=60) == ["stream is silent"]
+
+
+def test_a_stream_is_not_silent_about_a_log_that_it_has_removed_since_it_was_last_checked(
+    world: World,
+) -> None:
+    removed = [{**log, "removed": True} for log in world.blocks[3].logs]
+    deliveries = [exchange("eth_subscription", (), log) for log in logs_of(*world.blocks) + removed]
+    stream = Stream("alice", {}, opened=0.5, last_open=3.5, deliveries=deliveries)
+    assert list(check_stream(stream, world.chain, world.truth, Limits(stream_delay=0))) == []
