@@ -50,6 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--operations", type=int, default=10_000, help="per seed")
     parser.add_argument("--duration", type=float, default=30.0, help="seconds per seed")
     parser.add_argument("--faults", help="comma-separated names, instead of the seed's choice; '' for none")
+    parser.add_argument("--frequency", type=int, default=1, help="a factor for the number of reorgs")
     parser.add_argument("--jobs", type=int, default=1, help="seeds that run at the same time")
     parser.add_argument("--examples", type=int, default=1, help="counterexamples per broken rule")
     return parser
@@ -73,6 +74,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         operations=parsed.operations,
         duration=parsed.duration,
         faults=None if parsed.faults is None else parsed.faults.replace(",", " ").split(),
+        frequency=parsed.frequency,
     )
     for name in [name for name in os.environ if name.startswith("NODEGATE_")]:
         del os.environ[name]  # the gateway must have its default settings

@@ -33,6 +33,8 @@ class Options:
     """The least number of seconds for which the clients run."""
     faults: Sequence[str] | None = None
     """The names of the faults to inject; None: the seed chooses."""
+    frequency: int = 1
+    """See `schedule.draw`."""
     limits: Limits = field(default_factory=Limits)
 
 
@@ -67,7 +69,7 @@ async def run_seed(seed: int, options: Options) -> Result:
     if workload.fork is not None:
         of_target += target.fork_faults(partial(_run_on_fork, seed, workload.fork))
     faults = _select(workload.faults(), of_target, seed, options.faults)
-    episodes = draw(faults, seed, options.duration)
+    episodes = draw(faults, seed, options.duration, options.frequency)
     schedule: list[str] = []
     async with AsyncExitStack() as stack:
         pool = await stack.enter_async_context(workload.nodes())

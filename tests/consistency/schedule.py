@@ -55,16 +55,21 @@ def choose(faults: Sequence[Fault], seed: int) -> list[Fault]:
     return chosen
 
 
-def draw(faults: Sequence[Fault], seed: int, duration: float) -> list[Episode]:
-    """The episodes of these faults in a run of `duration` seconds. Only those of different faults overlap."""
+def draw(faults: Sequence[Fault], seed: int, duration: float, frequency: int = 1) -> list[Episode]:
+    """The episodes of these faults in a run of `duration` seconds. Only those of different faults overlap.
+
+    The recurring faults that take no time, such as reorgs, occur `frequency` times as often."""
     episodes = []
     for fault in faults:
         random = Random(f"{fault.name} {seed}")
         if fault.seconds is None:
             episodes.append(Episode(fault, 0.0, None, random.getrandbits(32)))
             continue
-        slot = duration / fault.episodes
-        for index in range(fault.episodes):
+        count = fault.episodes
+        if count > 1 and fault.seconds == (0.0, 0.0):
+            count *= frequency
+        slot = duration / count
+        for index in range(count):
             seconds = min(random.uniform(*fault.seconds), 0.9 * slot)
             start = index * slot + random.uniform(0.1, 0.9) * (slot - seconds)
             episodes.append(Episode(fault, start, seconds, random.getrandbits(32)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from itertools import combinations, pairwise
 
 from consistency.evm.workload import EvmWorkload
@@ -33,6 +34,16 @@ def test_a_seed_fixes_its_episodes_and_those_of_one_fault_do_not_overlap() -> No
     lags = [episode for episode in episodes if episode.fault.name == "lag"]
     assert len(lags) > 1
     assert all(first.start + first.seconds < second.start for first, second in pairwise(lags))
+
+
+def test_the_frequency_multiplies_only_the_recurring_faults_that_take_no_time() -> None:
+    faults = [
+        replace(FAULTS[0], name="reorg", seconds=(0.0, 0.0), episodes=2),
+        replace(FAULTS[0], name="rewind", seconds=(0.0, 0.0), episodes=1),
+        replace(FAULTS[0], name="lag", seconds=(1.0, 2.0), episodes=2),
+    ]
+    counts = Counter(episode.fault.name for episode in draw(faults, 7, duration=30, frequency=4))
+    assert counts == {"reorg": 8, "rewind": 1, "lag": 2}
 
 
 def test_a_run_with_too_many_errors_fails_without_a_violation() -> None:
