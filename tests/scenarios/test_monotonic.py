@@ -20,6 +20,7 @@ from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHe
 from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from support import until
@@ -84,12 +85,14 @@ class Pool:
     own_node: Node
     other_node: Node
 
-    async def probe(self, *more: tuple[Chain, Node], with_hashes: bool = True) -> None:
+    async def probe(
+        self, *more: tuple[Chain, Node], with_hashes: bool = True, started: float | None = None
+    ) -> None:
         """Report the nodes' heads, as a reconciliation does."""
         nodes = []
         for chain, node in ((self.own, self.own_node), (self.other, self.other_node), *more):
             block_hash = chain.hash(chain.height) if with_hashes else ""
-            head = ProbedHead(height=chain.height, hash=block_hash, started=Instant(time.time()))
+            head = ProbedHead(height=chain.height, hash=block_hash, started=Instant(started or time.time()))
             nodes.append(NodeHeight(server=server(node), height=chain.height, preferred=True, head=head))
         height = min(self.own.height, self.other.height)
         await self.rig.driver.running()
@@ -98,6 +101,12 @@ class Pool:
         )
         snapshot = PoolSnapshot(view=PoolView(pool="main", height=height), level=True, affine=True)
         await self.rig.driver.set_pools({"main": snapshot})
+
+    async def reorganise(self, chain: Chain, branch: str) -> None:
+        """Move a node to another branch, and report that in a probe which follows all earlier requests."""
+        await asyncio.sleep(2 * CLOCK_MARGIN)
+        chain.branch = branch
+        await self.probe()
 
     async def send(self, method: str, *params: object) -> Response:
         call = {"jsonrpc": "2.0", "id": 7, "method": method, "params": params}
@@ -495,3 +504,77 @@ async def test_a_block_that_a_client_has_seen_is_not_null_by_its_hash_after_its_
         response = await pool.send("eth_getBlockByHash", block["hash"], False)
         is_held = time.monotonic() - seen_before < 4.9  # on a slow machine the floor may expire
         assert rule(response) == "block-unavailable" or not is_held
+
+
+async def assert_unavailable_after_own_node_has_died(pool: Pool, seen_before: float) -> None:
+    await pool.own_node.stop()
+    response = await pool.send(*NONCE)
+    is_held = time.monotonic() - seen_before < 4.9  # on a slow machine the floor may expire
+    assert rule(response) == "block-unavailable" or not is_held
+
+
+async def test_a_dead_nodes_block_keeps_its_hash_if_the_node_last_showed_only_its_height() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        await pool.probe()
+        await pool.probe(with_hashes=False)
+        seen_before = time.monotonic()
+        assert await pool.read(*NONCE) == "6b"
+        await assert_unavailable_after_own_node_has_died(pool, seen_before)
+
+
+async def test_after_its_node_has_died_a_client_gets_no_higher_block_of_the_branch_that_it_has_left() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.other.height = 6
+        await pool.probe()
+        pool.own.branch = "b"
+        seen_before = time.monotonic()
+        assert (await pool.read(*LATEST))["hash"] == pool.own.hash(5)
+        assert await pool.read(*NONCE) == "5b"
+        await assert_unavailable_after_own_node_has_died(pool, seen_before)
+
+
+async def test_a_client_that_has_seen_the_newer_of_two_orphans_does_not_read_from_the_older_one() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read(*LATEST)
+        await pool.reorganise(pool.other, "b")
+        by_hash = ("eth_getBlockByHash", pool.other.hash(5), False)
+        lookup = {"jsonrpc": "2.0", "id": 1, "method": by_hash[0], "params": by_hash[1:]}
+        assert (await pool.rig.ask(json.dumps(lookup).encode(), by="192.0.2.2")).json["result"]
+        await pool.reorganise(pool.other, "c")
+        assert (await pool.send(*by_hash)).headers["x-cache"] == "hit"
+        assert await pool.read(*NONCE) == "5c"
+
+
+async def test_a_client_does_not_follow_another_node_through_a_reorg_that_is_older_than_its_block() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        for branch in "bc":
+            await pool.reorganise(pool.own, branch)
+        await pool.read(*LATEST)
+        # Only the other node has this block, so the client has an open read there.
+        await pool.move_client()
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(4), False) is not None
+        await pool.reorganise(pool.other, "b")
+        assert await pool.read(*NONCE) == "5c"
+
+
+async def test_a_slow_probe_does_not_decide_a_fork_for_the_block_that_its_node_has_left() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=6)})
+        pool.own.height = pool.other.height = 6
+        probe_started = time.time()
+        pool.own.branch = "b"
+        seen_before = time.monotonic()
+        await pool.read(*LATEST)
+        await pool.move_client()
+        pool.own.branch = "a"
+        await pool.probe(started=probe_started)
+        pool.own.branch = "b"
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(6), False) is not None
+        result = (await pool.send(*NONCE)).json.get("result")
+        has_floor_expired = time.monotonic() - seen_before > 4.9
+        assert result != "6a" or has_floor_expired

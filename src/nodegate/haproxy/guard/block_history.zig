@@ -25,6 +25,12 @@ pub const Block = struct {
     pub fn isAtLeast(self: Block, other: Block) bool {
         return self.height >= other.height and !self.conflictsWith(other);
     }
+
+    /// The higher block; at the same height, the one whose hash is known.
+    fn max(self: Block, other: Block) Block {
+        if (self.height != other.height) return if (self.height > other.height) self else other;
+        return if (self.hash != 0) self else other;
+    }
 };
 
 pub const hash_digits = 12;
@@ -64,7 +70,7 @@ pub const History = struct {
     ceiling: u64 = no_ceiling,
     doubted_at: Stamp = 0,
 
-    fn records(self: *const History) []const Record {
+    pub fn records(self: *const History) []const Record {
         return self.slots[0..self.count];
     }
 
@@ -150,9 +156,7 @@ pub const History = struct {
     /// The highest block on record, regardless of the ceiling.
     pub fn top(self: *const History) Block {
         var found: Block = .{};
-        for (self.records()) |record| {
-            if (record.block.height >= found.height) found = record.block;
-        }
+        for (self.records()) |record| found = found.max(record.block);
         return found;
     }
 
@@ -161,7 +165,7 @@ pub const History = struct {
         var found: Block = .{};
         for (self.records()) |record| {
             if (record.since > at or record.block.height > self.ceiling) continue;
-            if (record.block.height >= found.height) found = record.block;
+            found = found.max(record.block);
         }
         verify(found.height <= self.ceiling);
         return found;
@@ -170,6 +174,12 @@ pub const History = struct {
     /// True if the node is known to have had exactly this block at `at`.
     pub fn contained(self: *const History, block: Block, at: Stamp) bool {
         for (self.records()) |record| if (record.since <= at and std.meta.eql(record.block, block)) return true;
+        return false;
+    }
+
+    /// True if the node has first shown another block of this height after `at`.
+    pub fn hasRivalSince(self: *const History, block: Block, at: Stamp) bool {
+        for (self.records()) |record| if (record.since > at and record.block.conflictsWith(block)) return true;
         return false;
     }
 

@@ -74,17 +74,21 @@ local function block_requests(pool, height)
   return requests, field, "head"
 end
 
--- Ask a node for a block, by default its head, and tell the guard. Returns the block's height, if the node has one.
-local function ask_for_block(socket, pool, node, height)
-  local TIMEOUT_MS = 1000
+-- Ask a node for a block, by default its head, and tell the guard. Returns the block's height, if the node has one, and
+-- the body of its response, if it has responded.
+local function ask_for_block(socket, pool, node, height, timeout_ms)
+  local DEFAULT_TIMEOUT_MS = 1000
   local requests, field, evidence = block_requests(pool, height)
+  local body
   for _, request in ipairs(requests) do
     local input = concat({ pool, node.id, node.server, guard.stamp(pool), evidence, field }, "|")
-    local response = call_node(socket, pool, node, request, TIMEOUT_MS)
+    local response = call_node(socket, pool, node, request, timeout_ms or DEFAULT_TIMEOUT_MS)
     if not response then return end
-    local found = guard.learn_block(input, response.body or "")
-    if found then return tonumber(found) end
+    body = response.body or ""
+    local found = guard.learn_block(input, body)
+    if found then return tonumber(found), body end
   end
+  return nil, body
 end
 
 local probe -- (socket, pool, node, block): ask a node for the block or its head, unless it has just been asked. True if it has it

@@ -41,7 +41,10 @@ fn serverWith(request: Request, at: i64) []const u8 {
     // Without stickiness, the affinity is a random number.
     const is_sticky = std.mem.findNone(u8, request.affinity, "0123456789") != null;
     const is_named = request.newest != 0 and request.newest != decisions.any_block;
-    var height = if (is_named) request.newest % blocks.required else seenHeight(request, is_sticky, at);
+    // A writer stays with its own node, which knows its transactions before they are in a block.
+    const is_writer = !is_named and writes.isWriter(request.pool, request.client, at);
+    if (is_writer and request.newest == 0) return "";
+    var height = if (is_named) request.newest % blocks.required else seenHeight(request.pool, is_sticky);
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return "";
     const has_rewound = pool.hasUnprobedRewind();
@@ -51,8 +54,13 @@ fn serverWith(request: Request, at: i64) []const u8 {
     }
     // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
     if (has_rewound and !is_named) height = @min(height, pool.greatestHeight(at));
-    // As in `seenHeight`, a batch's lookups may not be retried.
-    const needs_branch = request.is_batch and request.newest != 0 and pool.isForked(at);
+    // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
+    const has_batched_lookups = request.is_batch and request.newest != 0;
+    const needs_newest = has_batched_lookups and !is_named and !is_writer;
+    if (needs_newest) height = @max(pool.greatestShownHeight(at), @min(pool.height orelse 0, pool.greatestHeight(at)));
+    // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
+    const trusts_claim = has_batched_lookups and height > pool.greatestHeight(at);
+    const needs_branch = has_batched_lookups and pool.isForked(at);
     if (height == 0 or (height <= pool.level and !has_rewound and !needs_branch)) return "";
     var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
     var count: usize = 0;
@@ -60,10 +68,10 @@ fn serverWith(request: Request, at: i64) []const u8 {
     for (pool.nodes()) |*node| {
         if (needs_branch and !pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
         const is_own = is_sticky and node.id == own;
-        const has_reported = node.recent(at) >= height;
+        const reported = if (trusts_claim) node.undoubtedShownHeight(at) else node.recent(at);
         // A probe alone diverts only calls that name the block: the client's own node may just not be probed yet.
-        const trusts_probe = is_own or (is_named and node.preferred);
-        if (!has_reported and !(trusts_probe and node.probedHeight() >= height)) continue;
+        const trusts_probe = is_own or ((is_named or needs_newest) and node.preferred);
+        if (reported < height and !(trusts_probe and node.probedHeight() >= height)) continue;
         if (is_own) return copy(node.name());
         found[count] = node;
         count += 1;
@@ -84,16 +92,11 @@ fn homeOf(pool: *node_heights.Pool, name: []const u8, address: []const u8, at: i
 }
 
 /// The newest block that the client may have seen.
-fn seenHeight(request: Request, is_sticky: bool, at: i64) u64 {
-    // A writer stays with its own node, which knows its transactions before they are in a block.
-    const is_writer = writes.isWriter(request.pool, request.client, at);
-    if (request.newest == 0 and is_writer) return 0;
+fn seenHeight(name: []const u8, is_sticky: bool) u64 {
     const store = cache.lock();
     defer cache.unlock();
-    const pool = store.pools.getPtr(request.pool) orelse return 0;
-    // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
-    const needs_head = request.is_batch and request.newest != 0 and !is_writer;
-    return if (is_sticky and !needs_head) pool.announced else pool.head;
+    const pool = store.pools.getPtr(name) orelse return 0;
+    return if (is_sticky) pool.announced else pool.head;
 }
 
 fn copy(text: []const u8) []const u8 {

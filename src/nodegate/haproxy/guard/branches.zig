@@ -1,8 +1,8 @@
 //! Which of a pool's competing blocks is the newer one. Pure.
 //!
-//! Only the nodes know their fork choice. So the block of a height that was seen last counts as its winner, and the
-//! others as orphans. That is a guess, since a node that lags may show an orphan late. The fork is *decided* once a
-//! node has replaced one of the blocks with the winner.
+//! Only the nodes know their fork choice. A block has lost once a node has *replaced* it with another of its height.
+//! Of the others, the one that appeared last counts as the winner, and all the rest as orphans. That is a guess, since
+//! a node that lags may show an orphan late. The fork is *decided* once all blocks but one have been replaced.
 
 const std = @import("std");
 const Block = @import("block_history.zig").Block;
@@ -11,29 +11,46 @@ const is_fuzzing = @import("assertions.zig").is_fuzzing;
 const verify = @import("assertions.zig").verify;
 
 const max_heights = 64;
+const max_rivals = 5;
 
-/// The hashes of the blocks at one height. `winner` is 0 after a rewind.
+/// The blocks at one height, the last to appear first. Unused slots have hash 0. After a rewind, all are replaced.
 const Rivals = struct {
     height: u64 = 0,
-    winner: u64 = 0,
-    orphans: [3]u64 = @splat(0),
-    is_decided: bool = true,
+    hashes: [max_rivals]u64 = @splat(0),
+    is_replaced: [max_rivals]bool = @splat(true),
 
-    fn hasOrphan(self: *const Rivals, hash: u64) bool {
-        return hash != 0 and std.mem.findScalar(u64, &self.orphans, hash) != null;
+    fn indexOf(self: *const Rivals, hash: u64) ?usize {
+        return if (hash == 0) null else std.mem.findScalar(u64, &self.hashes, hash);
+    }
+
+    /// 0 after a rewind.
+    fn winner(self: *const Rivals) u64 {
+        const index = std.mem.findScalar(bool, &self.is_replaced, false) orelse return 0;
+        return self.hashes[index];
     }
 
     fn isFork(self: *const Rivals) bool {
-        return self.winner != 0 and !std.mem.allEqual(u64, &self.orphans, 0);
+        return self.hashes[1] != 0 and self.winner() != 0;
     }
 
-    fn setWinner(self: *Rivals, hash: u64) void {
-        for (&self.orphans) |*orphan| {
-            if (orphan.* == hash) orphan.* = 0;
+    fn isDecided(self: *const Rivals) bool {
+        return std.mem.countScalar(bool, &self.is_replaced, false) <= 1;
+    }
+
+    /// A node has the block `hash`, and had `previous` before, or 0.
+    fn add(self: *Rivals, hash: u64, previous: u64) void {
+        if (previous != hash) {
+            if (self.indexOf(previous)) |index| self.is_replaced[index] = true;
         }
-        if (self.winner != 0) self.orphans = .{ self.winner, self.orphans[0], self.orphans[1] };
-        self.winner = hash;
-        if (is_fuzzing) assert(!self.hasOrphan(self.winner));
+        if (self.indexOf(hash)) |index| {
+            // While another block is left, the node is only late. Otherwise the chain has returned to this one.
+            if (self.winner() == 0) self.is_replaced[index] = false;
+            return;
+        }
+        std.mem.rotate(u64, &self.hashes, max_rivals - 1);
+        std.mem.rotate(bool, &self.is_replaced, max_rivals - 1);
+        self.hashes[0] = hash;
+        self.is_replaced[0] = false;
     }
 };
 
@@ -51,17 +68,13 @@ pub const Branches = struct {
     pub fn add(self: *Branches, block: Block, previous: u64) void {
         if (block.hash == 0) return;
         const rivals = &self.slots[block.height % max_heights];
+        // An old block, such as the genesis block, must not take the slot of a recent one.
+        if (block.height < rivals.height and rivals.winner() != 0) return;
         if (rivals.height != block.height) rivals.* = .{ .height = block.height };
-        if (rivals.winner == block.hash) {
-            if (rivals.hasOrphan(previous)) rivals.is_decided = true;
-            return;
-        }
-        if (rivals.winner != 0) self.fork_height = @max(self.fork_height, block.height);
-        const is_node_behind = rivals.hasOrphan(block.hash) and rivals.winner != 0 and rivals.winner != previous;
-        if (is_node_behind) return;
-        rivals.is_decided = rivals.winner == 0 or rivals.winner == previous;
-        rivals.setWinner(block.hash);
-        if (is_fuzzing) assert(self.isWinner(block));
+        const has_rival = rivals.winner() != 0 and rivals.winner() != block.hash;
+        if (has_rival) self.fork_height = @max(self.fork_height, block.height);
+        rivals.add(block.hash, previous);
+        if (is_fuzzing) assert(self.isWinner(block) != self.isOrphan(block));
     }
 
     /// The chain has gone back to `height`. A fork up to that height remains.
@@ -69,8 +82,7 @@ pub const Branches = struct {
         self.fork_height = 0;
         for (&self.slots) |*rivals| {
             if (rivals.height > height) {
-                rivals.setWinner(0);
-                rivals.is_decided = true;
+                rivals.is_replaced = @splat(true);
             } else if (rivals.isFork()) {
                 self.fork_height = @max(self.fork_height, rivals.height);
             }
@@ -81,7 +93,7 @@ pub const Branches = struct {
     /// Its hash is 0 if no block of this height is known.
     pub fn winnerAt(self: *const Branches, height: u64) Block {
         const rivals = self.find(height) orelse return .{ .height = height };
-        return .{ .height = height, .hash = rivals.winner };
+        return .{ .height = height, .hash = rivals.winner() };
     }
 
     pub fn isWinner(self: *const Branches, block: Block) bool {
@@ -90,13 +102,32 @@ pub const Branches = struct {
 
     pub fn isOrphan(self: *const Branches, block: Block) bool {
         const rivals = self.find(block.height) orelse return false;
-        return rivals.hasOrphan(block.hash);
+        return rivals.indexOf(block.hash) != null and rivals.winner() != block.hash;
+    }
+
+    /// True if the block has a rival, and no node has replaced it.
+    pub fn mayHaveWon(self: *const Branches, block: Block) bool {
+        const rivals = self.find(block.height) orelse return false;
+        const index = rivals.indexOf(block.hash) orelse return false;
+        return rivals.isFork() and !rivals.is_replaced[index];
+    }
+
+    /// True if a node has replaced the block, and another of its height is left.
+    pub fn hasLost(self: *const Branches, block: Block) bool {
+        const rivals = self.find(block.height) orelse return false;
+        const index = rivals.indexOf(block.hash) orelse return false;
+        return rivals.isFork() and rivals.is_replaced[index];
     }
 
     /// False if it is only a guess which block of this height is the newest.
     pub fn isDecided(self: *const Branches, height: u64) bool {
         const rivals = self.find(height) orelse return true;
-        return rivals.is_decided;
+        return rivals.isDecided();
+    }
+
+    /// False if it is unknown which of two blocks of one height is the newer: the fork is undecided, or both have lost.
+    pub fn areOrdered(self: *const Branches, block: Block, other: Block) bool {
+        return self.isDecided(block.height) and !(self.hasLost(block) and self.hasLost(other));
     }
 
     /// True if a node with the head `block` is known to be further than one with the head `other`.

@@ -23,7 +23,8 @@ pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };
 /// A block that a response names.
 pub const Shown = struct { block: Block, evidence: history.Evidence };
 
-/// Instead of a floor's hash: the client has seen two blocks of that height, and it is not decided which is the newer.
+/// Instead of a floor's hash: only the block that wins at that height will do. The client has seen two of its blocks or
+/// an orphan, and it is unknown which of the others are older.
 const either_branch = std.math.maxInt(u64);
 
 /// The newest block that a client has seen, and when which `node` (0 if none) has last shown it.
@@ -35,7 +36,7 @@ pub const Floor = struct {
     /// Move to `other` if that is newer.
     pub fn advance(self: *Floor, pool: *const Pool, other: Floor) void {
         const height = self.block.height;
-        if (other.block.conflictsWith(self.block) and !pool.branches.isDecided(height)) {
+        if (other.block.conflictsWith(self.block) and !pool.branches.areOrdered(self.block, other.block)) {
             self.* = .{ .block = .{ .height = height, .hash = either_branch }, .at = @max(self.at, other.at) };
         } else if (self.isOlderThan(pool, other)) {
             self.moveTo(other);
@@ -82,11 +83,20 @@ pub const Floor = struct {
         return node.history.hasDropped(self.block.height, self.at);
     }
 
+    /// True if the node with this id was last seen with a block that the floor has replaced. Its higher blocks may be
+    /// orphans too.
+    fn isMissedBy(self: Floor, pool: *Pool, id: u64) bool {
+        const node = pool.byId(id) orelse return false;
+        return pool.branches.isNewer(self.block, node.history.blockAt(self.block.height));
+    }
+
     /// Advance to `head`, which `read`'s node had at `observed_at` and which bounds what `read` has shown.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
-        // After a reorg, clients follow their node, even to a lower height.
-        const replaces = observed_at > self.at and (read.node == self.node or self.isDroppedBy(pool, read.node));
+        // After a reorg, clients follow their node, even to a lower height. Another node may be late with an old reorg.
+        const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
+        const has_gone_back = is_lower_branch and self.isDroppedBy(pool, read.node);
+        const replaces = observed_at > self.at and (read.node == self.node or has_gone_back);
         if (replaces) self.moveTo(other) else self.advance(pool, other);
     }
 
@@ -97,7 +107,8 @@ pub const Floor = struct {
             if (!pool.branches.isDecided(block.height)) return self.advance(pool, other);
             // It was found by its hash. After a rewind, no node has its height.
             const is_replaced = pool.branches.winnerAt(block.height).hash != 0;
-            if (is_replaced) self.advance(pool, .{ .block = .{ .height = block.height }, .at = read.ended });
+            if (!is_replaced or std.meta.eql(block, self.block) or self.hasWinnerAt(pool, block.height)) return;
+            self.advance(pool, .{ .block = .{ .height = block.height, .hash = either_branch }, .at = read.ended });
             return;
         }
         if (!pool.branches.isWinner(block)) {
@@ -106,6 +117,10 @@ pub const Floor = struct {
             other.block.hash = 0; // so that any node that proves this height takes the floor over
         }
         self.advance(pool, other);
+    }
+
+    fn hasWinnerAt(self: Floor, pool: *const Pool, height: u64) bool {
+        return self.block.height == height and pool.branches.isWinner(self.block);
     }
 
     /// Advance over an open read. False if its node has yet to be asked for its head. If that is impossible, the best
@@ -122,7 +137,7 @@ pub const Floor = struct {
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {
             const block = other.history.highest(at);
-            if (!other.listed or block.height <= self.block.height) continue;
+            if (!other.listed or block.height <= self.block.height or self.isMissedBy(pool, other.id)) continue;
             self.* = .{ .block = block, .node = other.id, .at = at };
         }
         // The lost node may have been alone on a newer branch, which only the next block settles.
@@ -137,7 +152,7 @@ pub const Floor = struct {
         if (self.block.height == 0) return true;
         if (read.node == self.node and read.started > self.at) return true;
         if (self.block.hash == either_branch) return self.isSettledFor(pool, read);
-        const needs_hash = self.needsHash(pool, now);
+        const needs_hash = self.needsHash(pool, now) or (pool.isForked(now) and self.isMissedBy(pool, read.node));
         if (head) |block| {
             if (std.meta.eql(block, self.block)) return true;
             const may_be_rival = block.height == self.block.height and !pool.identifies(block, now);

@@ -197,8 +197,7 @@ do
   -- For a call by hash, of which only the heads were checked. True if the node may have been behind at `height`, and have
   -- imported that block only since. A slow node's head is unknown.
   local function may_be_new_block(txn, lines, height, text)
-    local has_slow_node = string.find("\n" .. lines, "\nslow ")
-    if height >= newest_checked(lines) and not has_slow_node then return false end
+    if height >= newest_checked(lines) and not parse_states(txn, lines).is_slow then return false end
     local newest = not has_batch(txn) and newest_block_in(text) or 0
     return newest == 0 or newest > height
   end
@@ -226,10 +225,10 @@ do
     if range_end == "fixed" or is_by_hash or hash == "-" then return true end
     local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
     if may_grow and may_end_in_late_block(pool, node, height, text) then return false end
-    local request = block_requests(pool, height)[1]
-    local response = request and call_node(reads, pool, node, request, NODE_TIMEOUT_MS)
-    if not response then return not has_late_nodes(pool) end
-    return string.find(string.lower(response.body or ""), string.lower(hash), 1, true) ~= nil
+    -- This also shows the guard which branch the logs are from, if they are too long for it to see.
+    local _, body = ask_for_block(reads, pool, node, height, NODE_TIMEOUT_MS)
+    if not body then return not has_late_nodes(pool) end
+    return string.find(string.lower(body), string.lower(hash), 1, true) ~= nil
   end
 
   core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)

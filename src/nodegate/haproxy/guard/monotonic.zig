@@ -391,15 +391,12 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         const names_head_hash = named.evidence == .head and named.block.hash != 0;
         if (is_trusted and names_head_hash) markAsNew(ticket.pool, response.body, now);
     }
-    const batch_height = if (options.is_batch) highestInBatch(ticket.pool, id, response, now) else 0;
+    if (options.is_batch) learnFromBatch(ticket, id, response, now);
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return true;
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
-    if (options.is_batch) {
-        pool.learn(node, .{ .block = .{ .height = batch_height }, .evidence = .claim }, ticket.started, now);
-    }
     const client = node_heights.client(pool, ticket.client, now);
     // Load balancing follows a write, too (config/backend/writers.py).
     if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
@@ -448,14 +445,19 @@ fn hashPrefix(value: []const u8) ?[]const u8 {
 
 /// Shared: any call of a batch may have shown a new block, although the ticket has only one method's fields.
 /// The body is inflated and scanned without the lock, which all threads need.
-fn highestInBatch(pool_name: []const u8, id: u64, response: Response, now: i64) u64 {
+fn learnFromBatch(ticket: *const Ticket, id: u64, response: Response, now: i64) void {
     const known_height = locked: {
         defer node_heights.unlock();
-        const pool = node_heights.lock(pool_name) orelse return 0;
-        const node = pool.findOrAdd(id, response.server) orelse return 0;
+        const pool = node_heights.lock(ticket.pool) orelse return;
+        const node = pool.findOrAdd(id, response.server) orelse return;
         break :locked node.mayHave(now);
     };
-    return shown_block.highestInBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
+    const found = shown_block.readBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
+    for (found.hashed ++ [_]history.Block{.{ .height = found.height }}) |block| {
+        if (block.height == 0) continue;
+        const shown: floors.Shown = .{ .block = block, .evidence = .claim };
+        _ = node_heights.report(ticket.pool, response.node, response.server, shown, ticket.started, now);
+    }
 }
 
 /// True for a block far below the head, as in an indexer's receipts. It cannot outdate the head cache, so it needs no

@@ -44,7 +44,8 @@ pub const Node = struct {
     reported: u64 = 0,
     reported_at: i64 = 0,
     changed_at: i64 = 0,
-    /// The newest block that a receipt or the like has named, which may be preconfirmed.
+    /// The highest block that any response has named. It may be preconfirmed, or on a branch that the node has left.
+    /// Only the node's head lowers it: the blocks above a reorg that is noticed late may be those of the new branch.
     claimed: u64 = 0,
     claimed_at: i64 = 0,
     /// The last such block with its hash, until the node proves a block of that height.
@@ -85,9 +86,25 @@ pub const Node = struct {
         return @max(claimed, @min(self.reported, self.height(now)));
     }
 
+    pub fn undoubtedShownHeight(self: *const Node, now: i64) u64 {
+        return @min(self.shownHeight(now), self.history.ceiling);
+    }
+
     /// Like `height`, with the blocks that the node has only claimed.
     pub fn mayHave(self: *const Node, now: i64) u64 {
         return @max(self.height(now), self.shownHeight(now));
+    }
+
+    /// A lower height does not renew a higher one, so a wrong one expires.
+    fn claim(self: *Node, claimed: u64, now: i64) void {
+        if (claimed < self.shownHeight(now)) return;
+        self.claimed = claimed;
+        self.claimed_at = now;
+    }
+
+    /// The node had nothing above `limit` for a request that `started` then. A later claim stays.
+    fn limitClaim(self: *Node, limit: u64, started: Stamp) void {
+        if (block_history.stampAt(self.claimed_at +| 1) <= started) self.claimed = @min(self.claimed, limit);
     }
 
     pub fn isReachable(self: *const Node, now: i64) bool {
@@ -184,6 +201,19 @@ pub const Pool = struct {
         return self.isOnNewestBranch(node, at);
     }
 
+    /// True if `node` is as high as `other`, on a branch that may have won a recent fork, and `other` is not known to
+    /// have been on that branch at `at`.
+    pub fn mayHaveLeftBehind(self: *const Pool, node: *const Node, other: *const Node, at: Stamp, now: i64) bool {
+        if (!self.isForked(now) or node.mayHave(now) < other.height(now)) return false;
+        const top = node.history.top();
+        if (top.hash != 0 and other.history.contained(top, at)) return false;
+        if (self.branches.hasLost(top)) return false;
+        for (node.history.records()) |record| {
+            if (self.branches.mayHaveWon(record.block) and !other.history.contained(record.block, at)) return true;
+        }
+        return false;
+    }
+
     /// Record what a response of `node` proves, whose request `started` then.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
@@ -193,12 +223,15 @@ pub const Pool = struct {
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
         verify(ended > node.history.reorg_at); // stamps increase, so `rewound_at == ended` below means this response
+        if (node.history.hasRivalSince(block, started)) return self.learnUnordered(node, block, ended, now);
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
         const was_doubted = node.history.isDoubted();
         const is_after_reorgs = started >= @max(self.rewound_at, node.history.reorg_at);
         if (is_after_reorgs) self.branches.add(block, node.history.blockAt(block.height).hash);
         const has_dropped_blocks = node.history.add(block, shown.evidence == .head, started, ended);
         if (has_dropped_blocks) self.afterReorg(node, block.height, ended, now);
+        // A node may serve one preconfirmed block above its head, but a reorg drops that as well.
+        if (shown.evidence == .head) node.limitClaim(block.height +| @intFromBool(!has_dropped_blocks), started);
         // If the node was doubted, it has only followed another.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
@@ -209,15 +242,23 @@ pub const Pool = struct {
         };
     }
 
+    /// `node` has shown `block` and a rival to requests that overlapped, such as a slow probe. Either may be the newer.
+    fn learnUnordered(self: *Pool, node: *Node, block: Block, at: Stamp, now: i64) void {
+        if (self.branches.isNewRival(block)) node.claim(block.height +| 1, now);
+        self.branches.add(block, 0);
+        self.fence = at;
+        self.forked_until = now +| fork_ms;
+    }
+
     fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
         // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
         const has_had_height = block.height <= node.history.highest(started).height;
-        if (has_had_height and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
+        const is_reorg = has_had_height and !node.history.hasRivalSince(block, started);
+        if (is_reorg and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
         // Nodes that have the other block of this height may be behind, too.
         const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
         if (claimed < node.mayHave(now) or self.branches.isOrphan(block)) return;
-        node.claimed = claimed;
-        node.claimed_at = now;
+        node.claim(claimed, now);
         if (block.hash != 0) node.unproven = block;
     }
 
@@ -240,7 +281,6 @@ pub const Pool = struct {
         self.reorg_at = at;
         self.forked_until = now +| fork_ms;
         node.reported = @min(node.reported, height);
-        node.claimed = 0;
     }
 
     /// `node` has gone back to `height`. The other nodes probably have as well.
@@ -249,9 +289,7 @@ pub const Pool = struct {
         self.rewound_at = at;
         self.rewound_to = height;
         for (self.nodes()) |*other| {
-            if (other == node) continue;
-            other.history.doubtAbove(height, at);
-            other.claimed = 0;
+            if (other != node) other.history.doubtAbove(height, at);
         }
     }
 
@@ -282,6 +320,15 @@ pub const Pool = struct {
     pub fn greatestHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| greatest = @max(greatest, node.height(now));
+        return greatest;
+    }
+
+    /// The highest block that a response of a node which can take requests has named, unless that node is doubted.
+    pub fn greatestShownHeight(self: *Pool, now: i64) u64 {
+        var greatest: u64 = 0;
+        for (self.nodes()) |*node| {
+            if (node.isReachable(now)) greatest = @max(greatest, node.undoubtedShownHeight(now));
+        }
         return greatest;
     }
 
@@ -385,8 +432,9 @@ pub fn report(
     pool.learn(node, shown, request_started, now);
     if (pool.rewound_at > request_started) pools.setHeights(name, pool.usableHeights(now));
     const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
-    // A lower height does not renew a higher one, so a wrong one expires.
-    if (shown.evidence == .claim or is_outdated or height < node.recent(now)) return true;
+    if (shown.evidence == .claim) return true;
+    node.claim(height, now);
+    if (is_outdated or height < node.recent(now)) return true;
     if (height > before) node.changed_at = now;
     node.reported = height;
     node.reported_at = now;

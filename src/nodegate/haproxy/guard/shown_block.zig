@@ -12,6 +12,10 @@ const startsWith = std.mem.startsWith;
 
 /// A height with its quotes and the colon before it.
 const max_number_bytes = 24;
+/// Between a block's height and its hash, in bytes. A block's header is shorter.
+const max_hash_distance = 2048;
+/// The hashes of older blocks in a batch are not read.
+const max_hashed_depth = 80;
 /// The start of the `blockHash` that some nodes give a preconfirmed result, instead of null.
 const zero_hash = "\"0x00000000000000000000000000000000";
 
@@ -47,41 +51,72 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
         if (evidence == .head) {
             return .{ .block = .{ .height = height, .hash = hashOfBlock(text) }, .evidence = evidence };
         }
+        var highest_at = text.len - value.len;
         var is_single = true;
         while (valueAt(value, path)) |later| : (value = later) {
             const other = number(later) orelse continue;
             is_single = is_single and other == height;
+            if (other > height) highest_at = text.len - later.len;
             height = @max(height, other);
         }
         const hash = valueAt(text, "blockHash") orelse "";
         const is_preconfirmed = startsWith(u8, hash, "null") or startsWith(u8, hash, zero_hash);
         if (is_preconfirmed) return null;
         var block: history.Block = .{ .height = height };
-        // In a batch, the hash may belong to another result than the height.
-        const is_one_result = is_single and !startsWith(u8, text, "[");
-        if (is_one_result) block.hash = if (hash.len > 0) parseHash(hash) else hashOfBlock(text);
+        // In a batch or a list, the first hash may belong to another result than the height.
+        if (!is_single or startsWith(u8, text, "[")) {
+            block.hash = hashBeside(text, highest_at, "blockHash");
+        } else {
+            block.hash = if (hash.len > 0) parseHash(hash) else hashOfBlock(text);
+        }
         return .{ .block = block, .evidence = evidence };
     }
     return null;
 }
 
-/// The greatest height up to `limit` in the response to a batch of EVM calls. Which call a result belongs to is
-/// unknown, so any number counts.
-pub fn highestInBatch(text: []const u8, limit: u64) u64 {
-    var highest: u64 = 0;
+/// What the response to a batch of EVM calls names.
+pub const BatchBlocks = struct {
+    /// Which call a result belongs to is unknown, so any number counts.
+    height: u64 = 0,
+    /// The highest block with a hash, and another of its height: one of them may be an orphan that was found by its
+    /// hash. Unused slots have hash 0.
+    hashed: [2]history.Block = @splat(.{}),
+
+    fn add(self: *BatchBlocks, block: history.Block) void {
+        if (block.hash == 0) return;
+        if (block.height > self.hashed[0].height) self.hashed = .{ block, .{} };
+        if (block.conflictsWith(self.hashed[0])) self.hashed[1] = block;
+    }
+};
+
+/// Numbers above `limit` are not taken for heights.
+pub fn readBatch(text: []const u8, limit: u64) BatchBlocks {
+    var found: BatchBlocks = .{};
     var at: usize = 0;
     while (find(text, at, ':')) |colon| : (at = colon + 1) {
         const key = text[0..colon];
-        const may_be_height = endsWith(u8, key, "\"result\"") or
-            endsWith(u8, key, "\"number\"") or
-            endsWith(u8, key, "\"blockNumber\"");
-        if (!may_be_height) continue;
+        const is_block = endsWith(u8, key, "\"number\"");
+        const is_in_block = endsWith(u8, key, "\"blockNumber\"");
+        if (!is_block and !is_in_block and !endsWith(u8, key, "\"result\"")) continue;
         const value = std.mem.trimStart(u8, text[colon + 1 .. @min(text.len, colon + max_number_bytes)], " ");
         const height = number(value) orelse continue;
-        if (height <= limit) highest = @max(highest, height);
+        if (height > limit) continue;
+        found.height = @max(found.height, height);
+        const is_recent = limit - height <= max_hashed_depth and height >= found.hashed[0].height;
+        if (!is_recent or !(is_block or is_in_block)) continue;
+        found.add(.{ .height = height, .hash = hashBeside(text, colon, if (is_block) "hash" else "blockHash") });
     }
-    verify(highest <= limit);
-    return highest;
+    verify(found.height <= limit);
+    return found;
+}
+
+/// The hash in the field `name` of the object that contains `position`; 0 if another object is between the two.
+fn hashBeside(text: []const u8, position: usize, name: []const u8) u64 {
+    const earliest = position -| max_hash_distance;
+    const nearby = text[earliest..@min(text.len, position + max_hash_distance)];
+    const start = std.mem.findLastAny(u8, nearby[0 .. position - earliest], "{}") orelse 0;
+    const end = std.mem.findAnyPos(u8, nearby, position - earliest, "{}") orelse nearby.len;
+    return parseHash(valueAt(nearby[start..end], name) orelse return 0);
 }
 
 fn hashOfBlock(text: []const u8) u64 {

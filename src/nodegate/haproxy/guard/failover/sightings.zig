@@ -113,11 +113,14 @@ pub const Response = struct {
         }
         const floor = absent_at orelse return ids.items;
         const own = self.ownNode() orelse return ids.items;
+        const started = block_history.stampAt(self.request.at);
         var ahead: [node_heights.max_nodes]*const Node = undefined;
         var count: usize = 0;
         for (self.pool.nodes()) |*node| {
+            if (node == own) continue;
             const is_untried = node.mayHave(self.now) > floor or !self.wasOnNewestBranch(own);
-            if (node == own or !is_untried or !self.isAhead(node, own)) continue;
+            const has_other_branch = self.pool.mayHaveLeftBehind(node, own, started, self.now);
+            if (!has_other_branch and !(is_untried and self.isAhead(node, own))) continue;
             ahead[count] = node;
             count += 1;
         }

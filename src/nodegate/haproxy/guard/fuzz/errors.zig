@@ -31,7 +31,7 @@ pub fn run(policy: *const Policy, input: []const u8) void {
     }
 
     const text = classify.decompressed(body, .all);
-    _ = shown_block.highestInBatch(text, support.head);
+    _ = shown_block.readBatch(text, support.head);
     const method = &policy.methods[status % policy.methods.len];
     if (method.height) |fields| _ = shown_block.read(text, fields, shown_block.evidenceOf(method, true));
 }

@@ -1,0 +1,171 @@
+"""What one client has seen on a new branch, another can look up, however the gateway has learned of the reorg."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from nodegate.haproxy.config.backend.server_names import server_ids
+from nodegate.relay.announcements import announce_block
+from nodegate.relay.jsonrpc import hash_prefix
+from scenarios.test_lookups import HEAD, LATEST, OWN_CLIENT, client_of, receipt, set_heights
+from support.dataplane_support import Request
+from support.rpc_nodes import ADDRESS, NONCE, RpcPool, encoded, responding, rpc, rpc_pool
+
+pytestmark = pytest.mark.scenario
+
+FIRST = HEAD - 2
+LOGS = rpc("eth_getLogs", {"fromBlock": hex(FIRST), "toBlock": hex(HEAD)}, call_id="logs")
+LONG_RESULT = rpc("eth_getCode", ADDRESS, "latest", call_id="long")
+"""The guard cannot see what follows its result in a batch."""
+
+
+def hash_on(branch: str, height: int) -> str:
+    return "0x" + f"{branch}{height}".ljust(64, "0")
+
+
+def transaction_in(branch: str, height: int) -> dict[str, Any]:
+    """The call for the receipt of a transaction that only this block has."""
+    return receipt(int(hash_on(branch, height), 16), call_id="lookup")
+
+
+def chain(branches: str) -> Callable[[Request], bytes]:
+    """A node. Each hexadecimal digit of `branches` stands for one block, from the height FIRST on."""
+    hashes = {height: hash_on(branch, height) for height, branch in enumerate(branches, FIRST)}
+    head = max(hashes)
+
+    def result(method: str, params: list[Any]) -> object:
+        if method == "eth_getBlockByNumber":
+            height = head if params[0] == "latest" else int(params[0], 16)
+            return {"hash": hashes[height], "number": hex(height)} if height in hashes else None
+        in_blocks = [{"blockHash": hashes[height], "blockNumber": hex(height)} for height in hashes]
+        if method == "eth_getTransactionReceipt":
+            return next((each for each in in_blocks if each["blockHash"] == params[0]), None)
+        if method == "eth_getLogs":
+            return in_blocks
+        if method == "eth_getCode":
+            return "0x" + "00" * 20_000
+        return hex(head) if method == "eth_blockNumber" else "0x0"
+
+    return responding(lambda call: {"result": result(call["method"], call["params"])})
+
+
+@dataclass
+class Clients:
+    """One client for each of two nodes."""
+
+    pool: RpcPool
+    other_address: str
+
+    def set_chains(self, own: str, other: str) -> None:
+        self.pool.reset(chain(own), chain(other))
+
+    async def own(self, document: object) -> Any:
+        return await self._call(document, OWN_CLIENT)
+
+    async def other(self, document: object) -> Any:
+        return await self._call(document, self.other_address)
+
+    async def _call(self, document: object, address: str) -> Any:
+        await asyncio.sleep(0.003)  # what the guard learns in a request's millisecond does not precede it
+        return await self.pool.call(document, by=address, Cache_Control="no-cache")
+
+    async def assert_found(self, branch: str, height: int) -> None:
+        response = await self.own(transaction_in(branch, height))
+        assert response["result"] == {"blockHash": hash_on(branch, height), "blockNumber": hex(height)}
+
+
+@asynccontextmanager
+async def two_clients() -> AsyncIterator[Clients]:
+    """Both nodes are known to have the blocks `aaa`, up to HEAD."""
+    async with rpc_pool(size=2) as pool:
+        await set_heights(pool, FIRST, FIRST)
+        clients = Clients(pool, await client_of(pool, 1, encoded(rpc("net_peerCount"))))
+        for branches in ("a", "aa", "aaa"):
+            clients.set_chains(branches, branches)
+            await clients.own(LATEST)
+            await clients.other(LATEST)
+        yield clients
+
+
+async def test_a_reorg_that_is_noticed_late_does_not_hide_the_higher_blocks_of_the_new_branch() -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aab", "aabb")
+        await clients.other(rpc("eth_blockNumber"))
+        await clients.other(transaction_in("b", HEAD))
+        await clients.own(LATEST)
+        await clients.assert_found("b", HEAD + 1)
+
+
+async def test_a_node_that_goes_through_old_reorgs_late_does_not_make_their_blocks_win() -> None:
+    async with two_clients() as clients:
+        for own, other in (("aaa", "aaac"), ("aaa", "aaad"), ("aaab", "aaad"), ("aaac", "aaad")):
+            clients.set_chains(own, other)
+            await clients.other(LATEST)
+            await clients.own(LATEST)
+        await clients.assert_found("d", HEAD + 1)
+
+
+async def test_an_orphan_stays_one_after_a_second_reorg_at_its_height() -> None:
+    async with two_clients() as clients:
+        for other in ("aab", "aac"):
+            clients.set_chains("aaa", other)
+            await clients.other(LATEST)
+        await clients.own(LATEST)
+        await clients.assert_found("c", HEAD)
+
+
+async def test_an_old_block_does_not_erase_what_is_known_about_a_recent_fork() -> None:
+    old_height = HEAD - 64
+    async with two_clients() as clients:
+        clients.set_chains("aaa", "aab")
+        await clients.other(LATEST)
+        node = clients.pool.nodes[1].name
+        await announce_block(
+            clients.pool.rig.driver.paths.reads_socket,
+            "main",
+            height=old_height,
+            hashes=hash_prefix(hash_on("a", old_height)),
+            clients=[],
+            server=f"{server_ids(each.name for each in clients.pool.nodes)[node]} {node}",
+        )
+        await clients.own(LATEST)
+        await clients.assert_found("b", HEAD)
+
+
+@pytest.mark.parametrize(
+    "request_",
+    [
+        pytest.param([NONCE, LOGS], id="logs in a batch"),
+        pytest.param([NONCE, {**LATEST, "id": 2}], id="block in a batch"),
+        pytest.param(LOGS, id="range of logs"),
+    ],
+)
+async def test_a_reorg_counts_if_a_response_with_several_results_has_shown_it(request_: object) -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aaa", "aab")
+        await clients.other(request_)
+        await clients.assert_found("b", HEAD)
+
+
+async def test_a_long_batch_goes_to_the_node_that_has_shown_a_new_block_only_in_a_batch() -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aaa", "aaaa")
+        await clients.other([NONCE, rpc("eth_blockNumber", call_id=2)])
+        _, lookup = await clients.own([LONG_RESULT, transaction_in("a", HEAD + 1)])
+        assert lookup["result"] is not None
+
+
+async def test_a_batch_with_a_null_is_not_retried_on_a_node_that_is_behind_on_the_same_branch() -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aaa", "aab")
+        await clients.other(LATEST)
+        clients.set_chains("aabb", "aab")
+        await clients.own(LATEST)
+        await clients.own([transaction_in("f", HEAD), NONCE])
+        assert not any(b"Receipt" in each.body for each in clients.pool.nodes[1].requests)
