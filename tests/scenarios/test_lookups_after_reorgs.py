@@ -169,3 +169,37 @@ async def test_a_batch_with_a_null_is_not_retried_on_a_node_that_is_behind_on_th
         await clients.own(LATEST)
         await clients.own([transaction_in("f", HEAD), NONCE])
         assert not any(b"Receipt" in each.body for each in clients.pool.nodes[1].requests)
+
+
+async def test_a_long_batch_goes_to_the_newest_node_although_its_client_has_left_its_own() -> None:
+    async with rpc_pool() as pool:
+        await set_heights(pool, FIRST, FIRST, FIRST)
+        second, third = [await client_of(pool, index, encoded(rpc("net_peerCount"))) for index in (1, 2)]
+        pool.reset(chain("a"), chain("aa"), chain("a"))
+        await pool.call(LATEST, by=second)
+        await pool.call(transaction_in("a", FIRST + 1))
+        await pool.call(NONCE)
+        pool.reset(chain("a"), chain("aa"), chain("aaa"))
+        await pool.call(LATEST, by=third, Cache_Control="no-cache")
+        _, lookup = await pool.call([LONG_RESULT, transaction_in("a", HEAD)])
+        assert lookup["result"] is not None
+
+
+async def test_a_null_beside_a_fresh_transaction_is_an_error_if_the_better_response_is_too_long() -> None:
+    sent = "0x" + "5" * 64
+
+    def node(block: object) -> Callable[[Request], bytes]:
+        results = {
+            "eth_sendRawTransaction": sent,
+            "eth_getTransactionByHash": {},
+            "eth_getBlockByHash": block,
+        }
+        return responding(lambda call: {"result": results.get(call["method"])})
+
+    async with rpc_pool(size=2) as pool:
+        await set_heights(pool, HEAD, HEAD + 1)
+        pool.reset(node(None), node({"extraData": "0x" + "00" * 20_000}))
+        await pool.call(rpc("eth_sendRawTransaction", "0x02f8"))
+        block = rpc("eth_getBlockByHash", hash_on("a", HEAD + 1), False, call_id=2)
+        _, lookup = await pool.call([rpc("eth_getTransactionByHash", sent), block])
+        assert "try again soon" in lookup["error"]["message"]

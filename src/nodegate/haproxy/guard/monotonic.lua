@@ -26,7 +26,7 @@ do
   local MIN_HASH_LENGTH = 43 -- 32 bytes in base64; an EVM address is shorter
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
-  local ONLY_OUTSIDE = "only a node with less history has this block yet, try again soon"
+  local TOO_LONG = "only another node has this block yet, and its response is too long for a retry, try again soon"
   local DROPPED_HEADERS = { ["connection"] = true, ["content-length"] = true, ["transfer-encoding"] = true, [Header.ANSWERED] = true }
 
   local function check_input(txn)
@@ -234,6 +234,16 @@ do
     return grades ~= own_grades or (may_be_equal and not string.find(own_grades, "[01]"))
   end
 
+  -- True if `copy` has a result for a lookup that has found nothing in `own`.
+  local function finds_missing(txn, copy, own)
+    local _, own_grades = read_lookups(txn, own)
+    local _, grades = read_lookups(txn, copy)
+    for index in string.gmatch(own_grades, "()0") do
+      if string.sub(grades, index, index) > "0" then return true end
+    end
+    return false
+  end
+
   local function node_with_id(state, id)
     for _, node in ipairs(state.nodes) do
       if node.id == id then return node end
@@ -392,7 +402,7 @@ do
     local copy = call_again(txn, socket, node)
     -- A preconfirmed receipt may have the same grade as the real one.
     if not (copy and is_better(txn, copy, own, is_unconfirmed) and has_complete_logs(txn, socket, node, copy.text)) then return end
-    if #copy.text > max_bytes then return not is_unconfirmed and error_reply(txn, ONLY_OUTSIDE) end
+    if #copy.text > max_bytes then return finds_missing(txn, copy, own) and error_reply(txn, TOO_LONG) end
     if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end
     if is_better(txn, copy, own) then return resent_reply(txn, socket, max_bytes, node, own) end
   end

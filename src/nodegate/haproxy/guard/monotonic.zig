@@ -126,7 +126,7 @@ const Ticket = struct {
     }
 };
 
-const OptionBits = u15;
+const OptionBits = u16;
 const Options = packed struct(OptionBits) {
     /// The request goes to a node that has the floor.
     is_routed: bool = false,
@@ -152,6 +152,8 @@ const Options = packed struct(OptionBits) {
     /// Its lane may lack some nodes, so load balancing may choose another node than in the other lanes.
     in_partial_lane: bool = false,
     is_batch: bool = false,
+    /// It is a batch with calls that may be about a new block.
+    has_batched_lookups: bool = false,
     /// Its node must have what the client's open reads may have shown.
     follows_open_reads: bool = false,
 };
@@ -185,6 +187,7 @@ fn optionsOf(
         .requires_named = newest >= blocks.required,
         .needs_branch_only = is_single and is_old_range,
         .is_batch = !is_single,
+        .has_batched_lookups = !is_single and newest > 0 and newest <= decisions.any_block,
         .is_lookup = is_single and newest == decisions.any_block,
     };
     const lane = decisions.extract(decision, .lane);
@@ -331,6 +334,11 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     }
     // `block_routing.zig` finds a node for a newer block than the floor.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
+    if (ticket.options().has_batched_lookups) {
+        const newest = pool.greatestShownHeight(now);
+        const needed = if (ticket.named == 0) newest else @min(ticket.named, newest);
+        if (needed > @max(ticket.height, pool.level)) return;
+    }
     var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
     var count: usize = 0;
     var all_have_it = !is_home_known;
