@@ -203,3 +203,23 @@ async def test_a_null_beside_a_fresh_transaction_is_an_error_if_the_better_respo
         block = rpc("eth_getBlockByHash", hash_on("a", HEAD + 1), False, call_id=2)
         _, lookup = await pool.call([rpc("eth_getTransactionByHash", sent), block])
         assert "try again soon" in lookup["error"]["message"]
+
+
+async def test_a_preconfirmed_receipt_is_replaced_by_the_real_one_from_a_newer_branch() -> None:
+    preconfirmed = {
+        "blockHash": hash_on("f", HEAD + 1),
+        "blockNumber": hex(HEAD + 1),
+        "cumulativeGasUsed": "0x1",
+    }
+    real = {"blockHash": hash_on("b", HEAD), "blockNumber": hex(HEAD), "cumulativeGasUsed": "0x1"}
+
+    def node(branches: str, result: object) -> Callable[[Request], bytes]:
+        with_receipt = responding({"result": result})
+        return lambda request: (
+            with_receipt(request) if b"Receipt" in request.body else chain(branches)(request)
+        )
+
+    async with two_clients() as clients:
+        clients.pool.reset(node("aaa", preconfirmed), node("aabb", real))
+        await clients.other(LATEST)
+        assert (await clients.own(receipt(1)))["result"] == real

@@ -400,7 +400,7 @@ do
     local own = current_copy(txn)
     local ticket = ticket_for(txn, socket, node)
     local copy = call_again(txn, socket, node)
-    -- A preconfirmed receipt may have the same grade as the real one.
+    -- A real receipt is as unproven as a preconfirmed one until its node's block is known.
     if not (copy and is_better(txn, copy, own, is_unconfirmed) and has_complete_logs(txn, socket, node, copy.text)) then return end
     if #copy.text > max_bytes then return finds_missing(txn, copy, own) and error_reply(txn, TOO_LONG) end
     if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end

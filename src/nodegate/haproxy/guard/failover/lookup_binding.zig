@@ -25,6 +25,7 @@ const toString = api.toString;
 
 threadlocal var request: lookups.Request = undefined;
 threadlocal var results: [lookups.max_items]lookups.Result = undefined;
+threadlocal var grades: [lookups.max_items]sightings.Grade = undefined;
 threadlocal var server_ids: [node_heights.max_nodes]u64 = undefined;
 
 fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
@@ -69,7 +70,9 @@ const ResponseReader = struct {
 
     /// Record what the node has, and return the nodes to retry on; null if more of the body is needed first.
     fn alternatives(self: *ResponseReader) ?[]const u64 {
-        if (!guard.protected(run, self)) return &.{};
+        const has_read = guard.protected(run, self);
+        @memset(grades[0..request.count], .complete);
+        if (!has_read) return &.{};
         if (self.needs_more) return null;
         const own_results = results[0..request.count];
         const may_be_behind = for (own_results) |result| {
@@ -88,6 +91,7 @@ const ResponseReader = struct {
             .now = clock.monotonic(),
         };
         response.record();
+        for (grades[0..request.count], own_results) |*grade, result| grade.* = response.gradeOf(result);
         // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
         if (!may_be_behind or reads_pending) return &.{};
@@ -197,7 +201,7 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 }
 
 /// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL): the server ids to retry on, best
-/// first and separated by spaces; `has_usable_results`; and the `Result.grade` of each lookup. Nil if more of the body
+/// first and separated by spaces; `has_usable_results`; and the `Grade` of each lookup. Nil if more of the body
 /// is needed.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
@@ -212,11 +216,9 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var buffer: [node_heights.max_nodes * 21]u8 = undefined;
     var words: std.Io.Writer = .fixed(&buffer);
     for (reader.alternatives() orelse return 0) |id| words.print("{d} ", .{id}) catch break;
-    var grades: [lookups.max_items]u8 = undefined;
-    for (grades[0..request.count], results[0..request.count]) |*grade, result| grade.* = @backingInt(result.grade());
     var pushed = api.pushString(lua, words.buffered());
     pushed += api.pushBoolean(lua, reader.has_usable_results);
-    pushed += api.pushString(lua, grades[0..request.count]);
+    pushed += api.pushString(lua, std.mem.sliceAsBytes(grades[0..request.count]));
     return pushed;
 }
 

@@ -211,19 +211,10 @@ pub const Result = union(enum) {
     /// error such as `header not found` may also be the node's fault.
     no_block,
 
-    /// One that was not read is assumed to be complete.
-    pub fn grade(self: Result) Grade {
-        if (self.isMissing()) return .missing;
-        return if (self == .pending) .pending else .complete;
-    }
-
     pub fn isMissing(self: Result) bool {
         return self == .not_found or self == .no_block;
     }
 };
-
-/// How complete a result is, as a digit that Lua can compare.
-pub const Grade = enum(u8) { missing = '0', pending = '1', complete = '2' };
 
 /// The block hash of a preconfirmed receipt, on most nodes.
 const zero_hash = "\"0x00000000000000000000000000000000";

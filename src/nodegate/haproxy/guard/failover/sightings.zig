@@ -28,6 +28,9 @@ pub const Sighting = struct {
     absent_since: block_history.Stamp = 0,
 };
 
+/// How complete a result is, as a digit that Lua can compare. An `unproven` receipt may be preconfirmed.
+pub const Grade = enum(u8) { missing = '0', pending = '1', unproven = '2', complete = '3' };
+
 /// A node's response to a request. `state` is locked. `is_paid`: calls in this pool cost money or quota.
 pub const Response = struct {
     state: *shared.State,
@@ -89,6 +92,13 @@ pub const Response = struct {
         const own = self.ownNode() orelse return false;
         const was_below = result.receipt.height > own.history.highest(block_history.stampAt(self.request.at)).height;
         return was_below and !self.pool.branches.isWinner(result.receipt);
+    }
+
+    /// A result that was not read is assumed to be complete.
+    pub fn gradeOf(self: Response, result: lookups.Result) Grade {
+        if (result.isMissing()) return .missing;
+        if (result == .pending) return .pending;
+        return if (self.isUnconfirmed(result)) .unproven else .complete;
     }
 
     /// True if another node's response must replace this one only if it is better. That node may not know a pending
@@ -198,7 +208,8 @@ pub const Response = struct {
 };
 
 fn isHigher(now: i64, node: *const Node, other: *const Node) bool {
-    return node.mayHave(now) > other.mayHave(now);
+    if (node.mayHave(now) != other.mayHave(now)) return node.mayHave(now) > other.mayHave(now);
+    return node.height(now) > other.height(now); // a claim may be a preconfirmed block
 }
 
 fn appendNew(ids: *std.ArrayList(u64), id: u64) void {
