@@ -223,3 +223,17 @@ async def test_a_preconfirmed_receipt_is_replaced_by_the_real_one_from_a_newer_b
         clients.pool.reset(node("aaa", preconfirmed), node("aabb", real))
         await clients.other(LATEST)
         assert (await clients.own(receipt(1)))["result"] == real
+
+
+async def test_a_long_batch_goes_to_the_newest_node_after_a_rewind_below_a_fork() -> None:
+    async with two_clients() as clients:
+        for other in ("aaaaaa", "aaaaab"):
+            clients.set_chains("aaa", other)
+            await clients.other(LATEST)
+        clients.set_chains("aaa", "aacc")
+        await clients.other(transaction_in("c", HEAD))
+        await clients.other(LATEST)
+        await clients.own(LATEST)
+        _, lookup = await clients.own([LONG_RESULT, transaction_in("c", HEAD + 1)])
+        # The client has seen the other branch, and a long response cannot wait for the fork to be decided.
+        assert "try again soon" in lookup["error"]["message"]

@@ -66,18 +66,31 @@ fn serverWith(request: Request, at: i64) []const u8 {
     var count: usize = 0;
     const own = ownServer(pool, request, at);
     for (pool.nodes()) |*node| {
-        if (needs_branch and !pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
         const is_own = is_sticky and node.id == own;
         const reported = if (trusts_claim) node.undoubtedShownHeight(at) else node.recent(at);
         // A probe alone diverts only calls that name the block: the client's own node may just not be probed yet.
         const trusts_probe = is_own or ((is_named or needs_newest) and node.preferred);
         if (reported < height and !(trusts_probe and node.probedHeight() >= height)) continue;
-        if (is_own) return copy(node.name());
         found[count] = node;
         count += 1;
     }
+    const candidates = if (needs_branch) onNewestBranch(pool, found[0..count]) else found[0..count];
+    if (candidates.len == 0) return "";
+    for (candidates) |node| if (is_sticky and node.id == own) return copy(node.name());
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(at), request.affinity);
-    return if (count == 0) "" else copy(found[hash % count].name());
+    return copy(candidates[hash % candidates.len].name());
+}
+
+/// Those of `nodes` that may be on the pool's newest branch. All of them if none is: the pool may have gone back below
+/// its last fork.
+fn onNewestBranch(pool: *const node_heights.Pool, nodes: []*const node_heights.Node) []*const node_heights.Node {
+    var count: usize = 0;
+    for (nodes) |node| {
+        if (!pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
+        nodes[count] = node;
+        count += 1;
+    }
+    return if (count > 0) nodes[0..count] else nodes;
 }
 
 /// An API key's account does not tell: its last server may be that of another address, or in another pool.
