@@ -153,12 +153,24 @@ async def test_a_reorg_counts_if_a_response_with_several_results_has_shown_it(re
         await clients.assert_found("b", HEAD)
 
 
-async def test_a_long_batch_goes_to_the_node_that_has_shown_a_new_block_only_in_a_batch() -> None:
+async def test_a_long_batch_goes_to_the_node_whose_new_block_a_late_reorg_has_hidden() -> None:
     async with two_clients() as clients:
-        clients.set_chains("aaa", "aaaa")
-        await clients.other([NONCE, rpc("eth_blockNumber", call_id=2)])
-        _, lookup = await clients.own([LONG_RESULT, transaction_in("a", HEAD + 1)])
+        clients.set_chains("aab", "aabb")
+        await clients.other(rpc("eth_blockNumber"))
+        await clients.other(transaction_in("b", HEAD))
+        await clients.own(LATEST)
+        _, lookup = await clients.own([LONG_RESULT, transaction_in("b", HEAD + 1)])
         assert lookup["result"] is not None
+
+
+async def test_blocks_that_a_client_has_made_up_in_a_batch_attract_no_other_clients_batches() -> None:
+    simulated = [{"hash": hash_on("f", HEAD), "number": hex(HEAD)}, {"number": hex(HEAD + 5)}]
+    async with two_clients() as clients:
+        clients.pool.reset(chain("aaa"), responding({"result": simulated}))
+        await clients.other([NONCE, {**NONCE, "id": 2}])
+        clients.set_chains("aaa", "aaa")
+        await clients.own([NONCE, transaction_in("a", HEAD)])
+        assert clients.pool.reached == [1, 0]
 
 
 async def test_a_batch_with_a_null_is_not_retried_on_a_node_that_is_behind_on_the_same_branch() -> None:

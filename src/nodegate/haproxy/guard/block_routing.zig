@@ -57,7 +57,10 @@ fn serverWith(request: Request, at: i64) []const u8 {
     // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
     const has_batched_lookups = request.is_batch and request.newest != 0;
     const needs_newest = has_batched_lookups and !is_named and !is_writer;
-    if (needs_newest) height = @max(pool.greatestShownHeight(at), @min(pool.height orelse 0, pool.greatestHeight(at)));
+    if (needs_newest) {
+        const quorum_height = @min(pool.height orelse 0, pool.greatestHeight(at));
+        height = @max(quorum_height, pool.greatestClaimedHeight(at));
+    }
     // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
     const trusts_claim = has_batched_lookups and height > pool.greatestHeight(at);
     const needs_branch = has_batched_lookups and pool.isForked(at);
@@ -67,8 +70,8 @@ fn serverWith(request: Request, at: i64) []const u8 {
     const own = ownServer(pool, request, at);
     for (pool.nodes()) |*node| {
         const is_own = is_sticky and node.id == own;
-        const reported = if (trusts_claim) node.undoubtedShownHeight(at) else node.recent(at);
-        // A probe alone diverts only calls that name the block: the client's own node may just not be probed yet.
+        const reported = if (trusts_claim) node.claimedHeight(at) else node.recent(at);
+        // A probe alone diverts only calls that need the block: the client's own node may just not be probed yet.
         const trusts_probe = is_own or ((is_named or needs_newest) and node.preferred);
         if (reported < height and !(trusts_probe and node.probedHeight() >= height)) continue;
         found[count] = node;

@@ -335,7 +335,7 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     // `block_routing.zig` finds a node for a newer block than the floor.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
     if (ticket.options().has_batched_lookups) {
-        const newest = pool.greatestShownHeight(now);
+        const newest = pool.greatestClaimedHeight(now);
         const needed = if (ticket.named == 0) newest else @min(ticket.named, newest);
         if (needed > @max(ticket.height, pool.level)) return;
     }
@@ -399,12 +399,16 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         const names_head_hash = named.evidence == .head and named.block.hash != 0;
         if (is_trusted and names_head_hash) markAsNew(ticket.pool, response.body, now);
     }
-    if (options.is_batch) learnFromBatch(ticket, id, response, now);
+    const in_batch = if (options.is_batch) readBatch(ticket.pool, id, response, now) else null;
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return true;
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
+    if (in_batch) |found| {
+        const height = found.heightToRetry(&pool.branches);
+        pool.learn(node, .{ .block = .{ .height = height }, .evidence = .claim }, ticket.started, now);
+    }
     const client = node_heights.client(pool, ticket.client, now);
     // Load balancing follows a write, too (config/backend/writers.py).
     if ((response.is_home or options.is_write) and options.is_sticky) client.homeIn(options.in_partial_lane).* = id;
@@ -453,19 +457,14 @@ fn hashPrefix(value: []const u8) ?[]const u8 {
 
 /// Shared: any call of a batch may have shown a new block, although the ticket has only one method's fields.
 /// The body is inflated and scanned without the lock, which all threads need.
-fn learnFromBatch(ticket: *const Ticket, id: u64, response: Response, now: i64) void {
+fn readBatch(pool_name: []const u8, id: u64, response: Response, now: i64) ?shown_block.BatchBlocks {
     const known_height = locked: {
         defer node_heights.unlock();
-        const pool = node_heights.lock(ticket.pool) orelse return;
-        const node = pool.findOrAdd(id, response.server) orelse return;
+        const pool = node_heights.lock(pool_name) orelse return null;
+        const node = pool.findOrAdd(id, response.server) orelse return null;
         break :locked node.mayHave(now);
     };
-    const found = shown_block.readBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
-    for (found.hashed ++ [_]history.Block{.{ .height = found.height }}) |block| {
-        if (block.height == 0) continue;
-        const shown: floors.Shown = .{ .block = block, .evidence = .claim };
-        _ = node_heights.report(ticket.pool, response.node, response.server, shown, ticket.started, now);
-    }
+    return shown_block.readBatch(classify.decompressed(response.body, .all), known_height +| max_batch_lead);
 }
 
 /// True for a block far below the head, as in an indexer's receipts. It cannot outdate the head cache, so it needs no

@@ -32,6 +32,29 @@ const fork_ms = 15_000;
 /// How long a node that has not responded to the gateway's own call is not asked again.
 pub const unreachable_ms = 2000;
 
+/// The highest block that a node's responses have named. It may be preconfirmed, or on a branch that the node has left.
+/// Only the node's head lowers it: the blocks above a reorg that is noticed late may be those of the new branch.
+const Claim = struct {
+    height: u64 = 0,
+    at: i64 = 0,
+
+    fn current(self: Claim, now: i64) u64 {
+        return if (now -| self.at > report_ttl_ms) 0 else self.height;
+    }
+
+    /// A lower height does not renew a higher one, so a wrong one expires.
+    fn raise(self: *Claim, height: u64, now: i64) void {
+        if (height < self.current(now)) return;
+        self.height = height;
+        self.at = now;
+    }
+
+    /// The node had nothing above `height` for a request that `started` then. A later claim stays.
+    fn limit(self: *Claim, height: u64, started: Stamp) void {
+        if (block_history.stampAt(self.at +| 1) <= started) self.height = @min(self.height, height);
+    }
+};
+
 /// A node by its server id and server name in HAProxy. Only a `preferred` one gets requests that any node could serve.
 pub const Node = struct {
     id: u64,
@@ -44,11 +67,11 @@ pub const Node = struct {
     reported: u64 = 0,
     reported_at: i64 = 0,
     changed_at: i64 = 0,
-    /// The highest block that any response has named. It may be preconfirmed, or on a branch that the node has left.
-    /// Only the node's head lowers it: the blocks above a reorg that is noticed late may be those of the new branch.
-    claimed: u64 = 0,
-    claimed_at: i64 = 0,
-    /// The last such block with its hash, until the node proves a block of that height.
+    claimed: Claim = .{},
+    /// From numbers without a hash, such as any in a batch's response. A client can choose those, so they cause
+    /// retries, but attract no requests.
+    guessed: Claim = .{},
+    /// The last block that a receipt or the like has named, until the node proves a block of that height.
     unproven: Block = .{},
     history: block_history.History = .{},
     /// Its blocks have been seen with their hashes.
@@ -82,29 +105,17 @@ pub const Node = struct {
 
     /// The newest block that a recent response has named, which a client may have seen.
     pub fn shownHeight(self: *const Node, now: i64) u64 {
-        const claimed = if (now -| self.claimed_at > report_ttl_ms) 0 else self.claimed;
-        return @max(claimed, @min(self.reported, self.height(now)));
+        return @max(self.claimed.current(now), self.guessed.current(now), @min(self.reported, self.height(now)));
     }
 
-    pub fn undoubtedShownHeight(self: *const Node, now: i64) u64 {
-        return @min(self.shownHeight(now), self.history.ceiling);
+    /// Like `shownHeight`, without what is guessed or doubted.
+    pub fn claimedHeight(self: *const Node, now: i64) u64 {
+        return @min(self.claimed.current(now), self.history.ceiling);
     }
 
     /// Like `height`, with the blocks that the node has only claimed.
     pub fn mayHave(self: *const Node, now: i64) u64 {
         return @max(self.height(now), self.shownHeight(now));
-    }
-
-    /// A lower height does not renew a higher one, so a wrong one expires.
-    fn claim(self: *Node, claimed: u64, now: i64) void {
-        if (claimed < self.shownHeight(now)) return;
-        self.claimed = claimed;
-        self.claimed_at = now;
-    }
-
-    /// The node had nothing above `limit` for a request that `started` then. A later claim stays.
-    fn limitClaim(self: *Node, limit: u64, started: Stamp) void {
-        if (block_history.stampAt(self.claimed_at +| 1) <= started) self.claimed = @min(self.claimed, limit);
     }
 
     pub fn isReachable(self: *const Node, now: i64) bool {
@@ -230,8 +241,12 @@ pub const Pool = struct {
         if (is_after_reorgs) self.branches.add(block, node.history.blockAt(block.height).hash);
         const has_dropped_blocks = node.history.add(block, shown.evidence == .head, started, ended);
         if (has_dropped_blocks) self.afterReorg(node, block.height, ended, now);
-        // A node may serve one preconfirmed block above its head, but a reorg drops that as well.
-        if (shown.evidence == .head) node.limitClaim(block.height +| @intFromBool(!has_dropped_blocks), started);
+        if (shown.evidence == .head) {
+            // A node may serve one preconfirmed block above its head, but a reorg drops that as well.
+            const highest = block.height +| @intFromBool(!has_dropped_blocks);
+            node.claimed.limit(highest, started);
+            node.guessed.limit(highest, started);
+        }
         // If the node was doubted, it has only followed another.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
@@ -244,22 +259,23 @@ pub const Pool = struct {
 
     /// `node` has shown `block` and a rival to requests that overlapped, such as a slow probe. Either may be the newer.
     fn learnUnordered(self: *Pool, node: *Node, block: Block, at: Stamp, now: i64) void {
-        if (self.branches.isNewRival(block)) node.claim(block.height +| 1, now);
+        if (self.branches.isNewRival(block)) node.claimed.raise(block.height +| 1, now);
         self.branches.add(block, 0);
         self.fence = at;
         self.forked_until = now +| fork_ms;
     }
 
     fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
+        if (block.hash == 0) return node.guessed.raise(block.height, now);
         // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
         const has_had_height = block.height <= node.history.highest(started).height;
         const is_reorg = has_had_height and !node.history.hasRivalSince(block, started);
         if (is_reorg and self.branches.isNewRival(block)) return self.learnReorg(node, block, now);
         // Nodes that have the other block of this height may be behind, too.
         const claimed = block.height +| @intFromBool(self.branches.isNewRival(block));
-        if (claimed < node.mayHave(now) or self.branches.isOrphan(block)) return;
-        node.claim(claimed, now);
-        if (block.hash != 0) node.unproven = block;
+        if (claimed < @max(node.height(now), node.claimed.current(now)) or self.branches.isOrphan(block)) return;
+        node.claimed.raise(claimed, now);
+        node.unproven = block;
     }
 
     /// `node` has replaced its blocks from the height of `block` on. Its head is unknown.
@@ -323,11 +339,11 @@ pub const Pool = struct {
         return greatest;
     }
 
-    /// The highest block that a response of a node which can take requests has named, unless that node is doubted.
-    pub fn greatestShownHeight(self: *Pool, now: i64) u64 {
+    /// Of the nodes that can take requests.
+    pub fn greatestClaimedHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
-            if (node.isReachable(now)) greatest = @max(greatest, node.undoubtedShownHeight(now));
+            if (node.isReachable(now)) greatest = @max(greatest, node.claimedHeight(now));
         }
         return greatest;
     }
@@ -380,7 +396,8 @@ pub const Pool = struct {
             if (!node.listed) self.slots[kept].probed = 0;
             if (!node.listed and complete) {
                 self.slots[kept].reported = 0;
-                self.slots[kept].claimed = 0;
+                self.slots[kept].claimed = .{};
+                self.slots[kept].guessed = .{};
                 self.slots[kept].preferred = false;
             }
             kept += 1;
@@ -431,9 +448,10 @@ pub fn report(
     const request_started = started orelse pool.stamp(now);
     pool.learn(node, shown, request_started, now);
     if (pool.rewound_at > request_started) pools.setHeights(name, pool.usableHeights(now));
-    const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
     if (shown.evidence == .claim) return true;
-    node.claim(height, now);
+    node.claimed.raise(height, now);
+    const is_outdated = request_started < node.history.reorg_at and height > node.history.kept_height;
+    // As for a claim, a lower height does not renew a higher one.
     if (is_outdated or height < node.recent(now)) return true;
     if (height > before) node.changed_at = now;
     node.reported = height;

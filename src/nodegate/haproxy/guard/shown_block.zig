@@ -3,6 +3,7 @@
 
 const std = @import("std");
 const history = @import("block_history.zig");
+const Branches = @import("branches.zig").Branches;
 const Method = @import("policy.zig").Method;
 const Shown = @import("floors.zig").Shown;
 const find = @import("headers.zig").find;
@@ -63,11 +64,12 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
         const is_preconfirmed = startsWith(u8, hash, "null") or startsWith(u8, hash, zero_hash);
         if (is_preconfirmed) return null;
         var block: history.Block = .{ .height = height };
-        // In a batch or a list, the first hash may belong to another result than the height.
-        if (!is_single or startsWith(u8, text, "[")) {
-            block.hash = hashBeside(text, highest_at, "blockHash");
-        } else {
+        // In a batch, the height may be that of a simulated block. In a list, the first hash may be another block's.
+        if (startsWith(u8, text, "[")) return .{ .block = block, .evidence = evidence };
+        if (is_single) {
             block.hash = if (hash.len > 0) parseHash(hash) else hashOfBlock(text);
+        } else {
+            block.hash = hashBeside(text, highest_at, "blockHash");
         }
         return .{ .block = block, .evidence = evidence };
     }
@@ -81,6 +83,13 @@ pub const BatchBlocks = struct {
     /// The highest block with a hash, and another of its height: one of them may be an orphan that was found by its
     /// hash. Unused slots have hash 0.
     hashed: [2]history.Block = @splat(.{}),
+
+    /// The height up to which lookups are worth retrying on the node. The nodes that have a rival of one of its blocks
+    /// may be behind. That is no proof of a reorg: the block may be an uncle, or simulated.
+    pub fn heightToRetry(self: BatchBlocks, branches: *const Branches) u64 {
+        for (self.hashed) |block| if (branches.isNewRival(block)) return @max(self.height, block.height +| 1);
+        return self.height;
+    }
 
     fn add(self: *BatchBlocks, block: history.Block) void {
         if (block.hash == 0) return;
