@@ -185,7 +185,7 @@ async def test_an_unconfirmed_result_is_replaced_only_if_a_node_that_is_ahead_ha
         for number, (method, unconfirmed, confirmed) in enumerate(cases):
             for offset, ahead in enumerate((None, confirmed)):
                 client = await client_of(pool, 0, encoded(rpc("net_peerCount")))
-                pool.reset(responding({"result": unconfirmed}), responding({"result": ahead}), NULL)
+                pool.reset(responding({"result": unconfirmed}), on_branch("a", ahead, HEAD + 1), NULL)
                 response = await pool.call(rpc(method, hash_of(10 * number + offset + 1)), by=client)
                 assert response["result"] == (ahead or unconfirmed), method
 

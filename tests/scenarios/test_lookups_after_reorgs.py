@@ -217,24 +217,40 @@ async def test_a_null_beside_a_fresh_transaction_is_an_error_if_the_better_respo
         assert "try again soon" in lookup["error"]["message"]
 
 
+def receipt_in(branch: str, height: int) -> dict[str, str]:
+    return {"blockHash": hash_on(branch, height), "blockNumber": hex(height), "cumulativeGasUsed": "0x1"}
+
+
+def with_receipt(branches: str, result: object) -> Callable[[Request], bytes]:
+    """Like `chain`, with this result for any receipt."""
+
+    def respond(request: Request) -> bytes:
+        behaviour = responding({"result": result}) if b"Receipt" in request.body else chain(branches)
+        return behaviour(request)
+
+    return respond
+
+
 async def test_a_preconfirmed_receipt_is_replaced_by_the_real_one_from_a_newer_branch() -> None:
-    preconfirmed = {
-        "blockHash": hash_on("f", HEAD + 1),
-        "blockNumber": hex(HEAD + 1),
-        "cumulativeGasUsed": "0x1",
-    }
-    real = {"blockHash": hash_on("b", HEAD), "blockNumber": hex(HEAD), "cumulativeGasUsed": "0x1"}
-
-    def node(branches: str, result: object) -> Callable[[Request], bytes]:
-        with_receipt = responding({"result": result})
-        return lambda request: (
-            with_receipt(request) if b"Receipt" in request.body else chain(branches)(request)
-        )
-
+    real = receipt_in("b", HEAD)
     async with two_clients() as clients:
-        clients.pool.reset(node("aaa", preconfirmed), node("aabb", real))
+        clients.pool.reset(with_receipt("aaa", receipt_in("f", HEAD + 1)), with_receipt("aabb", real))
         await clients.other(LATEST)
         assert (await clients.own(receipt(1)))["result"] == real
+
+
+async def test_a_preconfirmed_receipt_is_not_replaced_by_another_while_a_third_node_has_the_real_one() -> (
+    None
+):
+    preconfirming = with_receipt("aaa", receipt_in("f", HEAD + 1))
+    real = receipt_in("a", HEAD + 1)
+    async with rpc_pool() as pool:
+        await set_heights(pool, HEAD, HEAD, HEAD)
+        second, third = [await client_of(pool, index, encoded(rpc("net_peerCount"))) for index in (1, 2)]
+        pool.reset(preconfirming, with_receipt("aaa", receipt_in("f", HEAD + 2)), with_receipt("aaaa", real))
+        await pool.call(receipt(2), by=second)
+        await pool.call([NONCE, rpc("eth_blockNumber", call_id=2)], by=third)
+        assert (await pool.call(receipt(1)))["result"] == real
 
 
 async def test_a_long_batch_goes_to_the_newest_node_after_a_rewind_below_a_fork() -> None:

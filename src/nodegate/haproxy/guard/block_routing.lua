@@ -25,6 +25,13 @@ local function has_batch(txn) return guard.cut(txn:get_var(Var.DECISION), "id") 
 
 local function count_in(text, pattern) return select(2, string.gsub(text, pattern, "")) end
 
+-- The highest block that an EVM log, receipt or transaction in the text is in; 0 if there is none.
+local function newest_block_number(text)
+  local newest = 0
+  for digits in string.gmatch(text, '"blockNumber"%s*:%s*"0x(%x+)"') do newest = math.max(newest, tonumber(digits, 16)) end
+  return newest
+end
+
 local function is_up(txn, server)
   local exists, up = pcall(txn.f.srv_is_up, txn.f, txn.f:be_name() .. "/" .. server)
   return exists and (up == 1 or up == true)

@@ -179,9 +179,7 @@ do
   -- The newest block of the logs in a response; nil if the text is compressed or only its beginning.
   local function newest_block_in(text)
     if not (string.find(text, "^%s*%b{}%s*$") or string.find(text, "^%s*%b[]%s*$")) then return end
-    local newest = 0
-    for digits in string.gmatch(text, '"blockNumber"%s*:%s*"0x(%x+)"') do newest = math.max(newest, tonumber(digits, 16)) end
-    return newest
+    return newest_block_number(text)
   end
 
   -- True if the node may have added part of the logs of a block that it imported after the check of `height`.

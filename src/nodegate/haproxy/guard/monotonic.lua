@@ -24,6 +24,7 @@ do
   local RELEASE_STEPS = 3 -- see `Floor.release` in floors.zig
   local NODE_LINE = "\n(%d+) (%d) (%d) (%d) (%d) (%d) (%d) ([^\n]+)" -- see `writeState` in monotonic.zig
   local MIN_HASH_LENGTH = 43 -- 32 bytes in base64; an EVM address is shorter
+  local Grade = { MISSING = "0", UNPROVEN = "2" } -- see sightings.zig
   local LANES_OF_ALL_NODES, LANES_OF_OLD_BLOCKS = { read = true, heavy = true }, { blocks = true, receipts = true }
   local NO_FLOOR = "no node has caught up with block %d, which you have seen, try again soon"
   local TOO_LONG = "only another node has this block yet, and its response is too long for a retry, try again soon"
@@ -220,8 +221,8 @@ do
     return ids, grades or ""
   end
 
-  -- True if `copy` lacks nothing that `own` has, and has something more or `may_be_equal`.
-  local function is_better(txn, copy, own, may_be_equal)
+  -- True if `copy` lacks nothing that `own` has, and has something more.
+  local function is_better(txn, copy, own)
     local _, own_grades = read_lookups(txn, own)
     local _, grades = read_lookups(txn, copy)
     -- A pruned node may return an empty list for what it lacks.
@@ -231,15 +232,15 @@ do
     for index = 1, #own_grades do
       if string.sub(grades, index, index) < string.sub(own_grades, index, index) then return false end
     end
-    return grades ~= own_grades or (may_be_equal and not string.find(own_grades, "[01]"))
+    return grades ~= own_grades
   end
 
   -- True if `copy` has a result for a lookup that has found nothing in `own`.
   local function finds_missing(txn, copy, own)
     local _, own_grades = read_lookups(txn, own)
     local _, grades = read_lookups(txn, copy)
-    for index in string.gmatch(own_grades, "()0") do
-      if string.sub(grades, index, index) > "0" then return true end
+    for index in string.gmatch(own_grades, "()" .. Grade.MISSING) do
+      if string.sub(grades, index, index) > Grade.MISSING then return true end
     end
     return false
   end
@@ -394,24 +395,32 @@ do
     return read_state(txn).ticket
   end
 
+  -- A real receipt has the grade of a preconfirmed one until its node has shown the block. So ask for that.
+  local function prove_receipts(txn, socket, copy)
+    local _, grades = read_lookups(txn, copy)
+    if not string.find(grades, Grade.UNPROVEN, 1, true) then return end
+    ask_for_block(socket, txn:get_var(Var.POOL), copy.node, newest_block_number(copy.text))
+  end
+
   -- The reply with which `node` improves on the current response, if it does.
-  local function better_reply(txn, socket, node, max_bytes, is_unconfirmed)
+  local function better_reply(txn, socket, node, max_bytes)
     if not is_up(txn, node.server) and not may_leave_lane(txn:get_var(Var.POOL), txn:get_var(Var.RESEND)) then return end
     local own = current_copy(txn)
     local ticket = ticket_for(txn, socket, node)
     local copy = call_again(txn, socket, node)
-    -- A real receipt is as unproven as a preconfirmed one until its node's block is known.
-    if not (copy and is_better(txn, copy, own, is_unconfirmed) and has_complete_logs(txn, socket, node, copy.text)) then return end
+    if not copy then return end
+    if not is_better(txn, copy, own) then prove_receipts(txn, socket, copy) end
+    if not (is_better(txn, copy, own) and has_complete_logs(txn, socket, node, copy.text)) then return end
     if #copy.text > max_bytes then return finds_missing(txn, copy, own) and error_reply(txn, TOO_LONG) end
     if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end
-    if is_better(txn, copy, own) then return resent_reply(txn, socket, max_bytes, node, own) end
+    return resent_reply(txn, socket, max_bytes, node, own)
   end
 
   core.register_action("nodegate_side_lookup", { "http-res" }, function(txn, socket, max_bytes)
-    local reason, responder, nodes = match(txn:get_var(Var.SIDE_LOOKUP), "^(%a+) (%S+)(.*)$")
+    local responder, nodes = match(txn:get_var(Var.SIDE_LOOKUP), "^(%S+)(.*)$")
     if responder ~= txn.f:srv_name() or not txn:get_var(Var.RESEND) then return end
     for id, server in string.gmatch(nodes, " (%d+) (%S+)") do
-      local reply = better_reply(txn, socket, { id = id, server = server }, tonumber(max_bytes), reason == "unconfirmed")
+      local reply = better_reply(txn, socket, { id = id, server = server }, tonumber(max_bytes))
       if reply then return replace_response(txn, reply) end
     end
   end, 2)

@@ -219,8 +219,7 @@ do
       end
     end
     if #nodes == 0 then return end
-    local reason = is_usable and "unconfirmed" or "missing"
-    txn:set_var(Var.SIDE_LOOKUP, reason .. " " .. txn.f:srv_name() .. " " .. table.concat(nodes, " "))
+    txn:set_var(Var.SIDE_LOOKUP, txn.f:srv_name() .. " " .. table.concat(nodes, " "))
   end
 
   local function is_serving(txn, id)
