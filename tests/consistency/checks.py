@@ -83,9 +83,12 @@ def _is_lost_state(operation: Operation, truth: Truth) -> bool:
         return False
     before = truth.node_versions(operation.invoked - UNOBSERVED_SECONDS)
     after = truth.node_versions(operation.completed)
+    earliest_death = operation.invoked
+    if operation.via.endswith("hit"):  # the node sent it to an earlier request
+        earliest_death -= UNOBSERVED_SECONDS
     return any(
         fault.node in after
-        and operation.invoked <= fault.start <= operation.completed + UNOBSERVED_SECONDS
+        and earliest_death <= fault.start <= operation.completed + UNOBSERVED_SECONDS
         and truth.heads[after[fault.node]].id == operation.block
         and before[fault.node] != after[fault.node]
         for fault in truth.faults

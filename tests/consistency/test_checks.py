@@ -102,6 +102,12 @@ def test_state_of_a_new_block_does_not_bind_if_its_node_dies_just_then(truth: Tr
     assert broken(truth, *new_block) == [Guarantee.MONOTONIC]
 
 
+def test_cached_state_of_a_new_block_does_not_bind_if_its_node_has_just_died(truth: Truth) -> None:
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 3.1))
+    assert broken(truth, head(3.2, "3", is_state=True, via="http hit"), head(4, "2")) == []
+    assert broken(truth, head(3.2, "3", is_state=True, via="http"), head(4, "2")) == [Guarantee.MONOTONIC]
+
+
 def test_state_of_an_older_block_binds_even_if_its_node_dies(truth: Truth) -> None:
     truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 6.5))
     assert broken(truth, head(6.2, "3", is_state=True), head(7, "2")) == [Guarantee.MONOTONIC]
