@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -265,3 +266,14 @@ async def test_a_long_batch_goes_to_the_newest_node_after_a_rewind_below_a_fork(
         _, lookup = await clients.own([LONG_RESULT, transaction_in("c", HEAD + 1)])
         # The client has seen the other branch, and a long response cannot wait for the fork to be decided.
         assert "try again soon" in lookup["error"]["message"]
+
+
+async def test_a_block_that_a_client_has_seen_in_a_batch_still_counts_after_its_node_has_died() -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aaaa", "aaa")
+        seen_before = time.monotonic()
+        await clients.own([NONCE, rpc("eth_blockNumber", call_id=2)])
+        await clients.pool.nodes[0].stop()
+        response = await clients.own(rpc("eth_blockNumber"))
+        has_floor_expired = time.monotonic() - seen_before > 4.9
+        assert response.get("result") != hex(HEAD) or has_floor_expired

@@ -578,3 +578,19 @@ async def test_a_slow_probe_does_not_decide_a_fork_for_the_block_that_its_node_h
         result = (await pool.send(*NONCE)).json.get("result")
         has_floor_expired = time.monotonic() - seen_before > 4.9
         assert result != "6a" or has_floor_expired
+
+
+async def test_a_block_that_only_a_dead_node_has_named_keeps_its_hash() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        seen_before = time.monotonic()
+        assert (await pool.read("eth_getBlockByNumber", "0x6", False))["hash"] == pool.own.hash(6)
+        await pool.own_node.stop()
+        pool.other.height = 5
+        await pool.send(*NONCE)
+        pool.other.height = 6
+        result = (await pool.send(*NONCE)).json.get("result")
+        has_floor_expired = time.monotonic() - seen_before > 4.9
+        assert result != "6a" or has_floor_expired

@@ -124,7 +124,7 @@ pub const Floor = struct {
     }
 
     /// Advance over an open read. False if its node has yet to be asked for its head. If that is impossible, the best
-    /// guess is the highest block of any node: the lost node may have had it since its last known one.
+    /// guess is the highest block that it has named or any node has: it may have had that since its last known one.
     pub fn close(self: *Floor, pool: *Pool, read: Read, now: i64) bool {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
@@ -143,7 +143,12 @@ pub const Floor = struct {
         // The lost node may have been alone on a newer branch, which only the next block settles.
         if (pool.branches.isNewRival(node.unproven)) {
             self.advance(pool, .{ .block = .{ .height = node.unproven.height +| 1 }, .at = at });
+        } else if (node.unproven.hash != 0 and node.unproven.height == self.block.height) {
+            // Its rival may be the floor, or may yet be shown by a node that lags.
+            self.advance(pool, .{ .block = node.unproven, .node = read.node, .at = read.ended });
         }
+        // The read may have been a batch that has named a newer block.
+        self.advance(pool, .{ .block = .{ .height = node.shownHeight(now) }, .at = at });
         return true;
     }
 
