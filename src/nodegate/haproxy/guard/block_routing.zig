@@ -44,7 +44,15 @@ fn serverWith(request: Request, at: i64) []const u8 {
     // A writer stays with its own node, which knows its transactions before they are in a block.
     const is_writer = !is_named and writes.isWriter(request.pool, request.client, at);
     if (is_writer and request.newest == 0) return "";
-    var height = if (is_named) request.newest % blocks.required else seenHeight(request.pool, is_sticky);
+    // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
+    const has_batched_lookups = request.is_batch and request.newest != 0;
+    const needs_newest = has_batched_lookups and !is_named and !is_writer;
+    var height: u64 = 0;
+    if (is_named) {
+        height = request.newest % blocks.required;
+    } else if (!needs_newest) {
+        height = seenHeight(request.pool, is_sticky);
+    }
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return "";
     const has_rewound = pool.hasUnprobedRewind();
@@ -52,14 +60,12 @@ fn serverWith(request: Request, at: i64) []const u8 {
         const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
         return if (may_be_missing) undecided else "";
     }
-    // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
-    if (has_rewound and !is_named) height = @min(height, pool.greatestHeight(at));
-    // Failover cannot see a null deep in a batch's response, so the batch needs the newest block that anybody has seen.
-    const has_batched_lookups = request.is_batch and request.newest != 0;
-    const needs_newest = has_batched_lookups and !is_named and !is_writer;
     if (needs_newest) {
         const quorum_height = @min(pool.height orelse 0, pool.greatestHeight(at));
         height = @max(quorum_height, pool.greatestClaimedHeight(at));
+    } else if (has_rewound and !is_named) {
+        // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
+        height = @min(height, pool.greatestHeight(at));
     }
     // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
     const trusts_claim = has_batched_lookups and height > pool.greatestHeight(at);

@@ -409,8 +409,11 @@ do
     local ticket = ticket_for(txn, socket, node)
     local copy = call_again(txn, socket, node)
     if not copy then return end
-    if not is_better(txn, copy, own) then prove_receipts(txn, socket, copy) end
-    if not (is_better(txn, copy, own) and has_complete_logs(txn, socket, node, copy.text)) then return end
+    if not is_better(txn, copy, own) then
+      prove_receipts(txn, socket, copy)
+      if not is_better(txn, copy, own) then return end
+    end
+    if not has_complete_logs(txn, socket, node, copy.text) then return end
     if #copy.text > max_bytes then return finds_missing(txn, copy, own) and error_reply(txn, TOO_LONG) end
     if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end
     return resent_reply(txn, socket, max_bytes, node, own)

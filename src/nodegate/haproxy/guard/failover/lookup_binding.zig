@@ -25,7 +25,6 @@ const toString = api.toString;
 
 threadlocal var request: lookups.Request = undefined;
 threadlocal var results: [lookups.max_items]lookups.Result = undefined;
-threadlocal var grades: [lookups.max_items]sightings.Grade = undefined;
 threadlocal var server_ids: [node_heights.max_nodes]u64 = undefined;
 
 fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
@@ -67,12 +66,12 @@ const ResponseReader = struct {
     needs_more: bool = false,
     /// See `sightings.Response.hasUsableResults`.
     has_usable_results: bool = false,
+    /// Gets the grade of each lookup once the response is read, if the caller needs them.
+    grades: ?[]sightings.Grade = null,
 
     /// Record what the node has, and return the nodes to retry on; null if more of the body is needed first.
     fn alternatives(self: *ResponseReader) ?[]const u64 {
-        const has_read = guard.protected(run, self);
-        @memset(grades[0..request.count], .complete);
-        if (!has_read) return &.{};
+        if (!guard.protected(run, self)) return &.{};
         if (self.needs_more) return null;
         const own_results = results[0..request.count];
         const may_be_behind = for (own_results) |result| {
@@ -91,7 +90,9 @@ const ResponseReader = struct {
             .now = clock.monotonic(),
         };
         response.record();
-        for (grades[0..request.count], own_results) |*grade, result| grade.* = response.gradeOf(result);
+        if (self.grades) |grades| {
+            for (grades[0..request.count], own_results) |*grade, result| grade.* = response.gradeOf(result);
+        }
         // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
         if (!may_be_behind or reads_pending) return &.{};
@@ -206,8 +207,10 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     if (!request.restore(toString(lua, 3))) return api.pushString(lua, "");
+    var grades: [lookups.max_items]sightings.Grade = @splat(.complete);
     var reader: ResponseReader = .{
         .context = context,
+        .grades = &grades,
         .server = api.toInteger(lua, 4),
         .status = api.toInteger(lua, 5),
         .body = toString(lua, 6),
