@@ -94,12 +94,17 @@ async def two_clients() -> AsyncIterator[Clients]:
         yield clients
 
 
+async def show_new_height_before_its_reorg(clients: Clients) -> None:
+    """The other node shows the height HEAD + 1, and only then that branch `b` has replaced the block below."""
+    clients.set_chains("aab", "aabb")
+    await clients.other(rpc("eth_blockNumber"))
+    await clients.other(transaction_in("b", HEAD))
+    await clients.own(LATEST)
+
+
 async def test_a_reorg_that_is_noticed_late_does_not_hide_the_higher_blocks_of_the_new_branch() -> None:
     async with two_clients() as clients:
-        clients.set_chains("aab", "aabb")
-        await clients.other(rpc("eth_blockNumber"))
-        await clients.other(transaction_in("b", HEAD))
-        await clients.own(LATEST)
+        await show_new_height_before_its_reorg(clients)
         await clients.assert_found("b", HEAD + 1)
 
 
@@ -156,10 +161,7 @@ async def test_a_reorg_counts_if_a_response_with_several_results_has_shown_it(re
 
 async def test_a_long_batch_goes_to_the_node_whose_new_block_a_late_reorg_has_hidden() -> None:
     async with two_clients() as clients:
-        clients.set_chains("aab", "aabb")
-        await clients.other(rpc("eth_blockNumber"))
-        await clients.other(transaction_in("b", HEAD))
-        await clients.own(LATEST)
+        await show_new_height_before_its_reorg(clients)
         _, lookup = await clients.own([LONG_RESULT, transaction_in("b", HEAD + 1)])
         assert lookup["result"] is not None
 
