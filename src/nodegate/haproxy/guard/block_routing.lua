@@ -81,8 +81,8 @@ local function block_requests(pool, height)
   return requests, field, "head"
 end
 
--- Ask a node for a block, by default its head, and tell the guard. Returns the block's height, if the node has one, and
--- the body of its response, if it has responded.
+-- Ask a node for a block, by default its head, and report it to the guard. Returns the block's height, if the node has
+-- one, and the body of its response, if it has responded.
 local function ask_for_block(socket, pool, node, height, timeout_ms)
   local DEFAULT_TIMEOUT_MS = 1000
   local requests, field, evidence = block_requests(pool, height)

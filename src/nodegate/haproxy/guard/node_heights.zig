@@ -68,8 +68,8 @@ pub const Node = struct {
     reported_at: i64 = 0,
     changed_at: i64 = 0,
     claimed: Claim = .{},
-    /// From numbers without a hash, such as any in a batch's response. A client can choose those, so they cause
-    /// retries, but attract no requests.
+    /// From numbers without a hash, such as any in a batch's response. A client can choose those, so they attract
+    /// no requests. They cause retries, and bound the node's open reads if it dies.
     guessed: Claim = .{},
     /// The last block that a receipt or the like has named, until the node proves a block of that height.
     unproven: Block = .{},
