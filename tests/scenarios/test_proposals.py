@@ -8,6 +8,7 @@ import random
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -54,7 +55,7 @@ class Disruptor:
             await self._recover()
         healthy = [node for node in ids(self._lab.nodes) if node not in self._broken]
         victim, survivor = self._random.sample(healthy, 2)
-        await self._gateway.until_serving(survivor)
+        await self._until_in_service(survivor)
         if disruption == "drain":
             await self._gateway.intend(victim, "drain")
         elif disruption == "kill execution client":
@@ -66,6 +67,20 @@ class Disruptor:
         else:
             self._broken[victim] = disruption
         return f"{disruption} {victim}"
+
+    async def _until_in_service(self, node: str) -> None:
+        """Wait for a new probe: an older status may not show yet that the node's last disruption has taken it out."""
+        start = datetime.now(UTC)
+
+        async def is_in_all_its_lanes() -> bool:
+            detail = await self._gateway.api("GET", f"/api/v1/nodes/{node}")
+            if detail["observed"] is None or datetime.fromisoformat(detail["observed"]["at"]) < start:
+                return False
+            if detail["status"] != "up" or not detail["serving"]:
+                return False
+            return not any(server["marked_down"] for server in detail["servers"])
+
+        await until(is_in_all_its_lanes, what=f"{node} is in service")
 
     async def _recover(self) -> str | None:
         """Repair the node that has been broken for the longest time."""

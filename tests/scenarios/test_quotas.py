@@ -11,7 +11,7 @@ import pytest
 from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import until
-from support.anvil import CHAIN_ID, SENDER, Anvil, needs_anvil
+from support.anvil import CHAIN_ID, SENDER, Anvil, ask, needs_anvil
 from support.gateway import QUICK, Gateway, flowing, unharmed
 from support.programs import needs_npm, output_of
 
@@ -33,6 +33,8 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
         Gateway([own], toml=QUICK + 'checks = "none"  # two chains\n') as gateway,
     ):
         await gateway.until_serving("own")
+        # The client reads their logs. A provider with so small a quota is soon probed only every few minutes.
+        await ask(hidden, [("anvil_mine", 3)])
         grants = (
             "--max-batch",
             "5",

@@ -534,7 +534,8 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
                 return [await calls_by_method(each) for each in found] == [{NONCE["method"]: 300}] * 3
 
             await until(all_have_the_sum, what="all have the cluster's usage")
-            assert await all_say("key-quota-month", NONCE)
+            # The guards get the sum a moment later. At this pace, no gateway reaches the quota by its own calls.
+            await until(lambda: all_say("key-quota-month", NONCE), every=1.0, what="all enforce the quota")
             await c.api("PATCH", "/api/v1/keys/acme", {"calls_per_month": None})
             await until(lambda: all_say("", NONCE), what="the key may open WebSockets again")
             async with session.ws_connect(f"{a.url}/{secret}") as socket:
