@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
@@ -22,6 +23,7 @@ from nodegate.relay.validators.formats import (
     SYNC_SUBSCRIPTIONS,
     Topic,
 )
+from nodegate.relay.validators.store import RegistrationStore, Scope
 from nodegate.tools.lab.beacon import BeaconNode
 from nodegate.tools.lab.beacon_validators import PROPOSERS, ZERO_ADDRESS, Registrations
 from nodegate.tools.lab.lab import Lab
@@ -267,8 +269,13 @@ async def test_a_gateway_proposes_for_a_client_that_registered_through_another_o
             await gateways[-1].until_serving(*ids(nodes))
         east, west = (Client(session, gateway) for gateway in gateways)
 
-        async def west_pays_bob() -> bool:
-            return (await west.propose())[1] == BOB
+        west_store = RegistrationStore(gateways[1].state)
+        stack.push_async_callback(west_store.close)
+
+        # A block would not prove this, because the other gateway sends the change to the nodes itself.
+        async def has_west_stored_the_change() -> bool:
+            stored = await west_store.read(Scope("main", FEE_RECIPIENTS, time.time(), head=None))
+            return sum(BOB in each.item for each in stored) == PROPOSERS
 
         # A Consul registry adds forwarding headers, which must not make a client count as proxied.
         body = json.dumps([fee_recipient(index) for index in range(1000)]).encode()
@@ -280,8 +287,8 @@ async def test_a_gateway_proposes_for_a_client_that_registered_through_another_o
             assert response.status == 403
         await until_state(gateways[0], nodes[0].id, "current", "fee recipients")
         await east.pay_to(BOB)
-        await until(west_pays_bob, what="the change is shared", every=0.2)
+        await until(has_west_stored_the_change, what="the change is shared", every=0.2)
         await gateways[0].interrupt()
         for node in nodes:
             beacon(lab, node.id).registrations = Registrations()
-        assert await west_pays_bob()
+        assert (await west.propose())[1] == BOB
