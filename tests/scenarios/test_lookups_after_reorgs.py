@@ -166,6 +166,41 @@ async def test_a_long_batch_goes_to_the_node_whose_new_block_a_late_reorg_has_hi
         assert lookup["result"] is not None
 
 
+@pytest.mark.parametrize("branch", ["a", "b"])
+async def test_a_long_batch_finds_a_transaction_of_either_branch_while_neither_has_won(branch: str) -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aaaa", "aaab")
+        await clients.other(LATEST)
+        await clients.own(LATEST)
+        clients.set_chains("aaaaa" if branch == "a" else "aaaa", "aaabb" if branch == "b" else "aaab")
+        _, lookup = await clients.own([LONG_RESULT, transaction_in(branch, HEAD + 1)])
+        assert lookup["result"] is not None
+
+
+async def test_a_batch_is_not_split_once_all_nodes_have_gone_through_a_reorg() -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aabb", "aabb")
+        await clients.other(LATEST)
+        await clients.other(transaction_in("b", HEAD))
+        await clients.own(LATEST)
+        clients.set_chains("aabb", "aabb")
+        await clients.own([NONCE, transaction_in("b", HEAD)])
+        assert clients.pool.reached == [1, 0]
+
+
+@pytest.mark.parametrize("dead", [1, 2])
+async def test_a_long_batch_whose_node_has_died_goes_to_another_one_with_the_newest_block(dead: int) -> None:
+    async with rpc_pool() as pool:
+        await set_heights(pool, FIRST, FIRST, FIRST)
+        others = [await client_of(pool, index, encoded(rpc("net_peerCount"))) for index in (1, 2)]
+        pool.reset(chain("a"), chain("aa"), chain("aa"))
+        for address in others:
+            await pool.call(LATEST, by=address, Cache_Control="no-cache")
+        await pool.nodes[dead].stop()
+        _, lookup = await pool.call([LONG_RESULT, transaction_in("a", FIRST + 1)])
+        assert lookup["result"] is not None
+
+
 async def test_blocks_that_a_client_has_made_up_in_a_batch_attract_no_other_clients_batches() -> None:
     simulated = [{"hash": hash_on("f", HEAD), "number": hex(HEAD)}, {"number": hex(HEAD + 5)}]
     async with two_clients() as clients:
@@ -266,8 +301,7 @@ async def test_a_long_batch_goes_to_the_newest_node_after_a_rewind_below_a_fork(
         await clients.other(LATEST)
         await clients.own(LATEST)
         _, lookup = await clients.own([LONG_RESULT, transaction_in("c", HEAD + 1)])
-        # The client has seen the other branch, and a long response cannot wait for the fork to be decided.
-        assert "try again soon" in lookup["error"]["message"]
+        assert lookup["result"]["blockHash"] == hash_on("c", HEAD + 1)
 
 
 async def test_a_block_that_a_client_has_seen_in_a_batch_still_counts_after_its_node_has_died() -> None:

@@ -176,3 +176,5 @@ class Heights:
     final: int | None = None
     cacheable: int | None = None
     """The highest block whose data the persistent cache may hold; None while that cache is not in use."""
+    is_contested: bool = False
+    """The nodes may be on different branches of a recent fork. Only the guard knows this."""

@@ -69,8 +69,7 @@ fn serverWith(request: Request, at: i64) []const u8 {
     }
     // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
     const trusts_claim = has_batched_lookups and height > pool.greatestHeight(at);
-    const needs_branch = has_batched_lookups and pool.isForked(at);
-    if (height == 0 or (height <= pool.level and !has_rewound and !needs_branch)) return "";
+    if (height == 0 or (height <= pool.level and !has_rewound)) return "";
     var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
     var count: usize = 0;
     const own = ownServer(pool, request, at);
@@ -83,23 +82,11 @@ fn serverWith(request: Request, at: i64) []const u8 {
         found[count] = node;
         count += 1;
     }
-    const candidates = if (needs_branch) onNewestBranch(pool, found[0..count]) else found[0..count];
+    const candidates = found[0..count];
     if (candidates.len == 0) return "";
     for (candidates) |node| if (is_sticky and node.id == own) return copy(node.name());
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(at), request.affinity);
     return copy(candidates[hash % candidates.len].name());
-}
-
-/// Those of `nodes` that may be on the pool's newest branch. All of them if none is: the pool may have gone back below
-/// its last fork.
-fn onNewestBranch(pool: *const node_heights.Pool, nodes: []*const node_heights.Node) []*const node_heights.Node {
-    var count: usize = 0;
-    for (nodes) |node| {
-        if (!pool.mayBeOnNewestBranch(node, pool.last_stamp)) continue;
-        nodes[count] = node;
-        count += 1;
-    }
-    return if (count > 0) nodes[0..count] else nodes;
 }
 
 /// An API key's account does not tell: its last server may be that of another address, or in another pool.

@@ -26,10 +26,12 @@ pub const Heights = extern struct {
     receipts: Past = .{},
     final: i64 = -1,
     cacheable: i64 = -1,
+    /// The nodes may be on different branches, so no height tells which of them has a block with some hash.
+    is_contested: bool = false,
 };
 
 /// Routing constraints of a call: a `lane` if only some nodes have the old blocks, and the `newest` block it needs.
-/// `may_be_missing`: it requires a block beyond the pool's head, and the resulting error must not fail a whole batch.
+/// `may_be_missing`: no node is sure to have its block. It may then need a retry or get an error, so it leaves a batch.
 pub const Blocks = struct { lane: ?[]const u8 = null, newest: i64 = 0, may_be_missing: bool = false };
 
 // The special values of `newest`, above `any_block`. A batch has the greatest value of its calls.
@@ -121,6 +123,7 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
         needed.may_be_missing = last > self.heights.head;
     } else {
         needed.newest = newestOf(self, .{ state, blocks, receipts });
+        needed.may_be_missing = needed.newest == any_block and self.heights.is_contested;
     }
     verify(needed.newest >= 0 and needed.newest <= required + max_block); // it fits into the decision's field
     return needed;

@@ -121,6 +121,7 @@ pub const fields = struct {
 };
 
 pub const variables = struct {
+    pub const ahead = "txn.ahead";
     pub const decision = "txn.decision";
     pub const lookups = "txn.lookups";
     pub const pool = "txn.pool";

@@ -47,6 +47,7 @@ class _Heights(ctypes.Structure):
         ("receipts", _Past),
         ("final", ctypes.c_int64),
         ("cacheable", ctypes.c_int64),
+        ("is_contested", ctypes.c_bool),
     )
 
 
@@ -233,6 +234,7 @@ def _request(
             _past(known.receipts),
             _height(known.final),
             _height(known.cacheable),
+            known.is_contested,
         ),
     )
 

@@ -33,7 +33,7 @@ do
     if not block then return "latest", false end
     local batch = has_batch(txn) and txn.f:req_body() or ""
     if string.find(batch, '"blockHash"', 1, true) or string.find(batch, '"toBlock"%s*:%s*"latest"') then return "latest", false end
-    local head, final = match(guard.get_heights(pool), "^(%-?%d+)|.*|(%-?%d+)|%-?%d+$")
+    local head, final = match(guard.get_heights(pool), "^(%-?%d+)|.*|(%-?%d+)|%-?%d+|%d$")
     local is_final = block <= tonumber(final)
     if block <= tonumber(head) - (is_final and RECENT_FINAL_BLOCKS or RECENT_BLOCKS) then return nil end
     return string.format("0x%x", block), is_final

@@ -172,6 +172,15 @@ pub const Pool = struct {
         return now < self.forked_until;
     }
 
+    /// True if a node in service may not have gone through a recent reorg, or it is unknown which branch has won.
+    pub fn isContested(self: *Pool, now: i64) bool {
+        if (!self.isForked(now)) return false;
+        for (self.nodes()) |*node| {
+            if (node.listed and !self.isOnNewestBranch(node, self.last_stamp)) return true;
+        }
+        return false;
+    }
+
     /// True if a response that names this head cannot reveal any more. During a fork, a number alone is ambiguous.
     pub fn identifies(self: *const Pool, head: ?Block, now: i64) bool {
         const block = head orelse return false;

@@ -82,7 +82,20 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     request.on_write = addWriter;
     request.is_repeated = admission.isRepeated;
     request.admit_guess = address_limits.admitGuess;
-    return guard.validate(loaded, found.readHeights(), request, &decision_buffer);
+    var heights = found.readHeights();
+    if (isBatch(request.body)) heights.is_contested = isContested(pool);
+    return guard.validate(loaded, heights, request, &decision_buffer);
+}
+
+fn isBatch(body: []const u8) bool {
+    return std.mem.startsWith(u8, std.mem.trimStart(u8, body, " \t\r\n"), "[");
+}
+
+/// It changes with any response and with time, so the copy of the heights does not have it.
+fn isContested(name: []const u8) bool {
+    defer node_heights.unlock();
+    const pool = node_heights.lock(name) orelse return false;
+    return pool.isContested(clock.monotonic());
 }
 
 fn addWriter(pool: []const u8, client: []const u8) void {
@@ -192,12 +205,12 @@ fn luaRangeBlocks(lua: *Lua) callconv(.c) c_int {
     return api.pushInteger(lua, task.length + 1);
 }
 
-threadlocal var heights_buffer: [9 * 21]u8 = undefined;
+threadlocal var heights_buffer: [10 * 21]u8 = undefined;
 
-/// The pool's heights in the format of `set_heights`, valid until this thread's next call.
+/// The pool's heights in the format of `set_heights`, followed by `is_contested`. Valid until this thread's next call.
 pub fn formatHeights(name: []const u8) []const u8 {
     const heights: validation.Heights = if (pools.getPtr(name)) |pool| pool.readHeights() else .{};
-    return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
+    return std.fmt.bufPrint(&heights_buffer, "{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}|{d}", .{
         heights.head,
         heights.state.old,
         heights.state.first,
@@ -207,6 +220,7 @@ pub fn formatHeights(name: []const u8) []const u8 {
         heights.receipts.first,
         heights.final,
         heights.cacheable,
+        @intFromBool(isContested(name)),
     }) catch "";
 }
 

@@ -87,14 +87,14 @@ def policy_of(request: Request) -> str:
 
 
 def heights_of(request: Request) -> Heights:
-    """The pool's heights, from the header that `nodegate.haproxy.protocol.wire` formats; -1 stands for unknown."""
+    """The pool's heights, from the header that the guard's `formatHeights` writes; -1 stands for unknown."""
     return _parse_heights(request.headers[HEIGHTS])
 
 
 @lru_cache(maxsize=256)
 def _parse_heights(text: str) -> Heights:
-    # An HAProxy of an earlier release, which may still run during an upgrade, omits the last number.
-    head, *past, final, cacheable = map(int, [*text.split("|"), "-1"][:9])
+    # An HAProxy of an earlier release, which may still run during an upgrade, omits the last numbers.
+    head, *past, final, cacheable, contested = map(int, [*text.split("|"), "-1", "-1"][:10])
     return Heights(
         head=None if head < 0 else head,
         state=Retention(*past[:2]),
@@ -102,6 +102,7 @@ def _parse_heights(text: str) -> Heights:
         receipts=Retention(*past[4:]),
         final=None if final < 0 else final,
         cacheable=None if cacheable < 0 else cacheable,
+        is_contested=contested > 0,
     )
 
 

@@ -194,9 +194,10 @@ do
   -- results are usable, such as a pending transaction.
   local function alternatives(txn)
     local f = txn.f
+    local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
     for poll = 0, BODY_POLLS do
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
-      local ids, is_usable = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial)
+      local ids, is_usable = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
       if ids then return ids, is_usable end
       core.msleep(BODY_POLL_MS)
     end

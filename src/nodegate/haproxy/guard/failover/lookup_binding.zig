@@ -139,6 +139,7 @@ var fetches: struct {
     response_body: *const haproxy.Fetch,
     backend: *const haproxy.Fetch,
     server: *const haproxy.Fetch,
+    server_name: *const haproxy.Fetch,
 } = undefined;
 
 pub fn register() !void {
@@ -148,6 +149,7 @@ pub fn register() !void {
         .response_body = try haproxy.findFetch("res.body"),
         .backend = try haproxy.findFetch("be_name"),
         .server = try haproxy.findFetch("srv_id"),
+        .server_name = try haproxy.findFetch("srv_name"),
     };
     try haproxy.addConverter("nodegate_lookups", readRequest, 0);
     try haproxy.addConverter("nodegate_alternatives", readResponse, 0);
@@ -174,7 +176,8 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
     if (!request.restore(failover.variable(sample, contract.variables.lookups) orelse return 0)) return 0;
     const decision = failover.variable(sample, contract.variables.decision) orelse return 0;
     if (!fetches.backend.of(sample)) return 0;
-    const context = contextOf(sample.bytes(), decision) orelse return 0;
+    var context = contextOf(sample.bytes(), decision) orelse return 0;
+    if (request.shape == .batch) context.is_diverted = isDiverted(sample);
     if (!fetches.server.of(sample)) return 0;
     const server = sample.value.number;
     if (!fetches.response_body.of(sample)) return 0;
@@ -190,6 +193,11 @@ pub fn readResponse(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callc
     return @intFromBool(ids.len > 0);
 }
 
+fn isDiverted(sample: *Sample) bool {
+    const chosen = failover.variable(sample, contract.variables.ahead) orelse return false;
+    return fetches.server_name.of(sample) and !std.mem.eql(u8, chosen, sample.bytes());
+}
+
 // ---- Lua
 
 /// lookups(BACKEND, DECISION, TARGET, BODY): same as the converter.
@@ -201,11 +209,12 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
     return if (value.len > 0) api.pushString(lua, value) else 0;
 }
 
-/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL): the server ids to retry on, best
-/// first and separated by spaces; `has_usable_results`; and the `Grade` of each lookup. Nil if more of the body
-/// is needed.
+/// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): the server ids to retry
+/// on, best first and separated by spaces; `has_usable_results`; and the `Grade` of each lookup. Nil if more of the
+/// body is needed.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
-    const context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
+    var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
+    context.is_diverted = api.toBoolean(lua, 8);
     if (!request.restore(toString(lua, 3))) return api.pushString(lua, "");
     var grades: [lookups.max_items]sightings.Grade = @splat(.complete);
     var reader: ResponseReader = .{

@@ -72,6 +72,8 @@ pub const Context = struct {
     pool: []const u8,
     policy: *const policies.Policy,
     decision: []const u8,
+    /// A node was chosen for its height, but another one has responded.
+    is_diverted: bool = false,
 
     /// The request's method; of a batch, the most dangerous one.
     fn method(self: Context) ?*const policies.Method {
@@ -201,6 +203,8 @@ fn argumentAt(document: Document, arguments: *const Value, path: policies.Path) 
 pub const Result = union(enum) {
     /// It is another error, or the item lies beyond the response's beginning.
     unknown,
+    /// The item lies beyond the response's beginning, and the batch has not reached the node that was chosen for it.
+    unread,
     found,
     /// A transaction's receipt in this block. Some nodes give a preconfirmed one a block hash that looks real.
     receipt: Block,
@@ -212,7 +216,7 @@ pub const Result = union(enum) {
     no_block,
 
     pub fn isMissing(self: Result) bool {
-        return self == .not_found or self == .no_block;
+        return self == .not_found or self == .no_block or self == .unread;
     }
 };
 
@@ -233,8 +237,8 @@ pub fn needsMore(context: Context, request: *const Request, body: []const u8) bo
 pub fn readResponse(context: Context, request: *const Request, status: i64, body: []const u8, results: []Result) void {
     assert(results.len == request.count);
     if (request.shape != .batch) return @memset(results, resultOfCall(context, status, body));
-    @memset(results, .unknown);
-    if (status != ok_status or !std.mem.startsWith(u8, body, "[")) return;
+    if (status != ok_status or !std.mem.startsWith(u8, body, "[")) return @memset(results, .unknown);
+    @memset(results, if (context.is_diverted) .unread else .unknown);
     var at: usize = 0;
     while (find(body, at, '{')) |start| {
         at = start + (classify.endOfObject(body[start..]) orelse body.len - start);

@@ -52,8 +52,9 @@ pub const Response = struct {
     /// Remember what the node has and what it lacks. Repeating this changes nothing.
     pub fn record(self: Response) void {
         for (self.request.all(), self.results) |item, result| {
+            if (result == .unknown or result == .unread) continue;
             // The response to a list does not say which of its items are missing.
-            if (result == .unknown or (result.isMissing() and self.request.shape == .list)) continue;
+            if (result.isMissing() and self.request.shape == .list) continue;
             var sighting = self.sightingOf(item);
             if (sighting.at == 0) sighting.at = self.now;
             if (result.isMissing()) {
