@@ -107,19 +107,19 @@ class Pool:
         if planned is None:
             return
         reports = {
-            each.node.id: self._ask(each.node, evm.blocks(each.node, planned.heights))
+            each.node.id: self.ask(each.node, evm.blocks(each.node, planned.heights))
             for each in planned.members
         }
         spot, members = self.state.spot_check(planned, reports) or (None, [])
         responses = {
-            each.node.id: self._ask(each.node, evm.data(each.node, each.reading, spot))
+            each.node.id: self.ask(each.node, evm.data(each.node, each.reading, spot))
             for each in members
             if spot
         }
         self.state = self.state.after(planned, list(self.nodes.values()), reports, spot, responses)
         self.ever_ejected |= self.ejected
 
-    def _ask(self, node: Node, conversation: Conversation[Result]) -> Result:
+    def ask(self, node: Node, conversation: Conversation[Result]) -> Result:
         def respond(call: dict[str, Any]) -> dict[str, Any]:
             self.calls[node.id] += 1
             if (method := self._methods.get(call["method"])) is not None:

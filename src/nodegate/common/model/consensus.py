@@ -113,12 +113,18 @@ class BlockReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpotCheck:
-    """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`. A repeated
-    check adds `indexed`, an earlier block whose data the nodes have returned: a late index cannot explain its loss."""
+    """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`. A recheck
+    adds `indexed`, an earlier block whose data the nodes have returned: a late index cannot explain its loss."""
 
     activity: BlockSample
     state: BlockSample
     indexed: BlockSample | None = None
+    is_recheck: bool = False
+
+    @property
+    def newest(self) -> BlockRef:
+        """The block that descends from the others."""
+        return max(self.activity.block, self.state.block, key=lambda block: block.height)
 
     def block_for(self, check: Check) -> BlockRef:
         return (self.state if check is Check.STATE else self.activity).block
@@ -137,7 +143,7 @@ class Plausibility(IntEnum):
 class LatestState:
     """A node's `head`, and the digest of a balance there."""
 
-    head: int
+    head: BlockRef
     digest: str
 
 

@@ -13,6 +13,10 @@ from nodegate.core.health.consensus.votes import Result
 RECHECK_DELAY = Seconds(3.0)
 """Seconds until a failed check is repeated, and the least that it must last: blocks take time to reach all nodes."""
 
+REPEATED_RECHECK_DELAY = Seconds(1.0)
+"""The same for a node that has failed the spot check of the previous block too. Otherwise each reorg of the checked
+block would give it the whole delay again."""
+
 INDEX_GRACE = Seconds(15.0)
 """Seconds that a node may take to index a new block's logs and receipts."""
 
@@ -42,17 +46,20 @@ Key = tuple[str, Check]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dispute:
-    """A check that a node has failed at `height` without interruption from `since` to `failed_at`. For a fork,
-    `expected` is the other nodes' hash. `head` was the node's head at the first failure. See `Result.may_be_late`.
-    It is confirmed if it still fails at `due_at`, as far as that is known now."""
+    """A check that a node has failed at `height` without interruption from `since` to `failed_at`.
+    See `Result` for `expected`, `actual` and `may_be_late`. `head` was the node's head at the first failure.
+    `is_repeated`: it has replaced a dispute about another block. It is confirmed if it still fails at `due_at`, as far as
+    that is known now."""
 
     mismatch: Mismatch
     height: int
     since: Instant
     failed_at: Instant
     expected: str | None = None
+    actual: str | None = None
     head: int = 0
     may_be_late: bool = False
+    is_repeated: bool = False
     due_at: float = inf
     confirmed: bool = False
 
@@ -77,6 +84,8 @@ class Progress:
             return inf  # on an idle chain, finality reaches the head
         if dispute.may_be_late:
             return INDEX_GRACE
+        if dispute.is_repeated:
+            return REPEATED_RECHECK_DELAY
         return RECHECK_DELAY
 
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
@@ -190,7 +199,7 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
         return None
     decided = {height: each for height, each in failures.items() if each.decided}
     candidates = decided or failures
-    expected = {each.height: each.expected for each in results}
+    by_height = {each.height: each for each in results}
     height = min(candidates)
     if old is not None and old.height in candidates:
         height = old.height
@@ -199,7 +208,8 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
         height=height,
         since=now,
         failed_at=now,
-        expected=expected[height],
+        expected=by_height[height].expected,
+        actual=by_height[height].actual,
         head=head,
         may_be_late=any(each.may_be_late for each in results),
     )
@@ -212,12 +222,20 @@ def _continued(old: Dispute | None, results: Collection[Result], head: int, now:
     if fresh.mismatch.decided and not old.mismatch.decided:
         # The grace is measured from the majority, which a reorg or an index has reached only now.
         return fresh
-    if (
-        old.height in expected
-    ):  # it starts again if the node has left its fork, or the others have had another reorg
-        is_same = old.height in failures and expected[old.height] == old.expected
-    else:  # some kinds show a fork at another height each time
-        is_same = fresh.mismatch.check is Check.FORK
-    if not is_same:
-        return fresh
-    return replace(fresh, since=old.since, head=old.head)
+    if not _persists(old, by_height):
+        return replace(fresh, is_repeated=True)
+    return replace(fresh, since=old.since, head=old.head, is_repeated=old.is_repeated)
+
+
+def _persists(old: Dispute, results: Mapping[int, Result]) -> bool:
+    """Whether a round's `results` by height, of which some have failed, show the same difference again."""
+    result = results.get(old.height)
+    if result is None:
+        # Some kinds show a fork at a greater height each time. But a reorg or a rewind may have removed the height.
+        higher = [each for height, each in results.items() if height > old.height]
+        return old.mismatch.check is Check.FORK and bool(higher) and all(each.mismatch for each in higher)
+    if result.mismatch is None:
+        return False
+    # Further reorgs of the others excuse only a node that follows them.
+    has_stayed = result.actual is not None and result.actual == old.actual
+    return has_stayed or result.expected == old.expected

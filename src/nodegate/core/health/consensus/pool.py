@@ -11,7 +11,6 @@ from nodegate.common.model import (
     NO_BLOCK,
     BlockRef,
     BlockReport,
-    BlockSample,
     Check,
     Consensus,
     Evidence,
@@ -26,13 +25,12 @@ from nodegate.common.model import (
     SpotCheck,
 )
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.health.consensus import spot_checks, votes
+from nodegate.core.health.consensus import samples, spot_checks, votes
 from nodegate.core.health.consensus.disputes import (
     FORK_DEPTH,
     MAX_PROPAGATION,
     RECHECK_DELAY,
     Disputes,
-    Key,
     Progress,
 )
 from nodegate.core.health.consensus.doubts import Doubts
@@ -51,12 +49,6 @@ MAX_DISPUTED_HEIGHTS = 3
 
 MAX_SPOT_INTERVAL = Seconds(12.0)
 """Slow chains get one spot check per block, but at least one in this many seconds."""
-
-MAX_INDEXED_AGE = 32
-"""Blocks after which `PoolState.indexed` is replaced even by a block without logs, or one that fewer nodes have returned."""
-
-MAX_SAMPLE_DEPTH = 1000
-"""While blocks have no logs or transactions, the last one that had any is checked, until it is this far below the head."""
 
 
 def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidate]:
@@ -95,9 +87,9 @@ class Round:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolState:
     """All that is remembered between rounds. `passed` are the nodes that have been on the majority's chain, and
-    `conflicts` the (height, hash) pairs from probes that the last round has looked into. `indexed` is the last block
-    with logs or a receipt on which the nodes agreed, and `indexed_by` has who returned which of its data. The chain
-    `has_stray_blooms` if no node has returned logs for a block whose bloom shows some.
+    `conflicts` the (height, hash) pairs from probes that the last round has looked into. `indexed` has the last blocks
+    with logs or a receipt on which the nodes agreed, newest first. The chain `has_stray_blooms` if no node has
+    returned logs for a block whose bloom shows some.
 
     A round has three steps, between which the daemon queries the nodes: `next_round`, `spot_check` and `after`. These
     invariants hold after each round:
@@ -117,8 +109,7 @@ class PoolState:
     has_finality: bool = False
     conflicts: frozenset[tuple[int, str]] = frozenset()
     spot: SpotCheck | None = None
-    indexed: BlockSample | None = None
-    indexed_by: frozenset[Key] = frozenset()
+    indexed: tuple[samples.IndexedBlock, ...] = ()
     has_stray_blooms: bool = False
     round_at: float = -inf
     spot_at: float = -inf
@@ -202,13 +193,16 @@ class PoolState:
 
     def _spot_heights(self, low: int) -> set[int]:
         """The heights of earlier samples that may be checked again, to see that no reorg has removed them."""
-        if self.spot is None or low - self.spot.activity.block.height > MAX_SAMPLE_DEPTH:
+        if self.spot is None:
             return set()
+        earlier = []
         if self._rechecks_data:
-            return {each.block.height for each in (self.spot.activity, self.spot.state, self.indexed) if each}
-        if any(_activity(self.spot.activity)):
-            return {self.spot.activity.block.height}
-        return set()
+            earlier = [self.spot.activity, self.spot.state, *(each.sample for each in self.indexed)]
+        elif any(samples.activity_of(self.spot.activity)):
+            earlier = [self.spot.activity]
+        elif self.indexed:
+            earlier = [self.indexed[-1].sample]
+        return {each.block.height for each in earlier if low - each.block.height <= samples.MAX_SAMPLE_DEPTH}
 
     @property
     def _rechecks_data(self) -> bool:
@@ -222,36 +216,50 @@ class PoolState:
         self, planned: Round, reports: Mapping[str, BlockReport]
     ) -> tuple[SpotCheck, list[Candidate]] | None:
         """The spot check that follows a round's block `reports`, and the nodes that have its blocks; None if none is
-        due. A failed check is repeated with the same blocks, so that a node's index has time to catch up."""
+        due."""
         interval = min(planned.view.step or 0.0, MAX_SPOT_INTERVAL)
         if not self._rechecks_data and planned.at - self.spot_at < interval:
             return None
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
-        samples = (report.samples.get(planned.low) for report in reports.values())
-        latest = next((each for each in samples if each and agreed.get(planned.low) == each.block.hash), None)
-        old = self.spot
-        if old is not None and self._rechecks_data and _has_blocks(agreed, old):
-            is_canonical = self.indexed is not None and _has_block(agreed, self.indexed)
-            spot = replace(old, indexed=self.indexed if is_canonical else None)
-        elif latest is None:
+        canonical = samples.canonical_samples(reports, agreed, planned.low)
+        # The height `low` itself may have no block, or be in the middle of a reorg.
+        if not canonical or planned.low - canonical[0].block.height > samples.MAX_STATE_DEPTH:
             return None
-        else:
-            spot = SpotCheck(activity=latest, state=latest)
-            if old is not None and _activity(old.activity) > _activity(latest):
-                with_busier_block = replace(spot, activity=old.activity)
-                if _has_blocks(agreed, with_busier_block):
-                    spot = with_busier_block
-        spot = replace(spot, activity=_without_disputed_transaction(spot.activity, reports))
+        spot = SpotCheck(activity=max(canonical, key=samples.activity_of), state=canonical[0])
+        if self.spot is not None and self._rechecks_data:
+            spot = self._recheck(self.spot, spot, agreed)
+        spot = replace(spot, activity=samples.without_disputed_transaction(spot.activity, reports.values()))
         members = [each for each in planned.members if each.node.id in reports]
         return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
+
+    def _recheck(self, last: SpotCheck, new: SpotCheck, agreed: Mapping[int, str]) -> SpotCheck:
+        """The `new` check, with those blocks of the `last` one on which nodes have differed. Their indexes thereby get
+        time to catch up. Other blocks are not kept: an empty one would hide a node's fault for as long."""
+        disputed = {
+            check
+            for (_, check), dispute in self.disputes.pending.items()
+            if dispute.height == last.block_for(check).height
+        }
+        if samples.activity_of(last.activity) >= samples.activity_of(new.activity):
+            disputed.update(check for _, check in self.doubts.pending)
+        if disputed & {Check.LOGS, Check.RECEIPT} and samples.has_block(agreed, last.activity):
+            new = replace(new, activity=last.activity)
+        if Check.STATE in disputed and samples.has_block(agreed, last.state):
+            new = replace(new, state=last.state)
+        ancestors = (
+            each.sample
+            for each in self.indexed
+            if each.sample.block.height <= new.newest.height and samples.has_block(agreed, each.sample)
+        )
+        return replace(new, indexed=next(ancestors, None), is_recheck=True)
 
     def after(
         self,
         planned: Round,
         nodes: Sequence[Node],
         reports: Mapping[str, BlockReport],
-        spot: SpotCheck | None = None,
-        responses: Mapping[str, Mapping[Check, Evidence]] | None = None,
+        spot: SpotCheck | None,
+        responses: Mapping[str, Mapping[Check, Evidence]],
     ) -> PoolState:
         """The state after a round in the pool with these `nodes`, given the block `reports` and spot check `responses`."""
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
@@ -263,8 +271,9 @@ class PoolState:
         results += votes.compare_finality(sound, heads, planned.unit)
         compared: list[votes.Result] = []
         if spot is not None:
-            evidence = {name: self._admissible(name, each) for name, each in (responses or {}).items()}
-            compared += spot_checks.compare(spot, evidence, self.disputes.ejected)
+            indexed = next((each for each in self.indexed if each.sample == spot.indexed), None)
+            lost = indexed.lost_by(responses) if indexed else set()
+            compared += spot_checks.compare(spot, responses, self.disputes.ejected, lost)
         results += compared
         finalized_height = None
         if self.history.is_current and self.history.finalized is not None:
@@ -281,18 +290,10 @@ class PoolState:
         )
         if spot is not None:
             state = replace(state, spot=spot, spot_at=planned.at)
-            state = state._with_spot_check(spot, responses or {}, compared)
+            state = state._with_spot_check(spot, responses, compared)
         return state._with_blocks(
             planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
         )
-
-    def _admissible(self, name: str, responses: Mapping[Check, Evidence]) -> dict[Check, Evidence]:
-        """A node's evidence, without the `indexed` data that it has never returned. It may have been behind then, and be
-        indexing that block only now."""
-        return {
-            check: evidence if (name, check) in self.indexed_by else replace(evidence, indexed=None)
-            for check, evidence in responses.items()
-        }
 
     def _with_spot_check(
         self,
@@ -303,16 +304,12 @@ class PoolState:
         """The state with what a spot check shows about the chain."""
         ejected = self.disputes.ejected
         differs = any(each.mismatch for each in results if each.node_id not in ejected)
+        if results and not differs and any(samples.activity_of(spot.activity)):
+            passed = [(each.node_id, each.check) for each in results if not each.mismatch]
+            counts = {(name, check): len(responses[name][check].items or ()) for name, check in passed}
+            block = samples.IndexedBlock(sample=spot.activity, counts=counts)
+            return replace(self, indexed=samples.with_indexed(self.indexed, block))
         logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
-        if results and not differs and any(_activity(spot.activity)):
-            returned_by = frozenset((each.node_id, each.check) for each in results if not each.mismatch)
-            # A sample without logs cannot tell a lost log index from a late one, nor can one that a node has missed.
-            is_weaker = not any(each.items for each in logs) or not _logs_of(self.indexed_by) <= returned_by
-            if self.indexed is not None and is_weaker:
-                age = spot.activity.block.height - self.indexed.block.height
-                if 0 <= age < MAX_INDEXED_AGE:
-                    return self
-            return replace(self, indexed=spot.activity, indexed_by=returned_by)
         is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
         if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):
             return replace(self, has_stray_blooms=True)
@@ -343,27 +340,5 @@ def _minority(hashes: Mapping[str, str]) -> list[str]:
     return [name for name, each in hashes.items() if each != common]
 
 
-def _logs_of(keys: Collection[Key]) -> set[Key]:
-    return {(name, check) for name, check in keys if check is Check.LOGS}
-
-
-def _activity(sample: BlockSample) -> tuple[bool, bool]:
-    """Sort key: a block with logs shows most about a node, then one with a transaction."""
-    return bool(sample.bloom), sample.transaction is not None
-
-
 def _has_blocks(hashes: Mapping[int, str], spot: SpotCheck) -> bool:
-    return _has_block(hashes, spot.activity) and _has_block(hashes, spot.state)
-
-
-def _has_block(hashes: Mapping[int, str], sample: BlockSample) -> bool:
-    return hashes.get(sample.block.height) == sample.block.hash
-
-
-def _without_disputed_transaction(sample: BlockSample, reports: Mapping[str, BlockReport]) -> BlockSample:
-    """Clients differ in whether a block lists system transactions, and then in whether these have receipts."""
-    for report in reports.values():
-        own = report.samples.get(sample.block.height)
-        if own is not None and own.block == sample.block and own.transaction != sample.transaction:
-            return replace(sample, transaction=None)
-    return sample
+    return samples.has_block(hashes, spot.activity) and samples.has_block(hashes, spot.state)

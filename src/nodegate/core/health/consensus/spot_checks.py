@@ -5,15 +5,20 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from nodegate.common.model import Check, Evidence, Mismatch, Plausibility, SpotCheck
+from nodegate.common.model import BlockRef, Check, Evidence, Mismatch, Plausibility, SpotCheck
+from nodegate.core.health.consensus.disputes import Key
 from nodegate.core.health.consensus.votes import Electorate, Result, contrast_of, short_hash
 from nodegate.core.health.formats import format_number
 
 
 def compare(
-    spot: SpotCheck, responses: Mapping[str, Mapping[Check, Evidence]], ejected: Collection[str]
+    spot: SpotCheck,
+    responses: Mapping[str, Mapping[Check, Evidence]],
+    ejected: Collection[str],
+    lost: Collection[Key],
 ) -> Iterator[Result]:
-    """The results of a spot check. The most plausible responses win, and among them the majority."""
+    """The results of a spot check. The most plausible responses win, and among them the majority. `lost` has the
+    nodes and checks that lack data which they have returned before."""
     for check in Check:
         evidence = {name: each[check] for name, each in responses.items() if check in each}
         if not evidence:
@@ -38,7 +43,7 @@ def compare(
             winner=winner,
         )
         for name in evidence:
-            if (result := comparison.result(name)) is not None:
+            if (result := comparison.result(name, has_lost_data=(name, check) in lost)) is not None:
                 yield result
 
 
@@ -55,22 +60,22 @@ class _Comparison:
     best: Plausibility
     winner: str | None
 
-    def result(self, name: str) -> Result | None:
+    def result(self, name: str, *, has_lost_data: bool) -> Result | None:
         """None if the node neither passes nor fails."""
         own = self.evidence[name]
-        height = self.spot.block_for(self.check).height
-        passed = Result(name, self.check, height)
+        block = self.spot.block_for(self.check)
+        passed = Result(name, self.check, block.height, expected=block.hash)
         if self.best is Plausibility.MISSING:
             text = f"missing {self.check}: {self._subject} {own.summary}, which contradicts the block"
             mismatch = Mismatch(check=self.check, text=text, decided=False)
-            return passed._replace(mismatch=mismatch, may_be_late=own.indexed != frozenset())
+            return passed._replace(mismatch=mismatch, may_be_late=not has_lost_data)
         if self.values[name] == self.winner or not (rivals := self._rivals(name)):
             return passed
         difference = f"{self._subject} {contrast_of(name, self.values, self.shown, self.winner)}"
         is_implausible = own.plausibility < self.best
         is_decided = self.winner is not None or is_implausible
         if self.check is Check.STATE and not is_implausible:
-            if not any(_states_conflict(own, rival, height) for rival in rivals):
+            if not any(_states_conflict(own, rival, block) for rival in rivals):
                 return None
         elif not is_implausible and not any(_is_refuted(own, rival, is_decided) for rival in rivals):
             return passed._replace(doubt=f"different {self.check}: {difference}")
@@ -81,9 +86,8 @@ class _Comparison:
         else:
             cause = "disputed"
         mismatch = Mismatch(check=self.check, text=f"{cause} {self.check}: {difference}", decided=is_decided)
-        return passed._replace(
-            mismatch=mismatch, may_be_late=all(_may_be_late(own, rival) for rival in rivals)
-        )
+        may_be_late = not has_lost_data and all(_has_less(own, rival) for rival in rivals)
+        return passed._replace(mismatch=mismatch, may_be_late=may_be_late)
 
     def _rivals(self, name: str) -> list[Evidence]:
         """The winning responses or, without a winner, the most plausible ones that differ from this node's."""
@@ -117,21 +121,19 @@ def _is_refuted(own: Evidence, rival: Evidence, is_majority: bool) -> bool:
     return True
 
 
-def _may_be_late(own: Evidence, rival: Evidence) -> bool:
-    """Whether a late index explains the difference: the node has less data, but all of the earlier block."""
-    if own.items is None or (rival.items is not None and len(own.items) >= len(rival.items)):
-        return False
-    return own.indexed is None or rival.indexed is None or len(own.indexed) >= len(rival.indexed)
+def _has_less(own: Evidence, rival: Evidence) -> bool:
+    """Whether `own` has fewer logs or receipts. A response without `items` was too large to read."""
+    return own.items is not None and (rival.items is None or len(own.items) < len(rival.items))
 
 
-def _states_conflict(own: Evidence, rival: Evidence, height: int) -> bool:
+def _states_conflict(own: Evidence, rival: Evidence, block: BlockRef) -> bool:
     """Whether two different balances are provably those of one block. A node may have ignored the block parameter."""
     if own.latest is None or rival.latest is None:
         return False
-    if _is_at_block(own, height) and _is_at_block(rival, height):
+    if _is_at_block(own, block) and _is_at_block(rival, block):
         return True
     return own.latest.head == rival.latest.head and own.latest.digest != rival.latest.digest
 
 
-def _is_at_block(state: Evidence, height: int) -> bool:
-    return state.latest is not None and (state.latest.head == height or state.latest.digest != state.digest)
+def _is_at_block(state: Evidence, block: BlockRef) -> bool:
+    return state.latest is not None and (state.latest.head == block or state.latest.digest != state.digest)

@@ -20,14 +20,16 @@ FINALITY_SLACK_BLOCKS = 32
 
 
 class Result(NamedTuple):
-    """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have.
-    `may_be_late`: a late index can explain the mismatch. `doubt` describes a difference that proves nothing."""
+    """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have,
+    and `actual` the node's own in a fork check. `may_be_late`: a late index can explain the mismatch. `doubt` describes a
+    difference that proves nothing."""
 
     node_id: str
     check: Check
     height: int
     mismatch: Mismatch | None = None
     expected: str | None = None
+    actual: str | None = None
     may_be_late: bool = False
     doubt: str = ""
 
@@ -82,7 +84,8 @@ def compare_blocks(
                     continue
                 cause = "on a minority fork" if decided else "on a fork, and no majority decides"
                 mismatch = Mismatch(check=Check.FORK, text=f"{cause}: {block} is {contrast}", decided=decided)
-            yield Result(name, Check.FORK, height, mismatch, agreed.get(height) or _rival(name, hashes))
+            expected = agreed.get(height) or _rival(name, hashes)
+            yield Result(name, Check.FORK, height, mismatch, expected, actual=own)
 
 
 def contrast_of(

@@ -32,15 +32,12 @@ from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_
 _ADDRESS: Final = re.compile(r"0x[0-9a-fA-F]{40}")
 _QUANTITY: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
 _ZERO_ADDRESS: Final = "0x" + "0" * 40
-_HEAD: Final = Call(method="eth_blockNumber")
 
 
 def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     """Request the blocks at `heights`, and the tagged ones."""
     names = (*map(hex, heights), "latest", "safe", "finalized")
-    replies = yield from send(
-        node, [Call(method="eth_getBlockByNumber", params=(name, False)) for name in names]
-    )
+    replies = yield from send(node, [_block_call(name) for name in names])
     *numbered, latest, safe, finalized = (sample_of(reply.result) for reply in replies)
     samples = {
         height: each
@@ -56,6 +53,15 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
         safe=safe.block if safe else None,
         finalized=finalized.block if finalized else None,
     )
+
+
+def _block_call(name: str) -> Call:
+    return Call(method="eth_getBlockByNumber", params=(name, False))
+
+
+def _block_in(reply: Reply) -> BlockRef | None:
+    sample = sample_of(reply.result)
+    return None if sample is None else sample.block
 
 
 def sample_of(block: Any) -> BlockSample | None:
@@ -90,6 +96,11 @@ def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Che
             found[check] = replace(found[check], indexed=indexed[check].items)
     if state_calls and (state := _state(*replies[: len(state_calls)])) is not None:
         found[Check.STATE] = state
+    if spot.is_recheck:
+        # A recheck can eject the node, and the calls name only heights. After a reorg, they were about other blocks.
+        (reply,) = yield from send(node, [_block_call(hex(spot.newest.height))])
+        if _block_in(reply) != spot.newest:
+            return {}
     return found
 
 
@@ -100,7 +111,8 @@ def balance_call(account: str, block: str) -> Call:
 def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
     """The balance at the block and at the head, between two calls that show where the head is."""
     at_block = balance_call(sample.account, hex(sample.block.height))
-    calls = (_HEAD, at_block, balance_call(sample.account, "latest"), _HEAD)
+    head = _block_call("latest")  # with its hash, since nodes can have different heads of one height
+    calls = (head, at_block, balance_call(sample.account, "latest"), head)
     if all(is_offered(node, call) for call in calls):
         return calls
     return ()
@@ -162,10 +174,10 @@ def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
 def _state(head: Reply, at_block: Reply, at_head: Reply, head_after: Reply) -> Evidence | None:
     if at_block.error is not None:
         return None
-    height = optional_quantity(head.result)
+    block = _block_in(head)
     latest = None
-    if height is not None and at_head.error is None and head.result == head_after.result:
-        latest = LatestState(head=height, digest=_balance_digest(at_head.result))
+    if block is not None and at_head.error is None and block == _block_in(head_after):
+        latest = LatestState(head=block, digest=_balance_digest(at_head.result))
     if (balance := parse_balance(at_block.result)) is None:
         return Evidence(digest="", summary="not a number", plausibility=Plausibility.INCOMPLETE)
     return Evidence(digest=hex(balance), summary=f"{balance:,} wei", latest=latest)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from nodegate.common.model import Instant, Seconds
+from nodegate.common.model import Check, Evidence, Instant, Reading, Seconds
 from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.core.health.consensus.doubts import FINALITY_GRACE
+from nodegate.nodes.kinds.checks import evm
 from nodegate.tools.lab.evm import logs_of
 from support.consensus import Pool
 
@@ -79,6 +81,49 @@ def test_late_indexes_eject_no_node(bloom: str, delays: tuple[int, ...]) -> None
         pool.override("eth_getLogs", indexed(delay), name)
     pool.run(70)
     assert not pool.ever_ejected
+
+
+def test_a_peers_system_logs_do_not_make_a_late_index_look_lost() -> None:
+    pool = pool_with("exact", size=2)
+    pool.override("eth_getLogs", with_system_log, "n1")
+    pool.run(30)
+    last = pool.chain.height(pool.now)
+    pool.override(
+        "eth_getLogs", lambda logs: [log for log in logs if int(log["blockNumber"], 16) <= last], "n0"
+    )
+    pool.run(14)
+    assert pool.consensus.verified == {"n1"}
+    assert not pool.ever_ejected
+
+
+def test_a_recheck_during_which_the_node_replaces_the_block_proves_nothing() -> None:
+    pool = pool_with("exact")
+    pool.run(10)
+    assert pool.state.spot is not None
+    recheck = replace(pool.state.spot, is_recheck=True)
+
+    def evidence() -> dict[Check, Evidence]:
+        return pool.ask(pool.nodes["n0"], evm.data(pool.nodes["n0"], Reading(height=None), recheck))
+
+    assert evidence().keys() == {Check.LOGS, Check.RECEIPT, Check.STATE}
+    pool.override("eth_getBlockByNumber", lambda block: {**block, "hash": "0x" + "ee" * 32}, "n0")
+    assert evidence() == {}
+
+
+def test_a_wrong_node_is_out_within_ten_seconds_although_rounds_meet_heights_without_a_block() -> None:
+    pool = pool_with("exact", block_time=1.0)
+    pool.run(10)
+    last = pool.chain.height(pool.now)
+
+    def block(name: str, params: list[Any]) -> Any:
+        is_null_round = params[0].startswith("0x") and int(params[0], 16) > last
+        return None if is_null_round else pool.usual_result(name, "eth_getBlockByNumber", params)
+
+    pool.replace_method("eth_getBlockByNumber", block)
+    pool.run(3)
+    pool.override("eth_getLogs", lambda _: [], "n0")
+    pool.run(10)
+    assert pool.ever_ejected == {"n0"}
 
 
 @pytest.mark.parametrize("absence", [8, 60])
@@ -178,6 +223,22 @@ def with_finalized(pool: Pool, heights: dict[str, int]) -> None:
         return pool.usual_result(name, "eth_getBlockByNumber", [tag, False])
 
     pool.replace_method("eth_getBlockByNumber", block)
+
+
+def test_balances_at_different_heads_of_one_height_do_not_contradict_each_other() -> None:
+    pool = pool_with("exact", block_time=1.0)
+
+    def block(name: str, params: list[Any]) -> Any:
+        """The node n0 gets each block only after one that loses."""
+        found = pool.usual_result(name, "eth_getBlockByNumber", params)
+        if name == "n0" and found and int(found["number"], 16) == pool.chain.height(pool.now):
+            return {**found, "hash": "0x" + found["number"][2:].rjust(64, "e")}
+        return found
+
+    pool.replace_method("eth_getBlockByNumber", block)
+    with_changing_balances(pool, ignoring=tuple(pool.lab), wrong=("n0",))
+    pool.run(30)
+    assert not pool.ever_ejected
 
 
 def test_a_jump_of_finality_that_nodes_see_minutes_apart_changes_nothing() -> None:
