@@ -85,7 +85,7 @@ async def run_seed(seed: int, options: Options) -> Result:
                 tasks.create_task(client)
             for episode in episodes:
                 if episode.seconds is not None:
-                    tasks.create_task(_play(episode, run, schedule))
+                    tasks.create_task(play(episode, run, schedule))
         end = run.now()
         ejections = await target.ejections()
 
@@ -141,7 +141,7 @@ def _select(
     return chosen + [fault for fault in choose(of_target, seed) if fault.name not in excluded]
 
 
-async def _play(episode: Episode, run: Run, schedule: list[str]) -> None:
+async def play(episode: Episode, run: Run, schedule: list[str]) -> None:
     assert episode.seconds is not None
     await asyncio.sleep(episode.start)
     start = run.now()

@@ -35,7 +35,9 @@ class Pool:
 class Run:
     """The clock, the truth and the pace of one seed's run."""
 
-    def __init__(self, seed: int, operations: int, duration: float) -> None:
+    def __init__(
+        self, seed: int, operations: int, duration: float, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self.seed = seed
         self.truth = Truth()
         self.operations = 0
@@ -43,12 +45,13 @@ class Run:
         self.clients_running = asyncio.Event()
         self._goal = operations
         self._duration = duration
-        self._origin = time.monotonic()
+        self._clock = clock
+        self._origin = clock()
         self._clients_started = 0.0
 
     def now(self) -> float:
         """Seconds since the run began."""
-        return time.monotonic() - self._origin
+        return self._clock() - self._origin
 
     def random(self, purpose: str) -> Random:
         """A generator that depends only on the seed and the purpose."""

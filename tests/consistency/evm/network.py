@@ -64,7 +64,7 @@ class Network:
                 server = self.servers[node] = NodeServer(node)
                 stack.push_async_callback(server.kill)
                 await server.start()
-            producer = asyncio.create_task(self._produce())
+            producer = asyncio.create_task(self.produce())
             try:
                 yield
             finally:
@@ -72,7 +72,7 @@ class Network:
                 for timer in self._timers:
                     timer.cancel()
 
-    async def _produce(self) -> None:
+    async def produce(self) -> None:
         while True:
             await asyncio.sleep(self.block_time)
             self.mine()
