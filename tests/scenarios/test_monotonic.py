@@ -397,30 +397,40 @@ async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has
         assert await until(result, what="the client gets a result") == "6a"
 
 
+async def start_read(pool: Pool, node: Node) -> asyncio.Task[Any]:
+    """A read that is in flight until the node's gate is set."""
+    node.gate.clear()
+    count = len(node.requests)
+    read = asyncio.create_task(pool.read(*NONCE))
+    await until(lambda: len(node.requests) > count, what="the node has a request")
+    return read
+
+
+async def open_a_read_at_each_node(pool: Pool) -> None:
+    """With overlapping reads. The client sees the block 6b at its own node, and moves to the other one."""
+    await pool.read(*LATEST)
+    at_own = await start_read(pool, pool.own_node)
+    await pool.move_client()
+    at_other = await start_read(pool, pool.other_node)
+    pool.own.height = 6
+    pool.own.branch = "b"
+    pool.own_node.gate.set()
+    assert await at_own == "6b"
+    pool.other_node.gate.set()
+    assert await at_other == "5a"
+
+
+async def test_a_null_is_checked_against_all_open_reads() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await open_a_read_at_each_node(pool)
+        assert await pool.read("eth_getBlockByHash", pool.own.hash(6), False) is not None
+
+
 async def test_an_open_read_still_counts_if_its_node_reorganises_while_it_is_asked_for_its_head() -> None:
     async with two_nodes() as pool:
-
-        async def start_read(node: Node) -> asyncio.Task[Any]:
-            """A read that is in flight until the node's gate is set."""
-            node.gate.clear()
-            count = len(node.requests)
-            read = asyncio.create_task(pool.read(*NONCE))
-            await until(lambda: len(node.requests) > count, what="the node has a request")
-            return read
-
-        # Overlapping reads leave one open at each node.
-        await pool.read(*LATEST)
-        at_own = await start_read(pool.own_node)
-        await pool.move_client()
-        at_other = await start_read(pool.other_node)
-        pool.own.height = 6
-        pool.own.branch = "b"
-        pool.own_node.gate.set()
-        assert await at_own == "6b"
-        pool.other_node.gate.set()
-        assert await at_other == "5a"
-
-        next_read = await start_read(pool.own_node)  # it waits for that node's head
+        await open_a_read_at_each_node(pool)
+        next_read = await start_read(pool, pool.own_node)  # it waits for that node's head
         own = server(pool.own_node)
         await announce_block(
             pool.rig.driver.paths.reads_socket,

@@ -223,7 +223,7 @@ pub const Floor = struct {
     }
 };
 
-const max_open_reads = 3;
+pub const max_open_reads = 3;
 
 pub const Client = struct {
     floor: Floor = .{},

@@ -56,6 +56,16 @@ const Route = enum {
     }
 };
 
+/// One of a client's open reads in a ticket.
+const OpenRead = extern struct {
+    node: [lines.hex_digits]u8,
+    ended: [lines.hex_digits]u8,
+
+    fn parse(self: *const OpenRead) floors.Read {
+        return .{ .node = lines.parseHex(&self.node).?, .ended = lines.parseHex(&self.ended).? };
+    }
+};
+
 /// What HAProxy keeps in txn.floor from a request to its response. The rules read the first two fields.
 const Ticket = struct {
     route: Route = .any,
@@ -67,13 +77,13 @@ const Ticket = struct {
     routed: u64,
     /// The block that the request names, if it is recent.
     named: u64 = 0,
-    /// The client's floor and its open read at that time.
+    /// The client's floor and its open reads at that time.
     height: u64 = 0,
     hash: u64 = 0,
     node: u64 = 0,
     at: u64 = 0,
-    open_node: u64 = 0,
-    open_ended: u64 = 0,
+    /// An array of `OpenRead`, as text.
+    open: []const u8 = "",
     /// Where the response names its block; empty if nowhere.
     fields: []const u8 = "",
     pool: []const u8,
@@ -86,21 +96,24 @@ const Ticket = struct {
         return @bitCast(@as(OptionBits, @truncate(self.flags)));
     }
 
-    /// Take over what the client has seen, and return the number of its open reads.
-    fn copyFrom(self: *Ticket, client: *const floors.Client) usize {
+    fn openReads(self: *const Ticket) []const OpenRead {
+        const reads: [*]const OpenRead = @ptrCast(self.open.ptr);
+        return reads[0 .. self.open.len / @sizeOf(OpenRead)];
+    }
+
+    /// Take over what the client has seen. The ticket is valid until this thread's next call.
+    fn copyFrom(self: *Ticket, client: *const floors.Client) void {
         self.height = client.floor.block.height;
         self.hash = client.floor.block.hash;
         self.node = client.floor.node;
         self.at = client.floor.at;
-        self.open_node = 0;
-        if (!self.options().follows_open_reads) return 0;
+        if (!self.options().follows_open_reads) return;
         var count: usize = 0;
         for (client.open) |read| if (read.node != 0) {
-            self.open_node = read.node;
-            self.open_ended = read.ended;
+            open_reads_buffer[count] = .{ .node = lines.formatHex(read.node), .ended = lines.formatHex(read.ended) };
             count += 1;
         };
-        return count;
+        self.open = std.mem.sliceAsBytes(open_reads_buffer[0..count]);
     }
 
     /// True if `read` satisfies the floor. A call for an older block needs the floor too: a node that lacks it may be
@@ -120,9 +133,10 @@ const Ticket = struct {
         return floor_now.allows(pool, read, head, now);
     }
 
-    /// True if the client has one of its `open_reads` at another node than this one.
-    fn isOpenElsewhere(self: *const Ticket, open_reads: usize, node: u64) bool {
-        return open_reads > 1 or (open_reads == 1 and self.open_node != node);
+    /// True if the client has an open read at another node than this one.
+    fn isOpenElsewhere(self: *const Ticket, node: u64) bool {
+        for (self.openReads()) |*open| if (open.parse().node != node) return true;
+        return false;
     }
 };
 
@@ -161,6 +175,7 @@ const Options = packed struct(OptionBits) {
 /// The most that `writeState` writes for one node.
 const max_line_bytes = 280;
 threadlocal var output: [node_heights.max_nodes * max_line_bytes]u8 = undefined;
+threadlocal var open_reads_buffer: [floors.max_open_reads]OpenRead = undefined;
 threadlocal var input_copy: [2048]u8 = undefined;
 
 // ---- The request
@@ -307,19 +322,20 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         if (!is_pinned) client.spread_until = if (is_spread) now +| spread_ms else 0;
         chooseRoute(&ticket, pool, client, request.pinned, now);
     } else if (options.is_checked) {
-        _ = ticket.copyFrom(node_heights.client(pool, ticket.client, now));
+        ticket.copyFrom(node_heights.client(pool, ticket.client, now));
     }
     try lines.writeFields(out, &ticket);
 }
 
 fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client, pinned: []const u8, now: i64) void {
-    const open_reads = ticket.copyFrom(client);
+    ticket.copyFrom(client);
+    const open_reads = ticket.openReads().len;
     const at = ticket.routed;
     if (ticket.options().is_pinned) {
         // The relay has required the floor's height as far as the call needs it, but knows neither its branch nor open
         // reads.
         const node = pool.find(pinned) orelse return;
-        const is_open_elsewhere = ticket.isOpenElsewhere(open_reads, node.id);
+        const is_open_elsewhere = ticket.isOpenElsewhere(node.id);
         const may_differ = pool.isForked(now) or node.history.highest(at).height == ticket.height;
         const has_floor = ticket.floor().allows(pool, .{ .node = node.id, .started = at }, null, now);
         if (is_open_elsewhere or (may_differ and !has_floor)) ticket.route = .ask;
@@ -329,7 +345,7 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
     if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = home_id, .started = at }, null, now)) {
-        if (ticket.isOpenElsewhere(open_reads, home_id)) ticket.route = .ask;
+        if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
         return;
     }
     // `block_routing.zig` finds a node for a newer block than the floor.
@@ -348,13 +364,13 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
             if (node.preferred) all_have_it = false;
             continue;
         }
-        const is_candidate = if (open_reads == 0) node.preferred else node.id == ticket.open_node;
+        const is_candidate = if (open_reads == 0) node.preferred else !ticket.isOpenElsewhere(node.id);
         if (!is_candidate or !node.isReachable(now)) continue;
         found[count] = node;
         count += 1;
     }
     if (all_have_it and open_reads == 0) return;
-    const must_ask = all_have_it or count == 0 or now < client.writing_until or open_reads > 1;
+    const must_ask = all_have_it or count == 0 or now < client.writing_until;
     if (must_ask or now -| pool.asked_at >= ask_interval_ms) {
         pool.asked_at = now;
         ticket.route = .ask;
@@ -421,9 +437,10 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan) {
         var floor = ticket.floor();
-        const is_open_elsewhere = ticket.open_node != 0 and ticket.open_node != id;
-        const open_read: floors.Read = .{ .node = ticket.open_node, .ended = ticket.open_ended };
-        if (is_open_elsewhere and !floor.close(pool, open_read, now)) return false;
+        for (ticket.openReads()) |*open| {
+            const open_read = open.parse();
+            if (open_read.node != id and !floor.close(pool, open_read, now)) return false;
+        }
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
         // Only a lookup has a reason to leave the client's branch before its own node does.
@@ -564,7 +581,7 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     const pool = node_heights.lock(ticket.pool) orelse return;
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor.release(pool, now);
-    _ = ticket.copyFrom(client);
+    ticket.copyFrom(client);
     ticket.route = .any;
     ticket.routed = pool.stamp(now);
     try lines.writeFields(out, &ticket);

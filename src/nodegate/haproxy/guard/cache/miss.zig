@@ -89,7 +89,7 @@ pub fn writeFields(out: *std.Io.Writer, fields: anytype) !void {
     }
 }
 
-const hex_digits = 16;
+pub const hex_digits = 16;
 const Bytes = @Vector(8, u8);
 const Digits = @Vector(hex_digits, u8);
 
