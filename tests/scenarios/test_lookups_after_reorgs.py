@@ -159,6 +159,33 @@ async def test_a_reorg_counts_if_a_response_with_several_results_has_shown_it(re
         await clients.assert_found("b", HEAD)
 
 
+async def skip_a_height(clients: Clients) -> None:
+    """Both nodes show the block HEAD + 2, and nobody has seen the one before it."""
+    clients.set_chains("aaaaa", "aaaaa")
+    await clients.own(LATEST)
+    await clients.other(LATEST)
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_a_reorg_counts_if_the_replaced_block_was_never_seen(is_batch: bool) -> None:
+    async with two_clients() as clients:
+        await skip_a_height(clients)
+        clients.set_chains("aaaaa", "aaabbb")
+        block = rpc("eth_getBlockByNumber", hex(HEAD + 1), False, call_id="block")
+        await clients.other([NONCE, block] if is_batch else block)
+        await clients.assert_found("b", HEAD + 1)
+
+
+async def test_a_block_at_an_unseen_height_causes_retries_only_until_its_node_shows_its_head() -> None:
+    async with two_clients() as clients:
+        await skip_a_height(clients)
+        await clients.other(transaction_in("a", HEAD + 1))
+        await clients.other(LATEST)
+        clients.set_chains("aaaaa", "aaaaa")
+        await clients.own(transaction_in("f", HEAD))
+        assert clients.pool.reached == [1, 0]
+
+
 async def test_a_long_batch_goes_to_the_node_whose_new_block_a_late_reorg_has_hidden() -> None:
     async with two_clients() as clients:
         await show_new_height_before_its_reorg(clients)

@@ -424,6 +424,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (in_batch) |found| {
         const height = found.heightToRetry(&pool.branches);
         pool.learn(node, .{ .block = .{ .height = height }, .evidence = .claim }, ticket.started, now);
+        pool.recordIfUncompared(node, found.hashed[0], now);
     }
     const client = node_heights.client(pool, ticket.client, now);
     // Load balancing follows a write, too (config/backend/writers.py).

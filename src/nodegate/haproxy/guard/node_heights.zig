@@ -73,6 +73,8 @@ pub const Node = struct {
     guessed: Claim = .{},
     /// The last block that a receipt or the like has named, until the node proves a block of that height.
     unproven: Block = .{},
+    /// When it last named a recent block that could not be compared with another of its height; 0 if never.
+    uncompared_at: Stamp = 0,
     history: block_history.History = .{},
     /// Its blocks have been seen with their hashes.
     has_hashes: bool = false,
@@ -116,6 +118,11 @@ pub const Node = struct {
     /// Like `height`, with the blocks that the node has only claimed.
     pub fn mayHave(self: *const Node, now: i64) u64 {
         return @max(self.height(now), self.shownHeight(now));
+    }
+
+    /// True if a response may have shown a reorg that only the node's next head will reveal.
+    pub fn mayHaveShownReorg(self: *const Node) bool {
+        return self.uncompared_at != 0 and self.history.headAfter(self.uncompared_at, self.has_hashes) == null;
     }
 
     pub fn isReachable(self: *const Node, now: i64) bool {
@@ -276,6 +283,7 @@ pub const Pool = struct {
 
     fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
         if (block.hash == 0) return node.guessed.raise(block.height, now);
+        self.recordIfUncompared(node, block, now);
         // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
         const has_had_height = block.height <= node.history.highest(started).height;
         const is_reorg = has_had_height and !node.history.hasRivalSince(block, started);
@@ -285,6 +293,14 @@ pub const Pool = struct {
         if (claimed < @max(node.height(now), node.claimed.current(now)) or self.branches.isOrphan(block)) return;
         node.claimed.raise(claimed, now);
         node.unproven = block;
+    }
+
+    /// `node` has named `block`. The pool may have passed that height between two probes, or without a block. Then
+    /// nothing tells whether this one is from a new branch.
+    pub fn recordIfUncompared(self: *Pool, node: *Node, block: Block, now: i64) void {
+        if (block.hash == 0 or block.height +| reorg_blocks <= node.height(now)) return;
+        if (self.branches.winnerAt(block.height).hash != 0 or block.height > self.greatestHeight(now)) return;
+        node.uncompared_at = self.stamp(now);
     }
 
     /// `node` has replaced its blocks from the height of `block` on. Its head is unknown.

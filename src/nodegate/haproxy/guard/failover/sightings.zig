@@ -124,14 +124,12 @@ pub const Response = struct {
         }
         const floor = absent_at orelse return ids.items;
         const own = self.ownNode() orelse return ids.items;
-        const started = block_history.stampAt(self.request.at);
         var ahead: [node_heights.max_nodes]*const Node = undefined;
         var count: usize = 0;
         for (self.pool.nodes()) |*node| {
             if (node == own) continue;
             const is_untried = node.mayHave(self.now) > floor or !self.wasOnNewestBranch(own);
-            const has_other_branch = self.pool.mayHaveLeftBehind(node, own, started, self.now);
-            if (!has_other_branch and !(is_untried and self.isAhead(node, own))) continue;
+            if (!self.mayHaveOtherBranch(node, own) and !(is_untried and self.isAhead(node, own))) continue;
             ahead[count] = node;
             count += 1;
         }
@@ -170,6 +168,12 @@ pub const Response = struct {
         const others_height = other.height(self.now) -| @intFromBool(self.hasAdvanced(other));
         if (node.shownHeight(self.now) > others_height) return true;
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
+    }
+
+    /// Whether `node` may have gone through a reorg that `other` had missed when it got the request.
+    fn mayHaveOtherBranch(self: Response, node: *const Node, other: *const Node) bool {
+        if (!self.is_paid and node.mayHaveShownReorg()) return true;
+        return self.pool.mayHaveLeftBehind(node, other, block_history.stampAt(self.request.at), self.now);
     }
 
     fn mayBeOnNewestBranch(self: Response, node: *const Node) bool {
