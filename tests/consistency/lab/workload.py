@@ -129,7 +129,8 @@ class LabWorkload(Workload):
             Fault("late-node", self._late_node, seconds=None),
             Fault("lag", self._lag, seconds=(1.0, 5.0), episodes=3),
             Fault("dying-node", self._dying_node, episodes=3),
-            Fault("fork", self._fork, seconds=(12.0, 15.0), wrong_data=True),
+            # Only a running daemon compares the nodes.
+            Fault("fork", self._fork, seconds=(12.0, 15.0), wrong_data=True, excludes=("kill-daemon",)),
         ]
         if self.pruning is not None:
             faults.append(Fault("pruning", self._pruned_node, seconds=None))
