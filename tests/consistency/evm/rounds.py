@@ -14,10 +14,10 @@ from random import Random
 from typing import Any, TypeVar
 
 from consistency.checks import Limits, check_ejections
-from consistency.evm.chain import Json
 from consistency.evm.faults import all_faults
 from consistency.evm.network import Network
-from consistency.evm.node import CHAIN_ID, FINALITY_DEPTH, Node, RpcError
+from consistency.evm.node import CHAIN_ID, FINALITY_DEPTH, Node
+from consistency.evm.server import response_to
 from consistency.history import Ejection, Violation
 from consistency.runner import play
 from consistency.schedule import choose, draw
@@ -123,17 +123,10 @@ class _Comparison:
     async def _ask_all(self, conversations: dict[str, Conversation[_T]]) -> dict[str, _T]:
         async def ask(name: str) -> _T:
             await asyncio.sleep(self._random.uniform(0.0, MAX_LATENCY))
-            return converse(conversations[name], partial(_respond, self._nodes[name]))
+            return converse(conversations[name], partial(response_to, handler=self._nodes[name].call))
 
         results = await asyncio.gather(*map(ask, conversations))
         return dict(zip(conversations, results, strict=True))
-
-
-def _respond(node: Node, call: Json) -> Json:
-    try:
-        return {"id": call["id"], "result": node.call(call["method"], call["params"])}
-    except RpcError as error:
-        return {"id": call["id"], "error": {"code": error.code, "message": str(error)}}
 
 
 class _VirtualClock(selectors.SelectSelector):

@@ -92,11 +92,11 @@ async def _send_all(outbox: asyncio.Queue[bytes], socket: web.WebSocketResponse)
 def _respond(body: bytes | str, handler: Handler) -> bytes:
     request = json.decode(body)
     if isinstance(request, list):
-        return json.encode([_response(call, handler) for call in request])
-    return json.encode(_response(request, handler))
+        return json.encode([response_to(call, handler) for call in request])
+    return json.encode(response_to(request, handler))
 
 
-def _response(call: Json, handler: Handler) -> Json:
+def response_to(call: Json, handler: Handler) -> Json:
     response = {"jsonrpc": "2.0", "id": call.get("id")}
     try:
         response["result"] = handler(call["method"], call.get("params") or ())
