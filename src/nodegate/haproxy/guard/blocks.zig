@@ -26,7 +26,7 @@ pub const Heights = extern struct {
     receipts: Past = .{},
     final: i64 = -1,
     cacheable: i64 = -1,
-    /// The nodes may be on different branches, so no height tells which of them has a block with some hash.
+    /// The nodes may be on different branches, so no height shows which of them has a block with some hash.
     is_contested: bool = false,
 };
 

@@ -296,7 +296,7 @@ pub const Pool = struct {
     }
 
     /// `node` has named `block`. The pool may have passed that height between two probes, or without a block. Then
-    /// nothing tells whether this one is from a new branch.
+    /// it is unknown whether this one is from a new branch.
     pub fn recordIfUncompared(self: *Pool, node: *Node, block: Block, now: i64) void {
         if (block.hash == 0 or block.height +| reorg_blocks <= node.height(now)) return;
         if (self.branches.winnerAt(block.height).hash != 0 or block.height > self.greatestHeight(now)) return;
