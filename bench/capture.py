@@ -29,7 +29,7 @@ async def run() -> Outcome:
 
 def _measure() -> Outcome:
     use_tests()
-    from support.captures import Packet, daily, pcap
+    from support.hosts.captures import Packet, daily, pcap
 
     packets = daily(REQUESTS, hung=HUNG).sorted()
     whole = pcap(packets)

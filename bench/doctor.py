@@ -29,7 +29,7 @@ async def run() -> Outcome:
 
 def _measure() -> Outcome:
     use_tests()
-    from support import hostlab, netlab
+    from support.hosts import hostlab, netlab
 
     if why := hostlab.why_not():
         return Outcome(

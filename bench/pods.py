@@ -38,7 +38,7 @@ port = {port}
 async def run() -> Outcome:
     """Raises NodegateError when the gateway does not take the pods."""
     use_tests()
-    from support.listings import kubernetes_api
+    from support.cluster.listings import kubernetes_api
 
     async with Node("evm", PODS + ADDED) as node:
         with scratch() as directory:

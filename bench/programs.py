@@ -78,7 +78,7 @@ async def run() -> Outcome:
 
 def _programs() -> Mapping[str, tuple[str, ...]]:
     use_tests()
-    from support.programs import NODE
+    from support.clients.programs import NODE
 
     busy = str(TESTS / "js" / "busy.mjs")
     return {

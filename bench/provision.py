@@ -24,8 +24,8 @@ async def run() -> Outcome:
 
 def _measure() -> Outcome:
     use_tests()
-    from support import hostlab
-    from support.provisionbed import bare_host
+    from support.hosts import hostlab
+    from support.hosts.provisionbed import bare_host
 
     if why := hostlab.why_not():
         return Outcome(figures=(Figure(what="provisioning", value=None, unit="s", note=why),))

@@ -11,8 +11,8 @@ use_tests()
 
 import pytest  # noqa: E402 -- the test bed reports missing dependencies as pytest skips
 
-from support.consul import ConsulAgent  # noqa: E402
-from support.machines import (  # noqa: E402
+from support.cluster.consul import ConsulAgent  # noqa: E402
+from support.cluster.machines import (  # noqa: E402
     CLIENTS,
     HostGateway,
     HostLab,
@@ -22,7 +22,7 @@ from support.machines import (  # noqa: E402
     holder,
     watching,
 )
-from support.netlab import Net, network  # noqa: E402
+from support.hosts.netlab import Net, network  # noqa: E402
 
 __all__ = [
     "CLIENTS", "ConsulAgent", "HostGateway", "HostLab", "Keepalived", "Missing", "Net", "Watching", "flows",

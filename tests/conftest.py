@@ -12,14 +12,14 @@ import pytest
 from hypothesis.configuration import set_hypothesis_home_dir
 
 from nodegate.haproxy.guard import library
-from support.haproxies import ON_BOTH, VERSIONS, haproxy
-from support.hostimage import CACHE
-from support.order import long_first
-from support.suites import SUITES, suite_of
+from support.dataplane.haproxies import ON_BOTH, VERSIONS, haproxy
+from support.hosts.hostimage import CACHE
+from support.plugins.order import long_first
+from support.plugins.suites import SUITES, suite_of
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 
-pytest_plugins = ["pytester", "support.failures", "support.leaks", "support.seeds"]
+pytest_plugins = ["pytester", "support.plugins.failures", "support.plugins.leaks", "support.plugins.seeds"]
 
 # Hypothesis caches its Unicode tables there, which take each process of a new checkout seconds to build.
 set_hypothesis_home_dir(CACHE / "hypothesis")
@@ -29,8 +29,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--haproxy", choices=VERSIONS, help="the HAProxy of all tests that do not choose their own"
     )
-    parser.addoption("--suite", choices=SUITES, help="only the files of this suite; see support/suites.py")
-    parser.addoption("--soak", type=float, default=20.0, help="seconds that scenarios/test_soak.py runs")
+    parser.addoption(
+        "--suite", choices=SUITES, help="only the files of this suite; see support/plugins/suites.py"
+    )
+    parser.addoption(
+        "--soak", type=float, default=20.0, help="seconds that scenarios/health/test_soak.py runs"
+    )
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -43,7 +47,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     path = metafunc.definition.path
-    if path.parent.name == "scenarios" and path.name in ON_BOTH and not metafunc.config.getoption("haproxy"):
+    if (
+        path.parents[1].name == "scenarios"
+        and path.name in ON_BOTH
+        and not metafunc.config.getoption("haproxy")
+    ):
         metafunc.parametrize("haproxy_in_path", VERSIONS, indirect=True, scope="module")
 
 

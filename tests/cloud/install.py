@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.hostimage import CACHE
+from support.hosts.hostimage import CACHE
 from support.shared import locked
 
 PINS = Path(__file__).with_name("constraints.txt")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 
 from support import free_port
-from support.valkey import BINARY
+from support.dataplane.valkey import BINARY
 
 IS_INSTALLED = BINARY is not None
 

@@ -31,7 +31,7 @@ from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.reports import parse_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, is_running, remove_folder, until
-from support.starting import Started, start
+from support.daemon.starting import Started, start
 
 START_TIMEOUT = 180.0
 """Seconds for a gateway to become ready."""

@@ -10,7 +10,7 @@ from consistency.real.workload import AnvilWorkload
 from consistency.report import format_summary
 from consistency.runner import Options, run_seed
 from consistency.targets import Nodegate
-from support.anvil import needs_anvil
+from support.nodes.anvil import needs_anvil
 
 
 class WithoutState(AnvilWorkload):

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from support.bitcoin import Litecoind, call, needs_litecoind, post, result
 from support.gateway import calm_lab
+from support.nodes.bitcoin import Litecoind, call, needs_litecoind, post, result
 
 UNKNOWN_HASH = "ab" * 32
 NO_SUCH_TRANSACTION = "No such mempool or blockchain transaction. Use gettransaction for wallet transactions."

@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 from support import until_sync
-from support.helm import ALL, CHART, helm, needs_helm
-from support.kubernetes import SERVER_NAME, ApiServer, KubernetesCluster
+from support.cluster.helm import ALL, CHART, helm, needs_helm
+from support.cluster.kubernetes import SERVER_NAME, ApiServer, KubernetesCluster
 
 pytestmark = [needs_helm, pytest.mark.timeout(900)]
 

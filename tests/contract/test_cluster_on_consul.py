@@ -24,8 +24,8 @@ from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import KeyValues
 from support import free_port, until
-from support.consul import ConsulAgent
-from support.daemon_double import MemoryFirewall, MemoryPolicies, SetClock
+from support.cluster.consul import ConsulAgent
+from support.daemon.daemon_double import MemoryFirewall, MemoryPolicies, SetClock
 
 Job = Callable[[], Awaitable[None]]
 

@@ -14,7 +14,8 @@ from nodegate.enforcement.program import url_arguments
 from nodegate.haproxy.contract.url_calls import method_of, to_json_rpc
 from nodegate.nodes.kinds.policies import load_policy
 from support import TEST_TIMEOUT
-from support.cometbft import (
+from support.gateway import quick_lab
+from support.nodes.cometbft import (
     NEW_BLOCKS,
     Comet,
     announced_height,
@@ -25,7 +26,6 @@ from support.cometbft import (
     response_to,
     result,
 )
-from support.gateway import quick_lab
 
 UNKNOWN_HASH = b"\xab" * 32
 

@@ -15,7 +15,7 @@ from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from nodegate.nodes.sources.registry import SourcedRegistry
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
 
 
 @pytest.fixture(scope="module")

@@ -40,7 +40,7 @@ from nodegate.nodes.registry.kubernetes.shard import DATA_KEY
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.nodes.sources.registry import SourcedRegistry
 from support import TEST_TIMEOUT, free_port, running, until
-from support.kubernetes import NAMESPACE, ApiServer
+from support.cluster.kubernetes import NAMESPACE, ApiServer
 
 
 @pytest.fixture(scope="module")

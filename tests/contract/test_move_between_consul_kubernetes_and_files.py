@@ -22,9 +22,9 @@ from nodegate.haproxy.runtime.firewall import BanFile
 from nodegate.haproxy.runtime.tables import Ban
 from nodegate.nodes.registry.embedded.registry import SqliteRegistry
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
-from support.consul import ConsulAgent
+from support.cluster.consul import ConsulAgent
+from support.cluster.kubernetes import ApiServer
 from support.gateway import run
-from support.kubernetes import ApiServer
 
 CLOCK = SystemClock()
 COUNTS = {"nodes": 2, "policies": 1, "bans": 1, "api_keys": 1}

@@ -19,7 +19,7 @@ from nodegate.common.settings import Settings, SourceSettings
 from nodegate.nodes.sources import dns, file
 from nodegate.nodes.sources.make import make_sources
 from nodegate.nodes.sources.watch import SourceList, update_list
-from support.listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
+from support.cluster.listings import DOCKER, KUBERNETES, docker_engine, kubernetes_api, name_server
 
 
 class Place(Protocol):

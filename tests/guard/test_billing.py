@@ -23,7 +23,7 @@ from nodegate.haproxy.guard import receipts
 from nodegate.haproxy.guard.library import refresh_keys
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.relay.billing import Bill, billed_only
-from support.rpc_nodes import NONCE, rpc
+from support.dataplane.rpc_nodes import NONCE, rpc
 
 METHOD = NONCE["method"]
 VERSION = rpc("net_version", call_id=2)

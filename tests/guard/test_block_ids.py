@@ -17,7 +17,7 @@ from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.contract.decision import ANY_BLOCK, PENDING_BLOCK, Decision, Outcome
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.block_ids import EARLIEST, LATEST, PENDING, TAGS, parse_block, range_bound
-from support.geth import Geth, needs_geth
+from support.nodes.geth import Geth, needs_geth
 
 HASH = "0x" + "ab" * 32
 UPPER_CASE_HASH = HASH.upper()

@@ -19,7 +19,7 @@ from nodegate.haproxy.guard.library import Guard
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.cache.calls import as_cacheable
 from nodegate.relay.jsonrpc import parse_call
-from support.ledger import Ledger, call, ledger_policy
+from support.nodes.ledger import Ledger, call, ledger_policy
 
 POLICY = ledger_policy()
 HASH = Ledger(1).hash_at(1)

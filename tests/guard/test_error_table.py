@@ -27,7 +27,7 @@ from nodegate.haproxy.guard.library import Guard
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.error_tables import COMMON, _table
 from nodegate.nodes.kinds.policies import load_policy
-from support.error_tables import error_response, evm_guard
+from support.dataplane.error_tables import error_response, evm_guard
 
 EVM_ENTRIES = load_policy("evm").policy.errors
 

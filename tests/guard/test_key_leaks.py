@@ -13,7 +13,7 @@ from nodegate.core.policy.values import key_hash
 from nodegate.enforcement.program import program_parts
 from nodegate.haproxy.guard.library import Guard
 from nodegate.nodes.kinds.policies import load_policy
-from support.rpc_nodes import NONCE, encoded
+from support.dataplane.rpc_nodes import NONCE, encoded
 
 STORED = b"ngk_7Hq2LmX0aVt9RcYe4BnK1sWdZp8uFg3J"
 GENERATED = b"Zk3vQ-8sLw1_TnR5yUc7HbXe2MaJ9dPf4GiO6tVq0Ks"

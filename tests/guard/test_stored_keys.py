@@ -23,7 +23,7 @@ from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard.library import Guard, key_refusal, refresh_keys
 from nodegate.haproxy.runtime.key_files import KeyFiles
 from nodegate.nodes.kinds.policies import load_policy
-from support.rpc_nodes import NONCE, encoded, rpc
+from support.dataplane.rpc_nodes import NONCE, encoded, rpc
 
 SECRET = "ngk_7Hq2LmX0aVt9RcYe4BnK1sWdZp8uFg3J"
 OLD = "ngk_" + SECRET[:3:-1]

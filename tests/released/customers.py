@@ -10,10 +10,10 @@ import aiohttp
 from nodegate.nodes.registry.kubernetes.layout import CLUSTER_LABEL
 from released.life import NOBODY
 from support import until
+from support.clients.keys import calls_by_method, outcome
+from support.cluster.kubernetes import NAMESPACE, KubernetesCluster
+from support.dataplane.rpc_nodes import rpc
 from support.gateway import Gateway, quick_lab
-from support.keys import calls_by_method, outcome
-from support.kubernetes import NAMESPACE, KubernetesCluster
-from support.rpc_nodes import rpc
 
 SETTINGS = """
 [alerts]

@@ -11,8 +11,8 @@ import aiohttp
 
 from released.corpus import KINDS
 from support import until
+from support.dataplane.rpc_nodes import NONCE, rpc
 from support.gateway import QUICK, Gateway, quick_lab, run
-from support.rpc_nodes import NONCE, rpc
 
 Types = dict[str, dict[str, list[str]]]
 """By command and by path in its document: the types that occur there, apart from null."""

@@ -13,9 +13,9 @@ import aiohttp
 
 from nodegate.tools.lab.lab import Lab
 from support import free_port, until
-from support.consul import ConsulAgent
+from support.cluster.consul import ConsulAgent
+from support.daemon.portal_rig import MailServer, portal_toml
 from support.gateway import Gateway
-from support.portal_rig import MailServer, portal_toml
 
 NOBODY = "127.40.0.1:1"
 """On the loopback, where nobody listens: nodes that stand here disturb no other test."""

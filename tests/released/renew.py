@@ -17,10 +17,10 @@ from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
 from released import customers, life, verdicts
 from released.json_types import json_types
 from released.surface import surface
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
+from support.cluster.kubernetes import ApiServer
+from support.daemon.portal_rig import MailServer
 from support.gateway import Gateway
-from support.kubernetes import ApiServer
-from support.portal_rig import MailServer
 
 UNKEPT = ("admin", "lock")
 """Names in a state directory that belong to the running process."""

@@ -32,7 +32,7 @@ from nodegate.core.policy.values import Policy
 from nodegate.haproxy.config.frontend import log_format
 from nodegate.monitoring.telemetry.events import Kind
 from nodegate.web.api.app import create_app
-from support.daemon_double import DaemonDouble
+from support.daemon.daemon_double import DaemonDouble
 
 ASKS = " asks for "
 ROOT = Path(nodegate.__file__).parents[2]

@@ -11,9 +11,9 @@ from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 from released import customers
 from released.records import lost, of_each_release_with, read_json, unpack
 from support import until
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
+from support.cluster.kubernetes import ApiServer
 from support.gateway import Gateway
-from support.kubernetes import ApiServer
 
 pytestmark = [pytest.mark.scenario, of_each_release_with("customers.json")]
 

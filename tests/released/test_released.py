@@ -36,8 +36,8 @@ from released import life
 from released.records import lost, of_each_release_with, releases_with, unpack
 from released.surface import ASKS, surface
 from support import free_port, until
-from support.consul import ConsulAgent, consul_binary
-from support.portal_rig import MailServer
+from support.cluster.consul import ConsulAgent, consul_binary
+from support.daemon.portal_rig import MailServer
 
 RELEASES = releases_with("surface.txt")
 of_each_release = of_each_release_with("surface.txt")

@@ -18,7 +18,7 @@ import aiohttp
 
 from nodegate.tools.lab.lab import Lab
 from support import until
-from support.cache_rig import TOKEN, get_logs, rpc
+from support.dataplane.cache_rig import TOKEN, get_logs, rpc
 from support.gateway import AFFINE, Gateway
 
 POLICY = """

@@ -23,7 +23,7 @@ from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.load import Load, LoadOptions, LoadReport
 from support import TEST_TIMEOUT, free_port, is_running, remove_folder, until, until_sync
-from support.starting import Started, start
+from support.daemon.starting import Started, start
 
 QUICK = """
 [probe]

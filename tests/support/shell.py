@@ -16,8 +16,9 @@ from typing import Any
 
 import aiohttp
 
-from support import TEST_TIMEOUT, hostlab, until
+from support import TEST_TIMEOUT, until
 from support.gateway import Gateway, Said, run
+from support.hosts import hostlab
 
 GATEWAY_URL = "http://127.0.0.1:14267"
 """The default address, which commands use in the manual. It is replaced by the gateway's."""

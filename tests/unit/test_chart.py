@@ -20,7 +20,7 @@ from nodegate.nodes.registry.kubernetes.layout import role_rules
 from nodegate.nodes.sources.make import make_sources
 from nodegate.tools.render.grafana import render_grafana
 from support.certificates import Authority
-from support.helm import ALL, CHART, helm, needs_helm
+from support.cluster.helm import ALL, CHART, helm, needs_helm
 
 NODES = ("--set", "nodes.select=app.kubernetes.io/name=geth", "--set", "nodes.kind=evm")
 

@@ -26,7 +26,7 @@ from nodegate.nodes.registry.records.node import (
     write_record,
 )
 from nodegate.web.api.bodies import NodeChanges
-from support.daemon_double import DaemonDouble
+from support.daemon.daemon_double import DaemonDouble
 
 NODE = Node(
     id="eu-7",

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from support.order import LONG, long_first, pieces
+from support.plugins.order import LONG, long_first, pieces
 
 
 @dataclass(eq=False)

@@ -87,7 +87,7 @@ def support_in_path(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def generated_values(pytester: pytest.Pytester, *options: str) -> list[str]:
-    result = pytester.runpytest_subprocess("-p", "support.seeds", *options)
+    result = pytester.runpytest_subprocess("-p", "support.plugins.seeds", *options)
     result.assert_outcomes(passed=2)
     file = pytester.path / "examples.txt"
     values = file.read_text().splitlines()
@@ -113,7 +113,7 @@ def test_an_exploring_run_has_more_examples_and_its_seed_decides_them(pytester: 
 
 def test_a_leaked_socket_fails_the_test_that_leaked_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_sockets=LEAK)
-    result = pytester.runpytest_subprocess("-p", "support.leaks", "-W", "error::ResourceWarning")
+    result = pytester.runpytest_subprocess("-p", "support.plugins.leaks", "-W", "error::ResourceWarning")
     result.assert_outcomes(passed=3, errors=2)
     for name in ("test_leaks", "test_leaks_through_a_fixture"):
         result.stdout.fnmatch_lines(
@@ -126,11 +126,11 @@ def test_a_closed_tls_connection_whose_peer_has_not_responded_is_not_a_leak(
     pytester: pytest.Pytester,
 ) -> None:
     pytester.makepyfile(test_tls=SLOW_TLS_PEER)
-    result = pytester.runpytest_subprocess("-p", "support.leaks", "-W", "error::ResourceWarning")
+    result = pytester.runpytest_subprocess("-p", "support.plugins.leaks", "-W", "error::ResourceWarning")
     result.assert_outcomes(passed=1)
 
 
 def test_a_run_that_is_killed_has_named_its_failures(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_run=KILLED_RUN)
-    result = pytester.runpytest_subprocess("-p", "support.failures", "-p", "no:randomly")
+    result = pytester.runpytest_subprocess("-p", "support.plugins.failures", "-p", "no:randomly")
     result.stdout.fnmatch_lines(["test_run.py::test_fails failed in call: ValueError: no leader"])

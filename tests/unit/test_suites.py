@@ -6,7 +6,7 @@ import re
 from fnmatch import fnmatch
 from pathlib import Path
 
-from support.suites import EXTENDED, QUICK_SCENARIOS, suite_of
+from support.plugins.suites import EXTENDED, QUICK_SCENARIOS, suite_of
 
 TESTS = Path(__file__).parents[1]
 FILES = [
@@ -15,12 +15,12 @@ FILES = [
     for path in (TESTS / folder).rglob("test_*.py")
 ]
 NEEDS_MORE = re.compile(
-    r"^from support\.(anvil|browser|consul|hostlab|netlab|programs|terminal) import", re.MULTILINE
+    r"^from support\.\w+\.(anvil|browser|consul|hostlab|netlab|programs|terminal) import", re.MULTILINE
 )
 
 
 def test_the_lists_name_files_that_exist() -> None:
-    assert [name for name in QUICK_SCENARIOS if f"scenarios/test_{name}.py" not in FILES] == []
+    assert [name for name in QUICK_SCENARIOS if not any(TESTS.glob(f"scenarios/*/test_{name}.py"))] == []
     assert [pattern for pattern in EXTENDED if not any(fnmatch(file, pattern) for file in FILES)] == []
 
 

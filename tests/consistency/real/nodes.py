@@ -18,7 +18,8 @@ import aiohttp
 from consistency.evm.chain import MINER, ZERO_HASH, Json, View
 from consistency.evm.node import FINALITY_DEPTH
 from consistency.evm.transport import Call
-from support import anvil, free_port, geth
+from support import free_port
+from support.nodes import anvil, geth
 
 
 class RealNode(anvil.Anvil, ABC):
@@ -103,7 +104,7 @@ class GethNode(RealNode):
 
     def _geth(self) -> Sequence[str]:
         if geth.BINARY is None:
-            raise RuntimeError("geth is not installed: see tests/support/geth.py")
+            raise RuntimeError("geth is not installed: see tests/support/nodes/geth.py")
         return (geth.BINARY, "--datadir", str(self._directory), "--state.scheme", "hash", "--cache", "64")
 
     def command(self) -> Sequence[str]:

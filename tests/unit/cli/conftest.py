@@ -8,7 +8,7 @@ import pytest
 from nodegate.cli import run
 from nodegate.cli.common.client import AdminClient
 from support import TEST_TIMEOUT
-from support.daemon_double import TOKEN, Command, DaemonDouble, Done, served
+from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, Done, served
 
 VARIABLES = ("NODEGATE_STATE", "NODEGATE_ADMIN", "NODEGATE_TOKEN", "XDG_STATE_HOME")
 

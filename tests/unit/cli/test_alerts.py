@@ -19,7 +19,7 @@ from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.alerting.service import Alerting
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, Severity, event
-from support.daemon_double import T0, Command, DaemonDouble
+from support.daemon.daemon_double import T0, Command, DaemonDouble
 
 SETTINGS = Settings.model_validate(
     {

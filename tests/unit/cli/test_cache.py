@@ -7,7 +7,7 @@ from pathlib import Path
 
 from nodegate.haproxy.runtime.cache import CacheEntry, CacheStats
 from nodegate.haproxy.runtime.tables import MethodCount, Tables
-from support.daemon_double import Command, DaemonDouble
+from support.daemon.daemon_double import Command, DaemonDouble
 
 
 def stored(method: str) -> CacheEntry:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli import run
-from support.captures import Packet, daily, ethernet, pcap, pcapng
+from support.hosts.captures import Packet, daily, ethernet, pcap, pcapng
 
 DAY = daily(120, hung=4)
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import Instant
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 
 @pytest.mark.parametrize(

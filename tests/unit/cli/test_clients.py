@@ -12,8 +12,8 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.model import Instant
 from nodegate.core.views.models import OpenCounts
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, Tables
-from support.access_lines import raw, refused
-from support.daemon_double import T0, Command, DaemonDouble
+from support.daemon.daemon_double import T0, Command, DaemonDouble
+from support.dataplane.access_lines import raw, refused
 
 
 def counted(client: str, cost: int) -> ClientCount:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from support.daemon_double import Command, DaemonDouble
+from support.daemon.daemon_double import Command, DaemonDouble
 
 pytestmark = pytest.mark.usefixtures("state")
 

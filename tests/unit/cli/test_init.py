@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.common.settings import load_settings
 from support import TEST_TIMEOUT
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 
 @pytest.fixture

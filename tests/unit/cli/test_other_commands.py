@@ -19,7 +19,7 @@ from nodegate.cli.common.options import kinds, node_ids, pools
 from nodegate.common.model import Change, ChangeKind, Plan, Status, Withheld
 from nodegate.common.systemfile import arguments as process
 from support import TEST_TIMEOUT, free_port, until_sync
-from support.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.daemon_double import TOKEN, Command, DaemonDouble, a_server, a_verdict, an_iri, served
 
 
 def test_plan_prints_pending_withheld_and_refused_changes(

@@ -16,7 +16,7 @@ from nodegate.core.views.registrations import (
     RegistrationsDocument,
     RegistrationsEnded,
 )
-from support.daemon_double import Command, DaemonDouble
+from support.daemon.daemon_double import Command, DaemonDouble
 
 ROW = RegistrationRow(
     id="r1",

@@ -3,7 +3,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from support.daemon_double import Command, DaemonDouble, an_iri
+from support.daemon.daemon_double import Command, DaemonDouble, an_iri
 
 
 def lose(daemon: DaemonDouble, *names: str) -> None:

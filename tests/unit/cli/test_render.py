@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 CONSUL = ("render", "consul", "--node", "n", "--bind", "192.0.2.1", "--join", "192.0.2.2", "--servers", "3")
 KEEPALIVED = (

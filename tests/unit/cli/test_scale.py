@@ -7,7 +7,7 @@ import pytest
 
 from nodegate.cli.common.options import DaemonOptions
 from nodegate.core.views.scaling import NextRequest, OwnNode, ScalingDocument, ScalingRow
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 NODES = tuple(
     OwnNode(id=name, url=None, phase=phase, since="2026-01-02T03:04:05Z", joined=joined)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to be another user than the directory's")

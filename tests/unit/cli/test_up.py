@@ -15,7 +15,7 @@ from nodegate.common.model import Change, ChangeKind, Plan
 from nodegate.common.settings import Settings
 from nodegate.gateway import wiring
 from support import free_port
-from support.daemon_double import Command, DaemonDouble, Done, a_server
+from support.daemon.daemon_double import Command, DaemonDouble, Done, a_server
 
 up = import_module("nodegate.cli.up")
 

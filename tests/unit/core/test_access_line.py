@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.core.access_line import line_fields, parse_line
-from support.access_lines import START, line, raw, refused
+from support.dataplane.access_lines import START, line, raw, refused
 
 
 def test_a_served_request_is_read_whole():

@@ -15,7 +15,7 @@ from nodegate.core.policy.values import Policy, Price
 from nodegate.enforcement import replay as module
 from nodegate.enforcement.replay import Replay, convert_cost
 from nodegate.nodes.kinds.policies import load_policy
-from support.access_lines import REFUSED, line
+from support.dataplane.access_lines import REFUSED, line
 
 TRYTES = {"method": "getTrytes", "class": "heavy", "lane": "heavy", "cost": 25}
 """A getTrytes of ten hashes: 5 + 2 * 10 units."""

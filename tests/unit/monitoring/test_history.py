@@ -20,7 +20,7 @@ from nodegate.monitoring.history import (
     merged,
 )
 from nodegate.monitoring.telemetry.events import Kind, event
-from support.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 
 def at(seconds: float) -> Instant:

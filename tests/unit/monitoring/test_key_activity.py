@@ -16,7 +16,7 @@ from nodegate.haproxy.config.frontend.log_format import FIELDS
 from nodegate.monitoring import key_activity
 from nodegate.monitoring.key_activity import MAX_REQUESTS, MIN_IDLE_SECONDS, KeyActivity, digest
 from nodegate.monitoring.telemetry.access_log import CHUNK_BYTES, LogFollower
-from support.access_lines import START, raw
+from support.dataplane.access_lines import START, raw
 
 
 def logged(second: float = 0, **fields: Any) -> bytes:

@@ -6,7 +6,7 @@ from nodegate.common.model import Instant, ServerTraffic, Snapshot
 from nodegate.common.model.call_stats import CallOutcome, MethodStats
 from nodegate.monitoring.history import NODE_STEP, History
 from nodegate.monitoring.node_traffic import NodeTraffic, Traffic
-from support.daemon_double import T0, a_server, running
+from support.daemon.daemon_double import T0, a_server, running
 
 
 def counted(requests: int, errors: int = 0, *, pid: int = 1, **outcomes: int) -> Snapshot:

@@ -24,7 +24,7 @@ from nodegate.core.views.status import pool_rows
 from nodegate.monitoring.alerting.facts import serving
 from nodegate.monitoring.alerting.summaries import PoolState, RequestCounts, pool_states
 from nodegate.monitoring.telemetry.logs import MAX_FIRST_FAILURES, log_reconciliation
-from support.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 START = Snapshot(at=T0, started_at=T0)
 OWN = a_verdict("own")

@@ -44,7 +44,7 @@ from nodegate.monitoring.telemetry.events import Kind, Severity, event
 from nodegate.monitoring.telemetry.logs import LogEvent, configure_logging, log_reconciliation, record
 from nodegate.monitoring.telemetry.metrics import Telemetry
 from nodegate.monitoring.telemetry.state import Figures, LabelValues
-from support.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, SetClock, a_server, a_verdict, an_iri
 
 HELD = Withheld(
     change=Change(kind=ChangeKind.SET_STATE, why="a is down", server=a_server("a")),

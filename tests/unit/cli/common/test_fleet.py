@@ -10,7 +10,7 @@ from nodegate.cli.common.fleet import node_facts, nodes_listing, status_text
 from nodegate.common.model import Intent, ServerState, Source
 from nodegate.core.views.models import NodeDetail, ObservationView, QuotaView, ServerRow, UsageView
 from nodegate.core.views.nodes import node_detail
-from support.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
 
 FREE = UsageView(today=5, this_month=1200, cost_today=None, cost_this_month=None, currency="", quotas=())
 QUOTAS = tuple(

@@ -12,7 +12,7 @@ from typer.main import get_command
 
 from nodegate.cli import COMMAND_GROUPS, COMMANDS, application, load
 from nodegate.cli.common.examples import EXAMPLES
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 
 def with_subcommands(command: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:

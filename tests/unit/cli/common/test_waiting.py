@@ -5,7 +5,7 @@ import pytest
 from nodegate.cli.common import waiting
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
-from support.daemon_double import DaemonDouble, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_verdict, an_iri
 
 
 @pytest.mark.parametrize(("every", "lines"), [(60.0, [0, 3]), (0.0, [0, 1, 2, 3])])

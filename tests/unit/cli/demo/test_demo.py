@@ -16,7 +16,7 @@ from nodegate.cli.demo.environment import DemoEvent, Subscribers, until
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Question
 from nodegate.tools.lab.load import LoadReport
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 GOOD = {"ok": 10, "failed": 0}
 

@@ -11,7 +11,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.tools.host.doctor.facts import Result, State
 from nodegate.tools.host.doctor.run import Audit
 from nodegate.tools.host.rules import RULES, Severity
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 CRITICAL, KNOWN, *_ = (rule for rule in RULES if rule.severity is Severity.CRITICAL)
 WARNING = next(rule for rule in RULES if rule.severity is Severity.WARNING)

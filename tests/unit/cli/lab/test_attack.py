@@ -14,7 +14,7 @@ from nodegate.common.model import Seconds
 from nodegate.tools.lab.attack_report import AttackCounters, AttackReport, Campaign
 from nodegate.tools.lab.attacks import ATTACKS
 from nodegate.tools.lab.load import LoadReport
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 QUIET = LoadReport(ok=400, latencies=Counter({0.004: 400}))
 HARMED = LoadReport(failed=Counter(timeout=9))

@@ -14,7 +14,7 @@ from nodegate.common.model import Seconds
 from nodegate.tools.lab.hornet import HornetNode, address_of
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import free_port
-from support.daemon_double import Command, Done
+from support.daemon.daemon_double import Command, Done
 
 Ask = Callable[..., Awaitable[Done]]
 NEW = "tcp://new.example.net:15600"

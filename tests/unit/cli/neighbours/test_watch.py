@@ -13,7 +13,7 @@ from nodegate.common.model import Instant, Seconds
 from nodegate.tools.host.neighbours.tracks import State, Track
 from nodegate.tools.host.neighbours.values import Neighbour
 from nodegate.tools.host.neighbours.watch import PollResult
-from support.daemon_double import TOKEN, DaemonDouble, an_iri, served
+from support.daemon.daemon_double import TOKEN, DaemonDouble, an_iri, served
 
 
 def track(

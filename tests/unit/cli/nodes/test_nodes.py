@@ -18,7 +18,7 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent, Provider, Seconds, ServerState, ServerTraffic, Source, Status, Usage
 from nodegate.core.views.models import NodeDetail
 from support import until_sync
-from support.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
 
 pytestmark = pytest.mark.usefixtures("state")
 ROW = [

@@ -15,7 +15,7 @@ import pytest
 from nodegate.cli.common import waiting
 from nodegate.common.model import Intent, Observation, Reading, Seconds, ServerState, Status
 from support import until_sync
-from support.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
 
 
 @pytest.fixture(autouse=True)

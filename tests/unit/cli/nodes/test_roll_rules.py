@@ -7,7 +7,7 @@ from nodegate.common.errors import NotFound
 from nodegate.common.model import Failure, FailureKind, Instant, Intent, Observation, Reading, Seconds, Status
 from nodegate.core.views.models import NodeRow, NodesDocument
 from nodegate.core.views.nodes import node_detail, node_rows
-from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 
 def rows(**statuses: Status) -> tuple[NodeRow, ...]:

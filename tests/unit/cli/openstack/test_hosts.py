@@ -7,7 +7,7 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.tools.openstack.hostsfile import CloudServer
-from support.daemon_double import Command, Done
+from support.daemon.daemon_double import Command, Done
 
 OWN = "192.0.2.1 own\n"
 

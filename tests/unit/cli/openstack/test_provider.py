@@ -14,7 +14,7 @@ import pytest
 from nodegate.cli.openstack.provider import _encode_user_data
 from nodegate.tools.openstack.domains import Machine
 from nodegate.tools.openstack.instance import Template
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 SCRIPT = "#!/bin/sh\necho ü\n"
 

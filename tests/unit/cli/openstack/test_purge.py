@@ -12,7 +12,7 @@ import pytest
 
 from nodegate.tools.openstack.purgeplan import Kind, PurgePlan, Resource
 from nodegate.tools.openstack.purging import Deletion, Result
-from support.daemon_double import Command
+from support.daemon.daemon_double import Command
 
 OWN = SimpleNamespace(id="p", name="demo")
 

@@ -21,8 +21,8 @@ from nodegate.core.policy.values import Policy
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.kinds.policies import load_policy
 from support import free_port
-from support.access_lines import raw, refused
-from support.daemon_double import Command, DaemonDouble
+from support.daemon.daemon_double import Command, DaemonDouble
+from support.dataplane.access_lines import raw, refused
 from support.manual import Page
 
 HONEST = [

@@ -23,7 +23,7 @@ from nodegate.core.views.models import NodesDocument, StatusDocument
 from nodegate.core.views.nodes import node_rows
 from nodegate.haproxy.runtime.tables import ClientCount, Tables
 from support import until
-from support.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
 
 
 class Flaky(AdminClient):

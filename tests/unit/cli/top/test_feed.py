@@ -11,7 +11,7 @@ from nodegate.cli.top.feed import Feed, _rates, parsed_methods
 from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import ServerTraffic
 from nodegate.core.views.events import EventRow, EventsDocument
-from support.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
+from support.daemon.daemon_double import TOKEN, DaemonDouble, a_server, a_verdict, an_iri, served
 
 TEXT = """\
 # HELP nodegate_method_requests_total Calls that the policy let through.

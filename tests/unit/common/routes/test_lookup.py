@@ -18,7 +18,7 @@ from nodegate.common.routes import (
     normal_host,
     to_regex,
 )
-from support.fabio_lookup import lookup, path_matches
+from support.dataplane.fabio_lookup import lookup, path_matches
 
 
 def table(*places: str) -> list[PlacedRoute]:

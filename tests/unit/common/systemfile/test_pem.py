@@ -11,7 +11,7 @@ import pytest
 from nodegate.common.systemfile.pem import check_plain, client_context, read_chain, read_pem
 from nodegate.common.systemfile.text import UnusableFile
 from support.certificates import Authority
-from support.consulcerts import certificates
+from support.cluster.consulcerts import certificates
 
 AUTHORITY = Authority()
 CHAIN = AUTHORITY.issue("a.example")

@@ -25,7 +25,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.settings import HealthSettings, Settings
 from nodegate.core.health import evaluate_health
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 REFUSED = Failure(kind=FailureKind.REFUSED, text="connection refused")
 

@@ -13,8 +13,8 @@ from nodegate.core.health.memory import Memory, Seen, with_memory_rules
 from nodegate.core.health.rules import Finding, degraded
 from nodegate.nodes.catalog import Check
 from nodegate.nodes.fabio.nodes import convert_instances
-from support.fabio_rig import instance
-from support.planning import facts_of
+from support.daemon.planning import facts_of
+from support.dataplane.fabio_rig import instance
 
 
 def verdict(status: Status, failures: int = 0) -> NodeHealth:

@@ -7,7 +7,7 @@ import pytest
 from nodegate.common.model import Answer, Node, Observation, Seconds, Status
 from nodegate.core.health import evaluate_health
 from nodegate.nodes.kinds.beacon import FINALITY, PEERS, SYNCING, Beacon
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 HEAD = 6400
 EPOCH = 198

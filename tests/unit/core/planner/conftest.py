@@ -30,7 +30,7 @@ from nodegate.core.planner.diff import applied, diff
 from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.safety import withhold_unsafe
 from nodegate.core.planner.tiers import Overflow, with_tiers
-from support.planning import NOW, a_shape, facts_of
+from support.daemon.planning import NOW, a_shape, facts_of
 
 
 class Gateway:

@@ -19,8 +19,8 @@ from nodegate.common.model import (
 from nodegate.common.model.lanes import LONGEST_HISTORY, LaneConfig
 from nodegate.common.model.runtime_maps import ISSUERS
 from nodegate.core.planner.features import eligible_nodes, with_issuers
-from support.daemon_double import a_server, an_iri
-from support.planning import facts_of
+from support.daemon.daemon_double import a_server, an_iri
+from support.daemon.planning import facts_of
 
 LANE = "pool_main:indexer"
 FEATURES = {"main": {"indexer": LaneConfig(concurrency=None, queue_timeout=None, feature="indexer/v1")}}

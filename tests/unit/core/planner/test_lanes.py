@@ -14,7 +14,7 @@ from nodegate.common.model import Change, ChangeKind, Node, Plan, Routing, Serve
 from nodegate.common.model.lanes import LaneConfig, Lanes
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.lanes import main_lane, with_lanes
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 
 def lanes_with(**bounds: int | None) -> Lanes:

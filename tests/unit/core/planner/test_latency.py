@@ -20,7 +20,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.latency import ClientVotes
 from nodegate.core.planner.latency import MAX_HOLD, MIN_HOLD, Slowness, update_slowness, with_slow_nodes
-from support.planning import NOW, facts_of
+from support.daemon.planning import NOW, facts_of
 
 Build = Callable[..., Any]
 

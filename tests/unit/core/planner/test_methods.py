@@ -9,7 +9,7 @@ import pytest
 from nodegate.common.model import Instant, Node, Observation, Provider, Reading, Seconds
 from nodegate.common.model.lanes import OLD_RECEIPTS, OLD_STATE, LaneConfig
 from nodegate.core.planner.features import eligible_nodes
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 LANE = LaneConfig(concurrency=None, queue_timeout=None)
 

@@ -29,7 +29,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
 from nodegate.core.planner.features import heights_of_pools, nodes_with_history
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 LANE = "pool_main:archive"
 HEAD = 10_000

@@ -9,7 +9,7 @@ import pytest
 from nodegate.common.model import Intent, ServerState, Status
 from nodegate.common.model.lanes import LaneConfig
 from nodegate.core.planner.plan import desired_routing, endpoint
-from support.planning import a_shape
+from support.daemon.planning import a_shape
 
 Build = Callable[..., Any]
 

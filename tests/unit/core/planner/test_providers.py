@@ -24,7 +24,7 @@ from nodegate.common.model.runtime_maps import MASK_KEY, SECRETS
 from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import custom_header_names, rewritten_nodes, with_upstreams
 from nodegate.core.planner.upstream import upstream_of
-from support.planning import a_shape, facts_of
+from support.daemon.planning import a_shape, facts_of
 
 EVM = Traffic(method_key="method", api_path="/v1/chain/evm", socket_path="/v1/chain/evm/ws")
 KEY = Secret(value="s3cr/t")

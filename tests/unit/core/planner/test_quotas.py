@@ -28,7 +28,7 @@ from nodegate.core.planner.quotas import (
     with_cooldowns,
 )
 from nodegate.haproxy.config.providers.quotas import Term
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 
 def at(text: str) -> Instant:

@@ -22,7 +22,7 @@ from nodegate.common.model import (
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.reserve import seconds_behind, with_reserve
-from support.planning import NOW, a_shape, facts_of
+from support.daemon.planning import NOW, a_shape, facts_of
 
 VIEW = PoolView(pool="main", height=100, height_at=NOW, step=Seconds(2.0))
 Build = Callable[..., Any]

@@ -9,7 +9,7 @@ from nodegate.common.routes import Route, Target
 from nodegate.common.settings import FabioSettings
 from nodegate.core.planner.sharing import SharedRoutes, assign_route_pools
 from nodegate.nodes.fabio.nodes import convert_instances
-from support.fabio_rig import instance, shared
+from support.dataplane.fabio_rig import instance, shared
 
 
 def plan(tags: dict[str, list[str]], down: list[str] | None = None) -> SharedRoutes:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from nodegate.common.model import Inventory, Provider, Snapshot, Usage
 from nodegate.core.views.costs import cost, costs_document
 from nodegate.core.views.formats import money
-from support.daemon_double import T0, an_iri
+from support.daemon.daemon_double import T0, an_iri
 
 DAY = int(T0 // 86_400)
 

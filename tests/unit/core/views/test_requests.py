@@ -8,7 +8,7 @@ from nodegate.common.model import Instant
 from nodegate.core.access_line import parse_line
 from nodegate.core.views.policy import refused as refusals
 from nodegate.core.views.requests import recent_use, request_filter, request_row
-from support.access_lines import line, refused
+from support.dataplane.access_lines import line, refused
 
 
 def test_a_client_that_is_refused_on_each_request_shows_how_often_why_and_what_it_costs_the_nodes() -> None:

@@ -37,7 +37,7 @@ from nodegate.core.views.nodes import alias_of, change_row, node_detail, node_ro
 from nodegate.core.views.policy import BanRow
 from nodegate.core.views.status import cluster_view, status_document
 from nodegate.monitoring.alerting.facts import serving as facts_serving
-from support.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, a_server, a_verdict, an_iri
 
 
 def test_times_are_iso_8601_in_utc_to_the_millisecond():

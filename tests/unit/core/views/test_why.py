@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from nodegate.common.model.lanes import ARCHIVE_LANE, HISTORY_FEATURES
 from nodegate.core.access_line import parse_line
 from nodegate.core.views.why import explain, main_line, termination
-from support.access_lines import line, refused
+from support.dataplane.access_lines import line, refused
 
 
 def test_a_served_request_says_who_what_where_and_how_long():

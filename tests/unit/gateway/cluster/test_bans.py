@@ -16,7 +16,7 @@ from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, recor
 from nodegate.haproxy.runtime.tables import Ban, Tables
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from support import running, until
-from support.daemon_double import MemoryFirewall, SetClock
+from support.daemon.daemon_double import MemoryFirewall, SetClock
 
 NOW = Instant(10_000.0)
 CLIENT = "192.0.2.1"

@@ -31,7 +31,7 @@ from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from support import free_port, running, until
-from support.daemon_double import T0, DaemonDouble, MemoryPolicies, SetClock, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, MemoryPolicies, SetClock, a_verdict, an_iri
 
 NODES = tuple(an_iri(f"n{number}", url=f"http://192.0.2.{number}:1") for number in range(1, 9))
 

@@ -8,8 +8,8 @@ from nodegate.common.errors import Unavailable
 from nodegate.gateway.cluster.joining import MAX_WAIT, Joining, reason_to_wait
 from nodegate.nodes.registry.recovery.checkpoints import Checkpoint
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
-from support.daemon_double import SetClock
-from support.memory_store import MemoryStore
+from support.cluster.memory_store import MemoryStore
+from support.daemon.daemon_double import SetClock
 
 SILENT = Checkpoint(gateway="a")
 RESPONDED = Checkpoint(gateway="b", verified_for=frozenset({"own"}))

@@ -9,8 +9,8 @@ from nodegate.gateway.cluster.records import BANS, POLICIES, BanRecord, PolicyRe
 from nodegate.gateway.cluster.rollback import roll_back
 from nodegate.nodes.registry.recovery import report
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
-from support.daemon_double import SetClock
-from support.memory_store import MemoryStore
+from support.cluster.memory_store import MemoryStore
+from support.daemon.daemon_double import SetClock
 
 NODES = "nodegate/nodes/"
 API_KEYS = "nodegate/api-keys/"

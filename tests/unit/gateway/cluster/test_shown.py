@@ -12,7 +12,7 @@ import pytest
 from nodegate.cli import run
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.status import cluster_view
-from support.daemon_double import Command, DaemonDouble, Done, served
+from support.daemon.daemon_double import Command, DaemonDouble, Done, served
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def command(
         out, err = capfd.readouterr()
         return Done(code, out, err)
 
-    from support.daemon_double import TOKEN as token  # noqa: N811 -- an argument here
+    from support.daemon.daemon_double import TOKEN as token  # noqa: N811 -- an argument here
 
     with served(daemon) as url:
         yield call

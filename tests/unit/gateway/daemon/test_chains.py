@@ -11,7 +11,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.health import evaluate_health
 from nodegate.gateway.daemon import chains
 from nodegate.gateway.daemon.chains import ChainMemory
-from support.planning import facts_of
+from support.daemon.planning import facts_of
 
 
 class Run:

@@ -30,9 +30,9 @@ from nodegate.core.planner.steps import plan_changes
 from nodegate.gateway.daemon.outliers import MAX_EVENTS, Outliers, describe
 from nodegate.haproxy.runtime.outcomes import Collected
 from nodegate.monitoring.telemetry.events import Event
-from support.error_tables import evm_guard
-from support.planning import NOW, a_shape, facts_of
-from support.rpc_nodes import MISSING
+from support.daemon.planning import NOW, a_shape, facts_of
+from support.dataplane.error_tables import evm_guard
+from support.dataplane.rpc_nodes import MISSING
 
 
 def response(fields: object, status: int = 200) -> Answer:

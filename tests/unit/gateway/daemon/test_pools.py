@@ -10,8 +10,8 @@ import pytest
 from nodegate.common.model import FleetHealth, Instant, Inventory, PoolView, Provider, Standing
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.pools import max_probe_interval, observation_ages, seen_pools
-from support.daemon_double import T0, a_verdict, an_iri
-from support.planning import facts_of
+from support.daemon.daemon_double import T0, a_verdict, an_iri
+from support.daemon.planning import facts_of
 
 
 @pytest.mark.parametrize(

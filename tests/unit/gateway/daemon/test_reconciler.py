@@ -44,7 +44,7 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.monitoring.telemetry.events import Kind
-from support.daemon_double import DaemonDouble
+from support.daemon.daemon_double import DaemonDouble
 
 
 def node(name: str, **fields: Any) -> Node:

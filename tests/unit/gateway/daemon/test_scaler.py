@@ -18,7 +18,7 @@ from nodegate.core.scaling.values import ManagedNode
 from nodegate.gateway.daemon.scaler import Scaler, blocked_reason
 from nodegate.gateway.daemon.scaling_command import Started
 from nodegate.monitoring.telemetry.events import Kind, Severity
-from support.daemon_double import DaemonDouble, a_server, a_verdict, running
+from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, running
 
 NOW = Instant(1000.0)
 URL = "http://192.0.2.9:14265"

@@ -7,7 +7,7 @@ from dataclasses import replace
 from nodegate.common.model import Instant, Intent, Inventory, Node, ServerTraffic, Snapshot
 from nodegate.core.scaling import own_id
 from nodegate.gateway.daemon.scaler import counts_of, members_of
-from support.daemon_double import a_server, running
+from support.daemon.daemon_double import a_server, running
 
 OWN = own_id("main", "abc123")
 

@@ -9,7 +9,7 @@ from nodegate.common.model import Instant, Snapshot
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.gateway.daemon.watch import MAX_SAMPLE_BYTES, LogTail, Watch
 from nodegate.monitoring.alerting.facts import AlertFacts
-from support.daemon_double import T0, DaemonDouble, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri, running
 
 
 def line(total_ms: int, verdict: str = "served", **more: object) -> str:

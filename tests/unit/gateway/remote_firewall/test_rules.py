@@ -13,7 +13,7 @@ from nodegate.common.model import FleetHealth, Inventory, Snapshot
 from nodegate.common.settings import RemoteFirewallSettings
 from nodegate.gateway.remote_firewall.rules import Exempt, sender
 from nodegate.haproxy.runtime.tables import client_network
-from support.daemon_double import T0, a_verdict, an_iri
+from support.daemon.daemon_double import T0, a_verdict, an_iri
 
 NODES = (
     an_iri("own", url="http://10.0.0.5:9000"),

@@ -14,7 +14,7 @@ import pytest
 from nodegate.common.settings import Settings
 from nodegate.gateway.remote_firewall.service import RemoteFirewall, create_app
 from nodegate.haproxy.runtime.tables import Ban
-from support.daemon_double import T0, DaemonDouble, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, an_iri
 
 
 @asynccontextmanager

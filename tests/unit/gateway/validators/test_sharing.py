@@ -22,7 +22,7 @@ from nodegate.gateway.validators.sharing import (
 from nodegate.nodes.registry.replicated.keys import ReplicatedKeys
 from nodegate.relay.validators.formats import BUILDER_REGISTRATIONS, FEE_RECIPIENTS, HOUR, Topic
 from nodegate.relay.validators.store import RegistrationStore, Scope
-from support.validator_registrations import BOB, builder_registration, fee_recipient, parsed
+from support.clients.validator_registrations import BOB, builder_registration, fee_recipient, parsed
 
 START = Instant(1_800_000_000.0)
 NODE = Node(id="beacon-1", url="http://192.0.2.1:5052", kind="beacon")

@@ -14,7 +14,7 @@ from nodegate.gateway.wiring import jobs
 from nodegate.gateway.wiring.jobs import banner, watch_access_log, watch_certificate
 from nodegate.monitoring.telemetry.events import Kind
 from support import running, until
-from support.daemon_double import NoEvents, SetClock
+from support.daemon.daemon_double import NoEvents, SetClock
 
 
 @pytest.mark.parametrize(

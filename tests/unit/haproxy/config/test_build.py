@@ -19,7 +19,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import hash_config, split_servers, to_text
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.nodes.kinds import adapters
-from support.guarded import guarded, policy
+from support.dataplane.guarded import guarded, policy
 
 PATHS = Paths(directory=Path("/state/haproxy"), ca_bundle=Path("/etc/ca.pem"))
 IRI = Traffic(method_key="command", idempotent=frozenset({"getNodeInfo"}))

@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.contract.variables import Var
-from support.guarded import gateway, guarded, policy
+from support.dataplane.guarded import gateway, guarded, policy
 
 IRI = policy("iri")
 EVM = policy("evm")

@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.haproxy.config.frontend.pool_lookup import lookup_lines
 from nodegate.nodes.kinds import adapter_of
-from support.guarded import gateway, guarded, policy
+from support.dataplane.guarded import gateway, guarded, policy
 
 EVM = adapter_of("evm").traffic
 

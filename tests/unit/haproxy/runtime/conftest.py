@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from support.haproxy_double import HaproxyDouble, haproxy_double
+from support.dataplane.haproxy_double import HaproxyDouble, haproxy_double
 
 
 @pytest.fixture

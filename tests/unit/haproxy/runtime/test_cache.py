@@ -9,7 +9,7 @@ from nodegate.common.model import PoolView, Server, ServerState
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
 from nodegate.haproxy.runtime.cache import Cache, CacheEntry, CacheStats
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.haproxy_double import HaproxyDouble
 
 
 @pytest.fixture

@@ -27,8 +27,8 @@ from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.binary import Binary
 from nodegate.haproxy.runtime.driver import HaproxyDriver
-from support.guarded import guarded, policy
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.guarded import guarded, policy
+from support.dataplane.haproxy_double import HaproxyDouble
 
 A = Server(backend="pool_main", name="a", address="192.0.2.1", port=1, weight=1, state=ServerState.READY)
 B = replace(A, name="b")

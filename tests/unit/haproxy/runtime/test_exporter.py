@@ -12,7 +12,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.model import Server, ServerState
 from nodegate.haproxy.runtime import exporter
 from nodegate.haproxy.runtime.exporter import Exporter, by_node
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.haproxy_double import HaproxyDouble
 
 
 def a_server(name: str, host: str | None, pool: str = "main") -> Server:

@@ -13,8 +13,8 @@ from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.haproxy.runtime.tables import Tables
-from support.guarded import guarded, policy
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.guarded import guarded, policy
+from support.dataplane.haproxy_double import HaproxyDouble
 
 GUARDED = guarded(policy("iri"))
 CLIENT = "192.0.2.1"

@@ -25,7 +25,7 @@ from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.store import Store, read_text
 from support import free_port
 from support.certificates import Authority
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.haproxy_double import HaproxyDouble
 
 
 class HeldListeners(Listeners):

@@ -10,7 +10,7 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Change, ChangeKind, Heights, Retention
 from nodegate.haproxy.runtime.changes import MapChanges
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.haproxy_double import HaproxyDouble
 
 A_CHANGE = Change(kind=ChangeKind.SET_MAP, why="test", map_name="guard", entries={"iri": "1"})
 

@@ -11,7 +11,7 @@ from nodegate.common.model import CallCounts
 from nodegate.haproxy.config.providers.quotas import CALLS, COOLDOWNS, METHODS
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.haproxy_double import HaproxyDouble
 
 
 async def test_calls_are_read_with_those_refused_and_only_nodes_that_rest_have_an_end_of_it(

@@ -19,7 +19,7 @@ from nodegate.common.model import (
 from nodegate.common.settings import Settings
 from nodegate.haproxy.runtime.release import StreamReleaser
 from nodegate.haproxy.runtime.socket import RuntimeSocket
-from support.haproxy_double import HaproxyDouble
+from support.dataplane.haproxy_double import HaproxyDouble
 
 T0 = Instant(1000.0)
 SETTINGS = Settings.model_validate({"pools": {"main": {"drain_timeout": 60}, "once": {"retries": 0}}})

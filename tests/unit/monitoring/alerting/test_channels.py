@@ -31,8 +31,8 @@ from nodegate.monitoring.alerting.rules import Alert, Notice, Rule
 from nodegate.monitoring.outbox import TryLater
 from nodegate.monitoring.telemetry.events import Severity
 from support import free_port, is_running, until
-from support.daemon_double import T0
-from support.portal_rig import MailServer
+from support.daemon.daemon_double import T0
+from support.daemon.portal_rig import MailServer
 
 Serve = Callable[[Callable[[web.Request], Awaitable[web.StreamResponse]]], Awaitable[str]]
 

@@ -48,7 +48,7 @@ from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert, Key, Rule, update_alerts
 from nodegate.monitoring.alerting.signals import signals
 from nodegate.monitoring.telemetry.events import Severity
-from support.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 RULES = fault_rules(AlertsSettings())
 NOW = Instant(T0 + 100)

@@ -32,7 +32,7 @@ from nodegate.monitoring.alerting.facts import DAY, AlertFacts
 from nodegate.monitoring.alerting.rules import Alert
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity
 from nodegate.nodes.registry.embedded.losses import loss_of
-from support.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 
 def snapshot(*nodes: Node, verdicts: tuple[NodeHealth, ...] = (), **fields: Any) -> Snapshot:

@@ -16,7 +16,7 @@ from nodegate.monitoring.alerting.notices import Document
 from nodegate.monitoring.alerting.outboxes import Outboxes
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY, POLL_INTERVAL, TryLater
-from support.daemon_double import SetClock
+from support.daemon.daemon_double import SetClock
 
 
 class Receiver(Channel):

@@ -22,7 +22,7 @@ from nodegate.monitoring.alerting.sharing import PeerAlerts
 from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
 from support import until
-from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
 
 class Lost(EventStore):

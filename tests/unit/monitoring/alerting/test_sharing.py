@@ -25,7 +25,7 @@ from nodegate.monitoring.alerting.sharing import (
     write_record,
 )
 from nodegate.monitoring.alerting.states import Signal
-from support.daemon_double import T0
+from support.daemon.daemon_double import T0
 
 DOWN = Rule(name="down", on=("node-down",), hold=Seconds(60.0))
 NODE = Signal("node-down", "node/a", 1.0, "a is down", "main")

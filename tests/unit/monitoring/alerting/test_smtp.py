@@ -14,7 +14,7 @@ from nodegate.common.settings import MailSettings
 from nodegate.monitoring.alerting.smtp import compose_mail, is_permanent, send
 from support import free_port
 from support.certificates import Authority
-from support.portal_rig import MailServer
+from support.daemon.portal_rig import MailServer
 
 MAIL = compose_mail(sender="a@example.org", to="b@example.org", subject="Grüße", text="Füße\n", name="Fleet")
 

@@ -15,7 +15,7 @@ from nodegate.monitoring.alerting.events import GONE, StateChange
 from nodegate.monitoring.alerting.rules import Alert, Silence
 from nodegate.monitoring.alerting.store import Delivery, EventStore, Query
 from nodegate.monitoring.telemetry.events import Event, Kind, Severity, event
-from support.daemon_double import T0
+from support.daemon.daemon_double import T0
 
 
 def happened(

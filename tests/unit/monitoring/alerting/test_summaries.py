@@ -22,7 +22,7 @@ from nodegate.monitoring.alerting.summaries import (
     summary,
 )
 from nodegate.monitoring.telemetry.events import Severity
-from support.daemon_double import T0, a_server, a_verdict, an_iri, running
+from support.daemon.daemon_double import T0, a_server, a_verdict, an_iri, running
 
 MAIN = {"main": PoolState(nodes=5, serving=4, outcome=RequestCount(900, 0))}
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.monitoring.telemetry import access_log
 from nodegate.monitoring.telemetry.access_log import find_lines, log_files, raw_lines
-from support.access_lines import raw
+from support.dataplane.access_lines import raw
 
 
 def write(path: Path, *lines: bytes) -> None:

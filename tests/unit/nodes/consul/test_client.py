@@ -19,8 +19,8 @@ from nodegate.common.model import Seconds
 from nodegate.common.systemfile.pem import client_context
 from nodegate.nodes.consul.client import ConsulClient, NotSent, RateLimited, describe_error, error_for_status
 from support import free_port, until
-from support.consul import ConsulAgent, ConsulError, certificates, consul_binary
-from support.consulservers import ConsulServers
+from support.cluster.consul import ConsulAgent, ConsulError, certificates, consul_binary
+from support.cluster.consulservers import ConsulServers
 
 Reply = tuple[int, str, dict[str, str]]
 

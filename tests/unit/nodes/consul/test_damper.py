@@ -26,7 +26,7 @@ from nodegate.nodes.consul.damper import (
     verify_read_access,
 )
 from nodegate.nodes.consul.watch import CatalogWatch
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
 
 HOLD = Seconds(30.0)
 

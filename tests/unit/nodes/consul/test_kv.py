@@ -14,8 +14,8 @@ from nodegate.common.errors import Conflict, Malformed, NotFound, Refused, Unava
 from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.kv import MAX_ATTEMPTS, KeyValues
 from support import until
-from support.consul import ConsulAgent, consul_binary
-from support.consulservers import ConsulServers
+from support.cluster.consul import ConsulAgent, consul_binary
+from support.cluster.consulservers import ConsulServers
 
 
 @pytest.fixture(scope="module")

@@ -23,7 +23,7 @@ from nodegate.nodes.consul.client import ConsulClient
 from nodegate.nodes.consul.damper import Damper
 from nodegate.nodes.consul.watch import CatalogWatch
 from support import TEST_TIMEOUT, until
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.fabio.commands import commands, rows
 from nodegate.nodes.fabio.nodes import convert_instances
-from support.fabio_rig import instance
+from support.dataplane.fabio_rig import instance
 
 FOUND = convert_instances(
     [

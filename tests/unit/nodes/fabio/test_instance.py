@@ -10,7 +10,7 @@ import pytest
 from nodegate.common.settings import FabioSettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.instance import instance_health, parse_scalar, read_instance
-from support.fabio_rig import instance
+from support.dataplane.fabio_rig import instance
 
 
 def own(*statuses: str) -> list[Check]:

@@ -15,7 +15,7 @@ from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.fabio.instance import is_relevant
 from nodegate.nodes.fabio.nodes import ConversionCache, convert_instances
 from nodegate.nodes.kinds import adapters
-from support.fabio_rig import instance
+from support.dataplane.fabio_rig import instance
 
 
 def only(one: Instance, **options: Any) -> Node:

@@ -25,7 +25,7 @@ from nodegate.nodes.kinds.adapter import Conversation, Result
 from nodegate.nodes.kinds.files.adapter import FileKind, file_kind
 from nodegate.nodes.kinds.files.schema import HealthTable, NodeTable, ProbeTable, Read
 from nodegate.nodes.kinds.policies import idempotent_methods, load_policy
-from support.near import KIND_FILE, NearNode
+from support.nodes.near import KIND_FILE, NearNode
 
 NODE = Node(id="a", url="http://a", kind="near")
 HASH = "0x" + "ab" * 32

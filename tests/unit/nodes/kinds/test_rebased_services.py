@@ -21,7 +21,7 @@ from nodegate.nodes.kinds.rebased_graphql import RebasedGraphql
 from nodegate.nodes.kinds.rebased_grpc import RebasedGrpc
 from nodegate.nodes.probe.once import probe_once
 from support import free_port
-from support.grpcnode import CHAIN, SERVICE, GrpcNode
+from support.nodes.grpcnode import CHAIN, SERVICE, GrpcNode
 
 DATA = {
     "chainIdentifier": "6364aad5",

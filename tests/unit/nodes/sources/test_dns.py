@@ -14,7 +14,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.sources import dns
 from nodegate.nodes.sources.dns import DnsSource, SrvSource
-from support.listings import NameServer, name_server
+from support.cluster.listings import NameServer, name_server
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from nodegate.nodes.registry.records.node import TextNodeDocument, new_node
 from nodegate.nodes.sources import docker
 from nodegate.nodes.sources.docker import DockerSource, OwnContainer, address_of
 from nodegate.nodes.sources.workload import Port, node_at, own_labels
-from support.listings import DOCKER, DockerEngine, docker_engine
+from support.cluster.listings import DOCKER, DockerEngine, docker_engine
 
 ROOT = Path(__file__).parents[4]
 CONTAINERS = {container["Names"][0]: container for container in DOCKER["list"]}

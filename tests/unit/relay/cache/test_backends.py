@@ -25,7 +25,7 @@ from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend, size_limit
 from nodegate.relay.cache.state import Location
 from nodegate.relay.cache.store import open_backend
 from support import free_port, until_sync
-from support.valkey import cache_server
+from support.dataplane.valkey import cache_server
 
 MIB = 2**20
 

@@ -15,7 +15,7 @@ from nodegate.relay.requests.block_ranges import (
     parse_range,
     with_range,
 )
-from support.error_tables import error_response, evm_guard
+from support.dataplane.error_tables import error_response, evm_guard
 
 
 @pytest.mark.parametrize(

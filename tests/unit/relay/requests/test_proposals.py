@@ -17,7 +17,7 @@ from nodegate.relay.requests.validators.lane import Lane
 from nodegate.relay.requests.validators.proposals import Proposal
 from nodegate.relay.validators.formats import FEE_RECIPIENTS, PROPOSER_PREFERENCES
 from nodegate.relay.validators.store import FILE_NAME, RegistrationStore, Scope
-from support.validator_registrations import ALICE, fee_recipient, parsed
+from support.clients.validator_registrations import ALICE, fee_recipient, parsed
 
 NOW = 1_800_000_000.0
 SLOT = 100

@@ -17,7 +17,7 @@ from nodegate.relay.subscriptions import block_logs as module
 from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import parse_block
 from nodegate.relay.subscriptions.evidence import contradicts_bloom
-from support.error_tables import evm_guard
+from support.dataplane.error_tables import evm_guard
 
 LOGS = [{"address": "0x" + digit * 40, "topics": ["0x" + "f" * 64]} for digit in "112"]
 HEADER = {

@@ -24,7 +24,7 @@ from nodegate.relay.validators.formats import (
     error_message,
     parse,
 )
-from support.validator_registrations import (
+from support.clients.validator_registrations import (
     ALICE,
     BOB,
     builder_registration,

@@ -11,7 +11,7 @@ import pytest
 
 from nodegate.relay.validators.formats import COMMITTEE_SUBSCRIPTIONS, FEE_RECIPIENTS, HOUR
 from nodegate.relay.validators.store import RegistrationStore, Scope
-from support.validator_registrations import ALICE, BOB, committee_subscription, fee_recipient, parsed
+from support.clients.validator_registrations import ALICE, BOB, committee_subscription, fee_recipient, parsed
 
 NOW = 1_800_000_000.0
 SCOPE = Scope("main", FEE_RECIPIENTS, NOW, 100)

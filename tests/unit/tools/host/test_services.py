@@ -1,4 +1,4 @@
-"""What services may run. Installing them is tried on a whole host: tests/scenarios/test_install.py."""
+"""What services may run. Installing them is tried on a whole host: tests/scenarios/packaging/test_install.py."""
 
 from __future__ import annotations
 

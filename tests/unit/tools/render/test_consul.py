@@ -13,7 +13,7 @@ import pytest
 
 from nodegate.common.errors import BadDocument
 from nodegate.tools.render.consul import ConsulHost, render_consul
-from support.consul import certificates, consul_binary
+from support.cluster.consul import certificates, consul_binary
 
 KEY = base64.b64encode(bytes(32)).decode()
 SERVER = ConsulHost(node="c1", bind="10.9.0.1", join=("10.9.0.1", "10.9.0.2:8301"), key=KEY, servers=3)

@@ -1,4 +1,4 @@
-"""gdnsd's files: what is refused, and in which words. tests/scenarios/test_nearest_gateway.py has gdnsd itself."""
+"""gdnsd's files: what is refused, and in which words. tests/scenarios/cluster/test_nearest_gateway.py has gdnsd itself."""
 
 from __future__ import annotations
 

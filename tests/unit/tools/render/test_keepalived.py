@@ -17,7 +17,7 @@ from nodegate.common.errors import BadDocument
 from nodegate.tools.render import keepalived
 from nodegate.tools.render.keepalived import Vrrp, render_keepalived
 from support import TEST_TIMEOUT, free_port
-from support.netlab import Net, network
+from support.hosts.netlab import Net, network
 
 VRRP = Vrrp(
     addresses=("10.9.0.100/24",),

@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from nodegate.web.api.app import create_app
-from support.daemon_double import TOKEN, DaemonDouble
+from support.daemon.daemon_double import TOKEN, DaemonDouble
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from nodegate.monitoring.alerting.store import EventStore
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.web.api.app import create_app
 from support import until
-from support.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
 
 CHANNELS = {
     "good": {"kind": "command", "command": ["true"]},

@@ -13,8 +13,8 @@ from nodegate.common.model import Instant
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.runtime.tables import Ban, ClientCount, MethodCount, RuleCount, Tables
 from nodegate.web.api.app import create_app
-from support.access_lines import raw, refused
-from support.daemon_double import T0, DaemonDouble
+from support.daemon.daemon_double import T0, DaemonDouble
+from support.dataplane.access_lines import raw, refused
 
 TIPS_CLOSED = 'kind = "iri"\n[methods.getTips]\ndeny = true\n'
 

@@ -10,7 +10,7 @@ from nodegate.common.model import Instant
 from nodegate.core.views.formats import iso
 from nodegate.monitoring.history import LATENCY, REQUESTS, History
 from nodegate.web.api.app import create_app
-from support.daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri
+from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_verdict, an_iri
 
 P99 = f"{LATENCY}/p99"
 

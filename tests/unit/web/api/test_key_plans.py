@@ -12,7 +12,7 @@ import pytest
 from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.web.api.app import create_app
-from support.daemon_double import TOKEN, DaemonDouble
+from support.daemon.daemon_double import TOKEN, DaemonDouble
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.monitoring.key_activity import digest
 from nodegate.web.api.app import create_app
-from support.access_lines import raw, refused
-from support.daemon_double import TOKEN, DaemonDouble
+from support.daemon.daemon_double import TOKEN, DaemonDouble
+from support.dataplane.access_lines import raw, refused
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
 LIMITS = {

@@ -15,7 +15,7 @@ from nodegate.core.api_keys import day_of
 from nodegate.gateway.api_keys.service import ApiKeyService
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.web.api.app import create_app
-from support.daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble
+from support.daemon.daemon_double import METRICS_TOKEN, TOKEN, DaemonDouble
 
 KEYS = "/api/v1/keys"
 

@@ -21,7 +21,7 @@ from nodegate.common.model import (
     Status,
 )
 from nodegate.web.api.app import create_app
-from support.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, TOKEN, DaemonDouble, a_server, a_verdict, an_iri
 
 ROW = {
     "id",

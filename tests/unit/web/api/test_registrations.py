@@ -8,8 +8,8 @@ import httpx
 import pytest
 
 from nodegate.web.api.app import create_app
-from support.daemon_double import TOKEN, DaemonDouble
-from support.portal_double import waiting_node
+from support.daemon.daemon_double import TOKEN, DaemonDouble
+from support.daemon.portal_double import waiting_node
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from nodegate.web.api.requests import _policy_of
-from support.access_lines import line
-from support.daemon_double import MemoryPolicies
+from support.daemon.daemon_double import MemoryPolicies
+from support.dataplane.access_lines import line
 
 [OF_KIND] = MemoryPolicies("iri").in_use()
 OWN = replace(OF_KIND, pools=("vip",), own=True)

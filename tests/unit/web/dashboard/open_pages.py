@@ -38,8 +38,8 @@ from nodegate.web.dashboard import files, site
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.sessions import INTERNAL_PROOF
 from support import until
-from support.access_lines import raw, refused
-from support.daemon_double import T0, DaemonDouble, NoEvents, a_server, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, NoEvents, a_server, a_verdict, an_iri
+from support.dataplane.access_lines import raw, refused
 
 MANY = 120
 LATER = iso(Instant(T0 + 3600))

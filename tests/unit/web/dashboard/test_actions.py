@@ -18,8 +18,8 @@ from nodegate.web.dashboard import actions
 from nodegate.web.dashboard.hub import Hub
 from nodegate.web.dashboard.pages import add
 from nodegate.web.dashboard.sessions import Sessions
-from support.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
-from support.portal_double import waiting_node
+from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
+from support.daemon.portal_double import waiting_node
 
 
 class Rig:

@@ -11,7 +11,7 @@ from nodegate.web.api.app import create_app
 from nodegate.web.dashboard import mount
 from nodegate.web.dashboard.mount import Dashboard
 from nodegate.web.dashboard.passwords import Passwords
-from support.daemon_double import TOKEN, DaemonDouble
+from support.daemon.daemon_double import TOKEN, DaemonDouble
 
 
 def browser(daemon: DaemonDouble) -> httpx.AsyncClient:

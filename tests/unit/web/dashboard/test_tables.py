@@ -10,7 +10,7 @@ from nodegate.core.access_line import parse_line
 from nodegate.core.views.requests import request_row
 from nodegate.web.dashboard.formats import UTC_ZONE
 from nodegate.web.dashboard.tables import COLUMNS, group_errors, read_methods
-from support.access_lines import line, raw, refused
+from support.dataplane.access_lines import line, raw, refused
 
 
 def test_equal_errors_of_one_client_are_one_row_with_the_newest() -> None:

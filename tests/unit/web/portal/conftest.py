@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from support.daemon.portal_double import Browser, Rig
 from support.gateway import quick_lab
-from support.portal_double import Browser, Rig
 
 
 @pytest.fixture

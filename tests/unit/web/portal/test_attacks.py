@@ -22,7 +22,7 @@ from nodegate.web.portal.advice import advice_on, format_reading
 from nodegate.web.portal.check import is_local
 from nodegate.web.portal.queries import due_mails, get, listed, save
 from nodegate.web.portal.records import Mail, MailKind, Registration, State, mail_to
-from support.portal_double import Browser, Rig, link_in
+from support.daemon.portal_double import Browser, Rig, link_in
 
 
 async def confirmed(rig: Rig, browser: Browser, email: str = "owner@example.org") -> Registration:

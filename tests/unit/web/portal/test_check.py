@@ -11,7 +11,7 @@ from nodegate.common.model import FleetHealth, PoolView, Snapshot
 from nodegate.common.settings import Settings
 from nodegate.web.portal.check import NodeChecker
 from support import free_port
-from support.daemon_double import T0, DaemonDouble
+from support.daemon.daemon_double import T0, DaemonDouble
 
 SETTINGS = Settings.model_validate(
     {"portal": {"networks": ["127.0.0.0/8"]}, "pools": {"main": {"kind": "evm"}}}

@@ -8,7 +8,7 @@ from nodegate.common.model import Instant, Status
 from nodegate.web.portal.lifecycle import registration_event
 from nodegate.web.portal.queries import listed
 from nodegate.web.portal.records import Registration, State
-from support.portal_double import Browser, Rig, link_in
+from support.daemon.portal_double import Browser, Rig, link_in
 
 
 def new_events(rig: Rig) -> list[tuple[str, object]]:

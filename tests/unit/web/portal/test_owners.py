@@ -11,7 +11,7 @@ from nodegate.common.model import FleetHealth, Instant, Intent, Inventory, Secon
 from nodegate.common.settings import Settings
 from nodegate.web.portal.owners import owned_node
 from nodegate.web.portal.records import Registration, State
-from support.daemon_double import T0, a_verdict, an_iri
+from support.daemon.daemon_double import T0, a_verdict, an_iri
 
 MINE = Registration(
     id="r",

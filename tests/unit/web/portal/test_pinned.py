@@ -13,9 +13,9 @@ from nodegate.core.planner.plan import desired_routing
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.registry.records.node import document_of, new_node, read_record, revise, write_record
-from support.daemon_double import T0, SetClock
+from support.daemon.daemon_double import T0, SetClock
+from support.daemon.planning import a_shape, facts_of
 from support.gateway import quick_lab
-from support.planning import a_shape, facts_of
 
 NODE = Node(id="n", url="http://node.invalid:14265", kind="iri", address="8.8.8.8")
 

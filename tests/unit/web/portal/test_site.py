@@ -12,8 +12,8 @@ from nodegate.common.model import Intent, Node, Status
 from nodegate.nodes.registry.records.node import revise
 from nodegate.web.portal.queries import held, listed, save
 from nodegate.web.portal.records import State
-from support.daemon_double import T0
-from support.portal_double import Browser, Rig, link_in
+from support.daemon.daemon_double import T0
+from support.daemon.portal_double import Browser, Rig, link_in
 
 
 async def registered(rig: Rig, browser: Browser, email: str = "owner@example.org") -> str:

@@ -14,7 +14,7 @@ from nodegate.core.health.consensus.block_parameter import recent_block
 from nodegate.core.health.consensus.capabilities import Capabilities, NodeCapabilities, max_steps
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.nodes.kinds.checks import evm_capabilities
-from support.consensus import converse
+from support.daemon.consensus import converse
 
 TOKEN = "0x" + "aa" * 20
 HEAD = 1_000_000

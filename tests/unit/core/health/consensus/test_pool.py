@@ -21,7 +21,7 @@ from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import MAX_ROUND_NODES
 from nodegate.tools.lab.habits import Habit
-from support.consensus import Pool
+from support.daemon.consensus import Pool
 
 
 @pytest.mark.parametrize("kind", ["fork", "no-logs", "wrong-state", "false-finality"])

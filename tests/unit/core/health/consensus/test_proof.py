@@ -13,7 +13,7 @@ from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.core.health.consensus.doubts import FINALITY_GRACE
 from nodegate.nodes.kinds.checks import evm
 from nodegate.tools.lab.evm import logs_of
-from support.consensus import Pool
+from support.daemon.consensus import Pool
 
 SYSTEM_ADDRESS = "0x" + "10" * 20
 

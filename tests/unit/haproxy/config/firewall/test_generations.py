@@ -7,7 +7,7 @@ from dataclasses import replace
 from nodegate.common.model import FleetHealth, Instant, NodeHealth, PoolView, Seconds, Status
 from nodegate.common.model.consensus import BlockRef, Consensus
 from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot, Trust, trust_of
-from support.daemon_double import an_iri
+from support.daemon.daemon_double import an_iri
 
 START = Generations(since=1)
 

@@ -16,7 +16,7 @@ from nodegate.haproxy.config.firewall.policies import (
     pool_policy_name,
     reload_reason,
 )
-from support.guarded import guarded, policy
+from support.dataplane.guarded import guarded, policy
 
 IRI = policy("iri")
 EVM = policy("evm")

@@ -12,7 +12,7 @@ from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, Guarde
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
-from support.guarded import gateway, guarded, policy
+from support.dataplane.guarded import gateway, guarded, policy
 
 IRI = policy("iri")
 EVM = policy("evm")

@@ -27,7 +27,7 @@ from nodegate.haproxy.config.service_routes.maps import (
     services_of,
 )
 from nodegate.haproxy.contract.paths import Paths
-from support.fabio_lookup import lookup
+from support.dataplane.fabio_lookup import lookup
 
 
 def route(place: str, pool: str, **treatment: Any) -> PlacedRoute:

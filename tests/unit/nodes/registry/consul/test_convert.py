@@ -10,7 +10,7 @@ from nodegate.common.model import Intent, Node, Provider, Source
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.nodes.catalog import Check, Instance
 from nodegate.nodes.registry.consul.convert import import_services, service_definitions
-from support.fabio_rig import instance
+from support.dataplane.fabio_rig import instance
 
 COMMANDS = """\
 route add shop /shop http://10.0.0.1:80/

@@ -16,7 +16,7 @@ from nodegate.nodes.registry.consul.nodes import NODES_PREFIX, StoredNode
 from nodegate.nodes.registry.consul.publisher import Publisher, sync_interval
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from support import until
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
 
 SETTINGS = Settings.model_validate(
     {"gateway": {"listen": ["0.0.0.0:14267"]}, "cluster": {"address": "10.0.0.9"}}

@@ -33,7 +33,7 @@ from nodegate.nodes.registry.consul.publisher import Publisher
 from nodegate.nodes.registry.consul.records import DataChange, RecordKeys
 from nodegate.nodes.registry.consul.registry import ConsulRegistry
 from support import free_port, until
-from support.consul import ConsulAgent, consul_binary
+from support.cluster.consul import ConsulAgent, consul_binary
 
 Open = Callable[..., ConsulRegistry]
 

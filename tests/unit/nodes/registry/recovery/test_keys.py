@@ -16,8 +16,8 @@ from nodegate.nodes.registry.recovery import checkpoints, report
 from nodegate.nodes.registry.recovery.copy import RETENTION
 from nodegate.nodes.registry.recovery.keys import RecoveringKeys
 from nodegate.nodes.registry.recovery.store import Repair
-from support.daemon_double import SetClock
-from support.memory_store import MemoryStore
+from support.cluster.memory_store import MemoryStore
+from support.daemon.daemon_double import SetClock
 
 PREFIX = "nodegate/of-a-later-release/"
 

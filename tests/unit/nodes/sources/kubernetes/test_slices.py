@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
-from support.listings import KUBERNETES
+from support.cluster.listings import KUBERNETES
 
 GETH_0 = {"id": "geth-0.default-8545", "url": "http://10.244.0.1:8545", "weight": "50"}
 GETH_1 = {"id": "geth-1.default-8545", "url": "http://10.244.0.2:8545", "weight": "50"}

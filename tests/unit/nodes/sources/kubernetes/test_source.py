@@ -19,7 +19,7 @@ from nodegate.nodes import kubernetes as client
 from nodegate.nodes.sources.kubernetes import source as module
 from nodegate.nodes.sources.kubernetes.source import KubernetesSource
 from support import free_port
-from support.listings import KUBERNETES, KubernetesApi, kubernetes_api
+from support.cluster.listings import KUBERNETES, KubernetesApi, kubernetes_api
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from nodegate.tools.host.capture.analysis import Analysis
 from nodegate.tools.host.capture.pcapfile import CaptureReader
 from nodegate.tools.host.capture.report import Report, report_of
 from nodegate.tools.host.capture.tally import CaptureStats, Request
-from support.captures import (
+from support.hosts.captures import (
     ACK,
     FIN,
     PSH,

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.tools.host.capture.commands import MAX_EXCERPT, commands_of, excerpt, has_reference
-from support.captures import rpc
+from support.hosts.captures import rpc
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from nodegate.tools.host.capture.live import (
     port_filter,
 )
 from nodegate.tools.host.capture.pcapfile import Frame
-from support.captures import daily, ip, pcap
+from support.hosts.captures import daily, ip, pcap
 
 
 def passes(program: list[Instruction], packet: bytes) -> bool:

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.tools.host.capture.packets import LINKS, Fragmented, Segment, format_address, segment_of
-from support.captures import ethernet, ip
+from support.hosts.captures import ethernet, ip
 
 TCP = struct.pack("!HHIIBBHHH", 40000, 14265, 7, 9, 0x50, 0x18, 1, 0, 0) + b"hello"
 FOUR = ip("192.0.2.9", "192.0.2.1", TCP)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from nodegate.common.errors import Malformed
 from nodegate.tools.host.capture.pcapfile import CaptureReader, Frame
-from support.captures import Packet, block, daily, ethernet, pcap, pcapng
+from support.hosts.captures import Packet, block, daily, ethernet, pcap, pcapng
 
 PACKETS = [Packet(1_700_000_000 + number * 0.000125, bytes([0x45, number]) * 30) for number in range(20)]
 

@@ -16,7 +16,7 @@ from nodegate.tools.host.doctor.evaluation import evaluate_facts
 from nodegate.tools.host.doctor.facts import Expect, HostFacts, State
 from nodegate.tools.host.rules import RULES, WANTED
 from support.certificates import Authority
-from support.recordedhost import GUARDED, NOW, audited, recorded, states
+from support.hosts.recordedhost import GUARDED, NOW, audited, recorded, states
 
 
 def test_a_bare_host_fails_the_rules_that_hardening_would_fix() -> None:

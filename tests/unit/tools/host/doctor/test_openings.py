@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.tools.host.doctor.facts import Expect, State
-from support.recordedhost import GUARDED, audited, recorded, states
+from support.hosts.recordedhost import GUARDED, audited, recorded, states
 
 
 def test_a_guarded_host_passes_the_firewall_rules() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.tools.host.doctor.facts import State
-from support.recordedhost import GUARDED, audited, recorded
+from support.hosts.recordedhost import GUARDED, audited, recorded
 
 
 def audit(*matches: str, **facts: Any) -> dict[str, tuple[State, str]]:

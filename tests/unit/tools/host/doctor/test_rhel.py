@@ -9,8 +9,8 @@ import pytest
 
 from nodegate.tools.host.doctor.facts import State
 from nodegate.tools.host.doctor.gather import base, network, system
-from support.fakehost import FakeHost
-from support.recordedhost import audited, recorded
+from support.hosts.fakehost import FakeHost
+from support.hosts.recordedhost import audited, recorded
 
 PORTS = """\
 SELinux Port Type              Proto    Port Number

@@ -15,7 +15,7 @@ from nodegate.tools.host.provision.inputs import own_key, read_inputs
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.variables import host_variables
 from support.certificates import Authority
-from support.hostprogram import unfilled_jar
+from support.hosts.hostprogram import unfilled_jar
 
 BASE = """\
 [ssh]

@@ -16,7 +16,7 @@ from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.node import environment_line, quoted, rebased_config, start_line
 from nodegate.tools.host.provision.reading import read_fleet
 from nodegate.tools.host.provision.variables import host_variables
-from support.hostprogram import unfilled_jar
+from support.hosts.hostprogram import unfilled_jar
 
 LINE = st.text(
     st.characters(codec="utf-8", exclude_categories=["Cc", "Cs", "Zl", "Zp"]), min_size=1, max_size=30

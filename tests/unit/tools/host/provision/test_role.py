@@ -18,7 +18,7 @@ from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.reading import FleetFile, read_fleet
 from nodegate.tools.host.provision.run import ROLE, Options, provision
 from nodegate.tools.host.provision.variables import host_variables
-from support.hostprogram import unfilled_jar
+from support.hosts.hostprogram import unfilled_jar
 
 pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
 KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHv5R9AJkPn4yjO1cP9qvZGM3Pv1dWmxYQ0c8aFv9cQK ops@desk\n"

@@ -8,7 +8,7 @@ from nodegate.common.model import Instant, Seconds, Status
 from nodegate.core.views.nodes import node_detail
 from nodegate.web.dashboard.formats import UTC_ZONE
 from nodegate.web.dashboard.pages.node import _facts
-from support.daemon_double import T0, DaemonDouble, a_verdict, an_iri
+from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.tools.host.doctor.gather import base, gateway, login, network, process, system
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 
 @pytest.fixture

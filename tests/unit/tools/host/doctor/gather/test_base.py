@@ -8,7 +8,7 @@ import pytest
 
 from nodegate.tools.host.doctor.gather import base
 from nodegate.tools.host.doctor.gather.base import Unknown, active, enabled, pairs, run, show
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 
 def test_a_command_returns_its_output_or_raises_the_reason(

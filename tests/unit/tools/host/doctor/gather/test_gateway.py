@@ -12,7 +12,7 @@ import pytest
 from nodegate.tools.host.doctor.gather import gateway
 from nodegate.tools.host.doctor.gather.base import Unknown
 from support.certificates import Authority
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 KEEPALIVED = """\
 vrrp_instance shared {

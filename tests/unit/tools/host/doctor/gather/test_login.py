@@ -11,7 +11,7 @@ import pytest
 
 from nodegate.tools.host.doctor.gather import login
 from nodegate.tools.host.doctor.gather.base import Unknown
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root, as what it tests does")
 

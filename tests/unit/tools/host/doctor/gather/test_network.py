@@ -10,7 +10,7 @@ import pytest
 from nodegate.tools.host.doctor.gather import network
 from nodegate.tools.host.doctor.gather.base import Unknown
 from nodegate.tools.host.doctor.gather.network import LISTEN
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import pytest
 from nodegate.tools.host.doctor.gather import process
 from nodegate.tools.host.doctor.gather.base import Unknown
 from support import until_sync
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 
 def test_a_named_unit_is_the_node_else_who_listens_else_a_usual_name(fake_host: FakeHost) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from nodegate.tools.host.doctor.gather import system
 from nodegate.tools.host.doctor.gather.base import Unknown
-from support.fakehost import FakeHost
+from support.hosts.fakehost import FakeHost
 
 APT = """\
 APT::Periodic::Unattended-Upgrade "{on}";

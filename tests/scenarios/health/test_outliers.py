@@ -1,0 +1,123 @@
+"""Outlier ejection in a whole gateway."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import aiohttp
+import pytest
+
+from support import until
+from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
+from support.gateway import QUICK, TRUSTING, Gateway, calm_lab, ids
+from support.nodes.geth import Geth, needs_geth
+
+pytestmark = pytest.mark.scenario
+
+
+async def post(session: aiohttp.ClientSession, url: str, call: object) -> Any:
+    async with session.post(url, json=call) as response:
+        return await response.json()
+
+
+async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns_gradually() -> None:
+    async with calm_lab() as lab, aiohttp.ClientSession() as session:
+        nodes = await lab.start(3, "evm")
+        broken = nodes[2].id
+        async with Gateway(nodes) as gateway:
+            await gateway.until_serving(*ids(nodes))
+            await lab.fault(broken, "missing-data")
+
+            async def is_ejected() -> bool:
+                responses = await asyncio.gather(*(post(session, gateway.url, NONCE) for _ in range(10)))
+                assert [each.get("result") for each in responses] == ["0x0"] * 10
+                return bool((await gateway.nodes())[broken]["status"] == "down")
+
+            await until(is_ejected, every=0.1)
+            await gateway.until_out(
+                broken, 'missing data: eth_getTransactionCount fails with "missing trie node'
+            )
+
+            # A fault is confirmed only after its retry, so the daemon may collect the two counts at different times.
+            async def row_with_all_faults_confirmed() -> dict[str, Any] | None:
+                (row,) = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["methods"]
+                return row if row["faults"] == row["calls"] else None
+
+            row = await until(row_with_all_faults_confirmed)
+            assert (row["method"], row["error_rate"]) == (NONCE["method"], 1)
+            assert row["causes"]["missing"] == row["calls"] > 0
+            assert "100.0%" in (await gateway.cli("nodes", "show", broken)).out
+            token = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
+            async with session.get(f"http://{gateway.admin}/metrics", headers=token) as response:
+                metrics = await response.text()
+            assert f'nodegate_node_faults_total{{method="{NONCE["method"]}",node="{broken}"}}' in metrics
+
+            gateway.config.write_text(gateway.config.read_text().replace("timeout = 5.0", "timeout = 6.0"))
+            assert (await gateway.cli("reload")).code == 0
+            detail = await gateway.api("GET", f"/api/v1/nodes/{broken}")
+            assert (detail["status"], detail["serving"], len(detail["methods"])) == ("down", False, 1)
+
+            await lab.heal(broken)
+            await gateway.until_node(
+                broken, lambda row: "10% of its weight" in str(row["reasons"]), "returns"
+            )
+            await gateway.until_serving(broken)
+            servers = (await gateway.api("GET", f"/api/v1/nodes/{broken}"))["servers"]
+            assert max(server["weight"] for server in servers) < 100
+
+
+async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_events() -> None:
+    policy = TRUSTING.format(kind="evm") + "[methods.eth_getBalance]\nquorum = 2\n"
+    async with calm_lab() as lab, aiohttp.ClientSession() as session:
+        own, paid = await lab.start(2, "evm")
+        toml = f'{QUICK}[[nodes]]\nid = "paid"\nkind = "evm"\nurl = "{paid.url}"\nprovider = {{ max_batch = 100 }}\n'
+        async with Gateway([own], toml=toml, policy=policy) as gateway:
+            await gateway.until_serving(own.id, "paid", within=60)
+            balance = rpc("eth_getBalance", ADDRESS, "latest")
+            assert "result" in await post(session, gateway.url, balance)
+            await lab.fault(paid.id, "plan-exhausted")
+
+            async def is_ejected() -> bool:
+                assert "result" in await post(session, gateway.url, NONCE)
+                return bool((await gateway.nodes())["paid"]["status"] == "down")
+
+            await until(is_ejected, within=60)
+            await gateway.until_out(
+                "paid", "access refused: eth_getTransactionCount fails with status 402", 60
+            )
+            assert "no quorum" in (await post(session, gateway.url, balance))["error"]["message"]
+
+            async def has_event() -> bool:
+                return (
+                    f"only 1 returned a result: {own.id}"
+                    in (await gateway.cli("events", "--kind", "quorum-failed")).out
+                )
+
+            await until(has_event, within=60)
+
+
+@needs_geth
+async def test_geths_compressed_errors_are_classified() -> None:
+    async with Geth("geth") as geth, aiohttp.ClientSession() as session, Gateway([geth]) as gateway:
+        (sender, *_) = (await post(session, geth.url, rpc("eth_accounts")))["result"]
+        await post(
+            session, geth.url, rpc("eth_sendTransaction", {"from": sender, "to": ADDRESS})
+        )  # the first block
+        await gateway.until_serving(geth.id, within=60)
+        for call in (
+            rpc("eth_getBalance", ADDRESS, {"blockHash": "0x" + "ab" * 32}),
+            rpc("eth_call", {"data": "0x60006000fd"}, "latest"),
+            NONCE,
+        ):
+            await post(session, gateway.url, call)
+
+        async def causes() -> dict[str, Any] | None:
+            rows = (await gateway.api("GET", f"/api/v1/nodes/{geth.id}"))["methods"]
+            return {row["method"]: row["causes"] for row in rows} if len(rows) == 3 else None
+
+        assert await until(causes) == {
+            "eth_getBalance": {"missing": 1},
+            "eth_call": {"client": 1},
+            NONCE["method"]: {},
+        }

@@ -1,0 +1,185 @@
+"""Only served calls are billed: on whole gateways, with nodes that fail and processes that are killed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+import aiohttp
+import psutil
+import pytest
+
+from nodegate.common.model import Node as NodeRecord
+from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.haproxy.runtime.alive import find_processes
+from scenarios.keys.test_api_keys import respond
+from support import TEST_TIMEOUT, until
+from support.clients.keys import add_key, calls_by_method, outcome, post
+from support.dataplane.dataplane_support import Node, Request, http
+from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
+from support.gateway import AFFINE, Gateway, calm_lab, quick_lab
+
+pytestmark = pytest.mark.scenario
+
+BROKEN = "0x" + "bb" * 20
+"""The node responds to calls about this address with status 503."""
+STUCK = "0x" + "cc" * 20
+"""And never to calls about this one."""
+DENIED = rpc("admin_peers", call_id="denied")
+"""Makes the relay split a batch."""
+POLICY = 'kind = "evm"\n[budget]\nban_after = 0\n'
+
+
+def balance(address: str, call_id: object = 2) -> dict[str, Any]:
+    return rpc("eth_getBalance", address, "latest", call_id=call_id)
+
+
+def large_call(address: str) -> dict[str, Any]:
+    return rpc("eth_estimateGas", {"to": address, "data": "0x" + "00" * 20_000})
+
+
+def failing(request: Request) -> bytes:
+    if STUCK.encode() in request.body:
+        return b""
+    if BROKEN.encode() in request.body:
+        return http(status=503)
+    return respond(request)
+
+
+@dataclass
+class Scene:
+    gateway: Gateway
+    node: Node
+    session: aiohttp.ClientSession
+    pending: list[asyncio.Task[None]] = field(default_factory=list)
+
+    async def get_stuck(self, url: str, body: object) -> None:
+        """Send a request, and wait until the node has its call about `STUCK`."""
+
+        def arrived() -> int:
+            return sum(STUCK.encode() in each.body for each in self.node.requests)
+
+        async def send() -> None:
+            with suppress(aiohttp.ClientError):
+                await post(self.session, url, body)
+
+        before = arrived()
+        self.pending.append(asyncio.create_task(send()))
+        await until(lambda: arrived() > before, what="the node has the call")
+
+
+@asynccontextmanager
+async def scene() -> AsyncIterator[Scene]:
+    node = await Node("one", failing).start()
+    record = NodeRecord(id="one", url=f"http://127.0.0.1:{node.port}", kind="evm")
+    try:
+        async with (
+            Gateway([record], toml=AFFINE, policy=POLICY) as gateway,
+            aiohttp.ClientSession() as session,
+        ):
+            await gateway.until_serving("one")
+            yield Scene(gateway, node, session)
+    finally:
+        await node.stop()
+        await asyncio.sleep(0)  # its connections end
+
+
+async def test_calls_that_fail_are_not_billed_and_leave_the_quota_alone() -> None:
+    async with scene() as now:
+        gateway = now.gateway
+        session = now.session
+        url = await add_key(gateway, "acme", calls_per_month=200)
+        strict = await add_key(gateway, "strict", quorum=2)
+        async with session.post(strict, json=NONCE) as response:
+            assert "no quorum" in await response.text()
+        async with session.post(url, json=[balance(ADDRESS, number) for number in range(201)]) as response:
+            assert "key-quota-size" in await response.text()
+            assert "retry-after" not in response.headers
+        async with session.ws_connect(url) as socket:
+            await socket.send_json(rpc("eth_unsubscribe", "0x1"))
+            assert "error" in await socket.receive_json()
+            await gateway.intend("one", "drain")
+            await until(lambda: is_outcome(session, gateway.url, "no-node"), what="the outage")
+            notification = {key: value for key, value in NONCE.items() if key != "id"}
+            many = [balance(ADDRESS, number) for number in range(150)]
+            for body in (NONCE, [NONCE, DENIED], large_call(ADDRESS), notification, many, many):
+                await post(session, url, body)
+            await socket.send_json(NONCE)
+            assert "error" in await socket.receive_json()
+        assert await calls_by_method(gateway) == {}
+
+        await gateway.intend("one", "serve")
+        await until(lambda: is_outcome(session, gateway.url, ""), what="the node serves")
+        assert await outcome(session, url, [balance(ADDRESS, number) for number in range(200)]) == ""
+        assert await calls_by_method(gateway) == {"eth_getBalance": 200}
+        with pytest.raises(aiohttp.WSServerHandshakeError, match="429"):
+            await session.ws_connect(url)
+
+        # A key with a method allowlist has each call of a batch sent alone.
+        partial = await add_key(gateway, "partial", methods=["eth_*"])
+        async with session.post(partial, json=[NONCE, balance(BROKEN)]) as response:
+            assert "x-nodegate-charged" not in response.headers
+            assert "result" in (await response.json())[0]
+        assert await calls_by_method(gateway) == {"eth_getBalance": 200, NONCE["method"]: 1}
+
+
+async def is_outcome(session: aiohttp.ClientSession, url: str, expected: str) -> bool:
+    return await outcome(session, url) == expected
+
+
+async def test_calls_in_flight_are_not_billed_if_their_client_the_relay_or_haproxy_dies() -> None:
+    async with scene() as now:
+        gateway = now.gateway
+        url = await add_key(gateway, "acme", calls_per_month=1)
+        split = await add_key(gateway, "split", methods=["eth_*"])
+
+        await now.get_stuck(split, [NONCE, balance(STUCK)])
+        for relay in find_processes(KNOWN_MODULES, gateway.state / "haproxy"):
+            psutil.Process(relay).kill()
+        await now.pending.pop()
+
+        await now.get_stuck(url, balance(STUCK))
+        await gateway.kill()
+        gateway.kill_haproxy()
+        await now.pending.pop()
+        await gateway.start()
+        await gateway.until_serving("one")
+
+        await now.get_stuck(await add_key(gateway, "impatient"), balance(STUCK))
+        now.pending[0].cancel()
+        await asyncio.wait(now.pending)
+        assert await calls_by_method(gateway) == {}
+
+
+async def test_notifications_are_counted_until_the_key_is_exhausted() -> None:
+    async with (
+        quick_lab() as lab,
+        Gateway(await lab.start(1, kind="evm"), toml=AFFINE, policy=POLICY) as gateway,
+        aiohttp.ClientSession() as session,
+    ):
+        await gateway.until_serving(*await gateway.nodes())
+        url = await add_key(gateway, "acme", calls_per_month=2)
+        async with session.ws_connect(url) as socket, asyncio.timeout(TEST_TIMEOUT):
+            await socket.send_json(rpc("eth_subscribe", "newHeads"))
+            assert "result" in await socket.receive_json()
+            await socket.receive_json()
+            assert await outcome(session, url) == ""
+            received = 1 + len([message async for message in socket])
+        rows = (await gateway.api("GET", "/api/v1/usage?by=pool&since=2020-01-01"))["rows"]
+        assert [(row["pool"], row["calls"], row["notifications"]) for row in rows] == [("main", 2, received)]
+
+
+async def test_a_quorum_read_with_a_large_body_is_refused_once_the_quota_is_exhausted() -> None:
+    async with (
+        calm_lab() as lab,
+        Gateway(await lab.start(3, kind="evm"), toml=AFFINE, policy=POLICY) as gateway,
+        aiohttp.ClientSession() as session,
+    ):
+        await gateway.until_serving(*await gateway.nodes())
+        url = await add_key(gateway, "bridge", quorum=2, calls_per_month=1)
+        large = rpc("eth_call", {"to": ADDRESS, "data": "0x" + "00" * 20_000}, "latest")
+        await until(lambda: is_outcome(session, url, "key-quota-month"), what="the quota is exhausted")
+        assert await outcome(session, url, large) == "key-quota-month"

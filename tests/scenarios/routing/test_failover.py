@@ -1,0 +1,180 @@
+"""Failover on errors inside JSON-RPC responses, in a real HAProxy."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import os
+import zlib
+
+import aiohttp
+import pytest
+
+from nodegate.common.model import ChangeKind, Heights
+from nodegate.core.policy.values import key_hash
+from support import until
+from support.dataplane.dataplane_support import http, read_request, resting
+from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, responding, rpc, rpc_pool
+
+pytestmark = pytest.mark.scenario
+
+REVERTED = {"error": {"code": 3, "message": "execution reverted: missing trie node", "data": "0x08c379a0"}}
+LOGS = rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x2"})
+HUGE_ERROR = {"error": {"code": -32603, "message": "internal error " + os.urandom(500_000).hex()}}
+
+
+def gzipped(body: bytes) -> bytes:
+    return http(gzip.compress(body, compresslevel=1), headers="Content-Encoding: gzip\r\n")
+
+
+def chunked(body: bytes) -> bytes:
+    chunks = b"".join(b"1\r\n%c\r\n" % byte for byte in body)
+    return b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + chunks + b"0\r\n\r\n"
+
+
+FAULTS = {
+    "missing state": (responding(MISSING), "missing"),
+    "null for a number": (responding({"result": None}), "missing"),
+    "gzip": (responding(MISSING, gzipped), "missing"),
+    "deflate": (responding(MISSING, lambda body: http(zlib.compress(body))), "missing"),
+    "chunked": (responding(MISSING, chunked), "missing"),
+    "a megabyte": (responding(HUGE_ERROR), "internal"),
+    "a compressed megabyte": (responding(HUGE_ERROR, gzipped), "internal"),
+    **{
+        f"status {code}": (lambda _, code=code: http(b"upgrade", code), "refused") for code in (401, 402, 403)
+    },
+}
+
+
+@pytest.mark.parametrize("binding", ["native", "lua"])
+async def test_a_nodes_fault_is_retried_on_another_node_and_confirmed(binding: str) -> None:
+    async with rpc_pool(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
+        for name, (behaviour, outcome) in FAULTS.items():
+            pool.reset(behaviour)
+            assert await pool.call(NONCE) == {"jsonrpc": "2.0", "id": 1, "result": "0x1"}, name
+            assert (pool.reached[0], sum(pool.reached)) == (1, 2), name
+            outcomes = (outcome, f"confirmed-{outcome}", "ok")
+            assert await pool.counts() == {f"{each} {NONCE['method']}": 1 for each in outcomes}, name
+
+
+async def test_the_second_response_may_have_any_size() -> None:
+    logs = [{"data": "0x" + "ab" * 1000}] * 1000
+    async with rpc_pool() as pool:
+        pool.reset(responding(MISSING), *[responding({"result": logs})] * 2)
+        assert (await pool.call(LOGS))["result"] == logs
+
+
+async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_client() -> None:
+    async with rpc_pool() as pool:
+        broken = responding(MISSING)
+        working = responding({"result": "0x1"})
+        for others in [(broken, working), (working, broken)] * 5:
+            pool.reset(broken, *others)
+            assert (await pool.call(NONCE))["result"] == "0x1"
+            assert max(pool.reached) == 1
+        await pool.counts()
+        pool.reset(broken, broken, broken)
+        response = await pool.rig.ask(encoded(NONCE))
+        assert (response.status, response.json["error"], pool.reached) == (200, MISSING["error"], [1, 1, 1])
+        assert await pool.counts() == {f"missing {NONCE['method']}": 3}  # nobody is blamed
+
+
+async def test_clients_mistakes_and_empty_results_reach_one_node() -> None:
+    async with rpc_pool() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=1000)})
+        for call, fields in (
+            (NONCE, REVERTED),
+            (LOGS, {"result": []}),
+            (LOGS, {"error": {"code": -32603, "message": "Timeout expired"}}),
+            (rpc("eth_getTransactionReceipt", "0x" + "ab" * 32), {"result": None}),
+            (rpc("eth_getBlockByNumber", hex(1001), False), {"result": None}),
+            (rpc("eth_sendRawTransactionSync", "0x02f8"), MISSING),
+        ):
+            pool.reset(*[responding(fields)] * 3)
+            assert await pool.call(call) == {"jsonrpc": "2.0", "id": 1, **fields}
+            assert sum(pool.reached) == 1, call
+        pool.reset(lambda _: http(b"{}", 402))
+        assert (await pool.rig.ask(encoded(rpc("eth_sendRawTransactionSync", "0x02f8")))).status == 402
+        assert pool.reached == [1, 0, 0]
+        pool.reset(responding({"result": None}))
+        assert (await pool.call(rpc("eth_getBlockByNumber", hex(990), False)))["result"] == "0x1"
+
+
+async def test_a_pool_of_one_passes_the_error_on() -> None:
+    async with rpc_pool(size=1) as pool:
+        pool.reset(responding(MISSING))
+        assert ((await pool.call(NONCE))["error"], pool.reached) == (MISSING["error"], [1])
+
+
+async def test_a_fault_is_retried_although_its_node_was_ejected_while_it_had_the_request() -> None:
+    async with rpc_pool(size=2) as pool:
+        broken = pool.nodes[0]
+        pool.reset(responding(MISSING))
+        broken.gate.clear()
+        call = asyncio.create_task(pool.call(LOGS))
+        await until(lambda: broken.requests)
+        servers = [resting(each) for each in pool.rig.wanted.values() if each.name == broken.name]
+        assert await pool.rig.do(ChangeKind.SET_STATE, *servers) == ()
+        broken.gate.set()
+        assert (await call).get("result") == "0x1"
+
+
+async def test_batches_large_bodies_and_calls_over_websocket_fail_over_too() -> None:
+    large = rpc("eth_call", {"to": ADDRESS, "data": "0x" + "ab" * 30_000}, "latest")
+    async with rpc_pool() as pool, aiohttp.ClientSession() as session:
+        pool.reset(responding(lambda call: MISSING if call["id"] % 10 == 1 else {"result": "0x1"}))
+        for size in (3, 60, 300):
+            responses = await pool.call([NONCE | {"id": number} for number in range(size)])
+            assert [each.get("result") for each in responses] == ["0x1"] * size
+        await pool.counts()
+        response = await pool.rig.ask(encoded(large))
+        assert response.json["result"] == "0x1"
+        assert not {"x-nodegate-tried", "x-nodegate-answered"} & response.headers.keys()
+        assert (await pool.counts())["confirmed-missing eth_call"] == 1
+        url = f"ws://127.0.0.1:{pool.rig.port}"
+        async with session.ws_connect(url, headers={"X-Forwarded-For": "192.0.2.1"}) as socket:
+            for call in (NONCE, large):
+                await socket.send_json(call)
+                assert (await socket.receive_json())["result"] == "0x1"
+                assert (await pool.counts())[f"confirmed-missing {call['method']}"] == 1
+        pool.reset(*[responding(MISSING)] * 3)
+        response = await pool.rig.ask(encoded(large))
+        assert (response.status, response.json["error"], pool.reached) == (200, MISSING["error"], [1, 1, 1])
+
+
+async def test_a_discarded_response_is_neither_cached_nor_given_to_coalesced_calls() -> None:
+    async with rpc_pool() as pool:
+        pool.reset(responding(MISSING))
+        responses = await asyncio.gather(*(pool.call(rpc("eth_chainId")) for _ in range(10)))
+        assert {each.get("result") for each in responses} == {"0x1"}
+
+
+async def test_an_error_whose_body_follows_its_headers_late_is_retried() -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while request := await read_request(reader):
+            response = responding(MISSING)(request)
+            for part in (response[:-110], response[-110:-55], response[-55:]):
+                writer.write(part)
+                await asyncio.sleep(0.02)
+        writer.close()
+
+    async with rpc_pool() as pool:
+        await pool.nodes[0].stop()
+        server = await asyncio.start_server(serve, "127.0.0.1", pool.nodes[0].port)
+        try:
+            assert (await pool.call(LOGS))["result"] == "0x1"
+            assert (await pool.counts())["confirmed-missing eth_getLogs"] == 1
+        finally:
+            server.close()
+
+
+async def test_nodes_are_not_offered_encodings_that_hide_errors() -> None:
+    secret = "k" * 40
+    async with rpc_pool(f'[keys.dapp]\nhash = "{key_hash(secret.encode())}"\n') as pool:
+        # Each leaves HAProxy's rules at another exit.
+        for headers in ({}, {"X_Api_Key": secret}, {"Cookie": "a=b"}, {"X_Api_Key": secret, "Cookie": "a=b"}):
+            pool.reset()
+            await pool.call(NONCE, Accept_Encoding="gzip, br;q=0.9, zstd", **headers)
+            [request] = [each for node in pool.nodes for each in node.requests]
+            assert set(request.headers["accept-encoding"].replace(" ", "").split(",")) == {"gzip", "identity"}
+            assert "x-api-key" not in request.headers

@@ -1,0 +1,278 @@
+"""eth_getLogs for a new block is complete or an error while nodes index it late, through a real HAProxy and relay."""
+
+from __future__ import annotations
+
+import asyncio
+from ipaddress import ip_address
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from nodegate.common.model import Heights
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.relay.subscriptions import block_logs
+from nodegate.relay.subscriptions.log_index import LogIndex
+from support import until
+from support.dataplane.dataplane_support import Answer, Request, server
+from support.dataplane.rpc_nodes import ADDRESS, RpcPool, responding, rpc, rpc_pool
+
+pytestmark = pytest.mark.scenario
+
+HEAD = 1000
+"""It has no transactions, so the block before it decides."""
+
+LOGS = [{"address": ADDRESS, "topics": [], "logIndex": hex(index)} for index in range(4)]
+
+SLOW_START = 5.0
+"""Seconds. Longer than a call waits for a late index."""
+
+
+def hash_of(height: int) -> str:
+    return f"0x{height:064x}"
+
+
+def node_with(indexed: int, head: int = HEAD) -> Answer:
+    """A node that has all receipts, and has indexed this many of the newest logs."""
+
+    def respond(call: dict[str, Any]) -> dict[str, object]:
+        if call["method"] == "eth_getLogs":
+            return {"result": LOGS[:indexed]}
+        if call["method"] == "eth_getBlockReceipts":
+            return {"result": [{"logs": LOGS}]}
+        height = head if call["params"][0] == "latest" else int(call["params"][0], 16)
+        block = {"number": hex(height), "hash": hash_of(height), "parentHash": hash_of(height - 1)}
+        return {"result": {**block, "transactions": [] if height == HEAD else [hash_of(0)]}}
+
+    return responding(respond)
+
+
+async def set_heights(pool: RpcPool) -> None:
+    nodes = tuple(NodeHeight(server=server(node), height=HEAD, preferred=True) for node in pool.nodes)
+    await pool.rig.driver.set_heights({"main": Heights(head=HEAD)})
+    await pool.rig.driver.set_node_heights({"main": PoolHeights(height=HEAD, block_time=None, nodes=nodes)})
+
+
+async def call_as_new_client(pool: RpcPool, document: object) -> Any:
+    """Such a client has seen no block, so only the log index restricts its nodes."""
+    return await pool.call(document, by=str(ip_address("198.18.0.1") + pool.rig.asked))
+
+
+async def test_logs_of_a_new_block_come_only_from_a_node_that_has_indexed_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)})
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5)})
+    old_range = rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x5"})
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+        pool.reset(node_with(0), node_with(2), node_with(3))
+
+        async def is_refused() -> bool:
+            response = await call_as_new_client(pool, by_range)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused while all nodes are late")
+        old = await call_as_new_client(pool, old_range)
+        assert "result" in old
+
+        pool.reset(node_with(0), node_with(2), node_with(4))
+        for call in (by_range, by_hash, to_latest, [by_hash, {**old_range, "id": 2}]):
+
+            async def has_result(call: object = call) -> bool:
+                response = await call_as_new_client(pool, call)
+                response = response[0] if isinstance(response, list) else response
+                assert response.get("result", LOGS) == LOGS
+                return "result" in response
+
+            await until(has_result, what="the node with a complete index responds")
+
+
+async def test_a_batch_is_checked_even_if_another_of_its_calls_is_heavier(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    batch = [
+        rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)}),
+        rpc("eth_getBlockReceipts", hex(HEAD - 1), call_id=2),
+    ]
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+        pool.reset(node_with(0), node_with(2), node_with(3))
+
+        async def is_refused() -> bool:
+            logs, _ = await call_as_new_client(pool, batch)
+            return "logs of the newest blocks" in logs.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the batch is refused while all nodes are late")
+
+
+async def test_logs_by_hash_avoid_a_node_that_lacked_the_block_at_the_check() -> None:
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
+    behind = node_with(4)
+
+    def importing(request: Request) -> bytes | None:
+        """The block arrives just before the client's call, and is not indexed yet."""
+        if b"blockHash" in request.body:
+            return node_with(0)(request)
+        if hash_of(HEAD + 1).encode() in request.body:
+            return responding({"result": None})(request)
+        return behind(request)
+
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+        pool.reset(importing, importing, node_with(4, head=HEAD + 1))
+
+        async def all_are_complete() -> bool:  # a check that times out on a busy machine lets a call pass
+            responses = [await call_as_new_client(pool, by_hash) for _ in range(20)]
+            return all(response.get("result") == LOGS for response in responses)
+
+        await until(all_are_complete, what="only the node with the block responds")
+
+
+@pytest.mark.parametrize("is_leader_slow", [False, True])
+async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behind(
+    is_leader_slow: bool,
+) -> None:
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
+    has_imported = False
+
+    def catching_up(request: Request) -> bytes | None:
+        nonlocal has_imported
+        has_imported = has_imported or b"blockHash" in request.body
+        if has_imported:
+            return node_with(0, head=HEAD + 2)(request)
+        return node_with(4)(request)
+
+    async with rpc_pool(size=2) as pool:
+        await set_heights(pool)
+        pool.reset(catching_up, node_with(4, head=HEAD + 2))
+        if is_leader_slow:  # then the check does not show that the other node is behind
+            pool.nodes[1].gate.clear()
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_imported
+            has_imported = False
+            response = await call_as_new_client(pool, by_hash)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the call is refused")
+
+
+async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    indexed = node_with(4)
+    has_reorganised = False
+
+    def reorganising(request: Request) -> bytes | None:
+        """The reorg happens just when the client's call arrives."""
+        nonlocal has_reorganised
+        if hex(HEAD - 5).encode() in request.body:
+            has_reorganised = True
+            return node_with(0)(request)
+        response = indexed(request) or b""
+        if has_reorganised:
+            return response.replace(hash_of(HEAD).encode(), hash_of(HEAD + 5000).encode())
+        return response
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(reorganising)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_reorganised
+            has_reorganised = False
+            response = await call_as_new_client(pool, by_range)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused")
+
+
+async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrived_after_the_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+    partial_logs = responding({"result": [{**LOGS[0], "blockNumber": hex(HEAD + 1)}]})
+    has_imported = False
+
+    def importing(request: Request) -> bytes | None:
+        """The block arrives just before the client's call."""
+        nonlocal has_imported
+        if hex(HEAD - 5).encode() in request.body:
+            has_imported = True
+            return partial_logs(request)
+        if has_imported:
+            return node_with(1, head=HEAD + 1)(request)
+        return node_with(4)(request)
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(importing)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_imported
+            has_imported = False
+            response = await call_as_new_client(pool, to_latest)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused")
+
+
+async def test_a_range_up_to_latest_fails_if_the_relay_dies_before_it_has_checked_a_new_last_block(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+    partial_logs = responding({"result": [{**LOGS[0], "blockNumber": hex(HEAD + 1)}]})
+
+    def dying_relay(request: Request) -> bytes | None:
+        if hex(HEAD - 5).encode() not in request.body:
+            return node_with(4)(request)
+        monkeypatch.setattr(LogIndex, "states", Mock(side_effect=ConnectionResetError))
+        return partial_logs(request)
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(dying_relay)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            monkeypatch.undo()
+            response = await call_as_new_client(pool, to_latest)
+            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+
+        await until(is_refused, what="the range is refused")
+
+
+async def test_new_logs_are_refused_rather_than_unchecked_just_after_the_relay_has_died() -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    other_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD - 1)})
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(node_with(4))
+        for _ in range(3):
+            await call_as_new_client(pool, by_range)
+        await pool.rig.stop_relay()
+        response = await call_as_new_client(pool, other_range)
+        assert "logs of the newest blocks" in response["error"]["message"]
+
+
+async def test_a_call_for_new_logs_waits_for_a_relay_that_is_slow_to_start(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    states = LogIndex.states
+    started = asyncio.Event()
+
+    async def states_once_started(*arguments: Any) -> object:
+        await started.wait()
+        return await states(*arguments)
+
+    monkeypatch.setattr(LogIndex, "states", states_once_started)
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(node_with(4))
+        asyncio.get_running_loop().call_later(SLOW_START, started.set)
+        response = await call_as_new_client(pool, by_range)
+        assert response.get("result") == LOGS

@@ -1,0 +1,606 @@
+"""A client never gets a result that is older than a block which it has seen. No daemon runs, so the gateway knows only what
+a test reports as probed, and what responses show."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import itertools
+import json
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+import pytest
+
+from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
+from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
+from nodegate.haproxy.config.backend.server_names import server_ids, server_name
+from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
+from nodegate.relay.announcements import announce_block
+from nodegate.relay.jsonrpc import hash_prefix
+from support import until
+from support.dataplane.dataplane_support import Node, Request, Response, drained, http, server
+from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
+
+pytestmark = pytest.mark.scenario
+
+ADDRESS = "0x" + "11" * 20
+TRANSACTION = "0x" + "22" * 32
+POLICY = f"{BEHIND}[methods.eth_call]\ncache = 600\n[methods.eth_blockNumber]\ncache = 600\n"
+
+CALL = ("eth_call", {"to": ADDRESS}, "latest")
+NONCE = ("eth_getTransactionCount", ADDRESS, "latest")
+LATEST = ("eth_getBlockByNumber", "latest", False)
+RECEIPT = ("eth_getTransactionReceipt", TRANSACTION)
+
+
+@dataclass
+class Chain:
+    """One node's chain. The result of a state read names the head, such as `5a`."""
+
+    height: int = 5
+    branch: str = "a"
+    compresses: bool = False
+    preconfirms: bool = False
+
+    def hash(self, height: int) -> str:
+        return "0x" + f"{height}{self.branch}".ljust(64, "0")
+
+    def result(self, method: str, params: list[Any]) -> object:
+        if method == "eth_blockNumber":
+            return hex(self.height)
+        if method == "eth_getBlockByNumber":
+            height = self.height if params[0] == "latest" else int(params[0], 16)
+            return {"hash": self.hash(height), "number": hex(height)} if height <= self.height else None
+        if method == "eth_getBlockByHash":
+            heights = [each for each in range(self.height + 1) if self.hash(each) == params[0]]
+            return {"hash": params[0], "number": hex(heights[0])} if heights else None
+        if method == "eth_getTransactionReceipt":
+            height = self.height + self.preconfirms
+            block_hash = "0x" + "f" * 64 if self.preconfirms else self.hash(height)
+            return {"blockHash": block_hash, "blockNumber": hex(height), "transactionHash": params[0]}
+        return f"{self.height}{self.branch}"
+
+    def respond(self, request: Request) -> bytes:
+        call = json.loads(request.body)
+        result = self.result(call["method"], call["params"])
+        body = json.dumps({"jsonrpc": "2.0", "id": call["id"], "result": result}).encode()
+        if self.compresses:
+            return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
+        return http(body)
+
+
+@dataclass
+class Pool:
+    """Two nodes. `own` is the one that load balancing chooses for the client."""
+
+    rig: PolicyRig
+    own: Chain
+    other: Chain
+    own_node: Node
+    other_node: Node
+
+    async def probe(
+        self, *more: tuple[Chain, Node], with_hashes: bool = True, started: float | None = None
+    ) -> None:
+        """Report the nodes' heads, as a reconciliation does."""
+        nodes = []
+        for chain, node in ((self.own, self.own_node), (self.other, self.other_node), *more):
+            block_hash = chain.hash(chain.height) if with_hashes else ""
+            head = ProbedHead(height=chain.height, hash=block_hash, started=Instant(started or time.time()))
+            nodes.append(NodeHeight(server=server(node), height=chain.height, preferred=True, head=head))
+        height = min(self.own.height, self.other.height)
+        await self.rig.driver.running()
+        await self.rig.driver.set_node_heights(
+            {"main": PoolHeights(height=height, block_time=None, nodes=tuple(nodes))}
+        )
+        snapshot = PoolSnapshot(view=PoolView(pool="main", height=height), level=True, affine=True)
+        await self.rig.driver.set_pools({"main": snapshot})
+
+    async def reorganise(self, chain: Chain, branch: str) -> None:
+        """Move a node to another branch, and report that in a probe which follows all earlier requests."""
+        await asyncio.sleep(2 * CLOCK_MARGIN)
+        chain.branch = branch
+        await self.probe()
+
+    async def send(self, method: str, *params: object) -> Response:
+        call = {"jsonrpc": "2.0", "id": 7, "method": method, "params": params}
+        return await self.rig.ask(json.dumps(call).encode())
+
+    async def read(self, method: str, *params: object) -> Any:
+        response = await self.send(method, *params)
+        assert response.json["id"] == 7
+        return response.json["result"]
+
+    async def cache_call(self) -> None:
+        async def is_hit() -> bool:
+            return (await self.send(*CALL)).headers.get("x-cache") == "hit"
+
+        await until(is_hit, what="the call is cached")
+
+    async def move_client(self) -> None:
+        """Make load balancing choose the other node, while the client's own one stays reachable."""
+        servers = (each for each in self.rig.wanted.values() if each.name == self.own_node.name)
+        assert await self.rig.do(ChangeKind.SET_STATE, *map(drained, servers)) == ()
+
+
+@asynccontextmanager
+async def two_nodes(binding: str = "auto", policy: str = POLICY) -> AsyncIterator[Pool]:
+    async with PolicyRig(policy, kind="evm", gateway={"guard_binding": binding}) as rig:
+        one = Chain()
+        two = Chain()
+        pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
+        await pool.probe()
+        if (await pool.send(*NONCE)).headers["x-nodegate-node"] == "two":
+            pool = replace(pool, own=two, other=one, own_node=pool.other_node, other_node=pool.own_node)
+        yield pool
+
+
+async def test_the_cache_serves_no_state_from_before_a_response_that_may_have_shown_a_new_block() -> None:
+    async with two_nodes() as pool:
+        for shows_block in (NONCE, RECEIPT, LATEST, ("eth_call", {"to": ADDRESS, "gas": "0x1"}, "latest")):
+            await pool.cache_call()
+            pool.own.height += 1
+            await pool.read(*shows_block)
+            assert await pool.read(*CALL) == f"{pool.own.height}a"
+            await pool.read(*LATEST)
+        await pool.cache_call()
+        pool.own.branch = "b"
+        assert await pool.read(*NONCE) == await pool.read(*CALL) == "9b"
+
+
+async def test_a_busy_client_gets_hits_between_its_misses() -> None:
+    limits = (
+        "max_concurrent = 1000\nmax_connections = 1000\n[budget]\nper_10s = 10000000\nper_1m = 10000000\n"
+    )
+    async with two_nodes(policy=POLICY.replace(BEHIND, BEHIND + limits)) as pool:
+        gas = itertools.count(1)
+
+        async def hits_after_a_miss() -> bool:
+            for _ in range(MAX_REQUESTS_10S // 4):
+                await pool.send("eth_chainId")
+            await pool.probe()
+            new_call = ("eth_call", {"to": ADDRESS, "gas": hex(next(gas))}, "latest")
+            for _ in range(2):  # only its second occurrence is looked up
+                await pool.read(*new_call)
+            return (await pool.send(*CALL)).headers.get("x-cache") == "hit"
+
+        node = pool.own_node
+        stalled = node.gate
+        stalled.clear()
+        expected = len(node.requests) + MAX_IN_FLIGHT + 1
+        in_flight = asyncio.gather(*(pool.send(*NONCE) for _ in range(MAX_IN_FLIGHT + 1)))
+        await until(lambda: len(node.requests) == expected, what="the requests are in flight")
+        node.gate = asyncio.Event()
+        node.gate.set()
+        await until(hits_after_a_miss, what="the client gets a hit")
+        stalled.set()
+        await in_flight
+
+
+async def test_a_preconfirmed_receipt_neither_moves_the_head_nor_ends_caching() -> None:
+    async with two_nodes() as pool:
+        pool.own.preconfirms = True
+        assert (await pool.read(*RECEIPT))["blockNumber"] == "0x6"
+        assert await pool.read("eth_blockNumber") == "0x5"
+        await pool.cache_call()
+        pool.own.height = 6
+        assert await pool.read("eth_blockNumber") in {"0x5", "0x6"}
+        await pool.read(*LATEST)
+        assert await pool.read(*CALL) == "6a"
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what_state_revealed(
+    binding: str,
+) -> None:
+    async with two_nodes(binding) as pool:
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        await pool.move_client()
+        assert [await pool.read(*NONCE) for _ in range(3)] == ["6a"] * 3
+        pool.other.height = 6
+
+        async def has_moved() -> bool:
+            response = await pool.send(*NONCE)
+            assert response.json["result"] == "6a"
+            return response.headers["x-nodegate-node"] == pool.other_node.name
+
+        await until(has_moved, what="the client reads from the other node")
+
+
+async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_longer_orphaned_branch() -> None:
+    async with two_nodes() as pool:
+        await pool.read(*LATEST)
+        pool.own.height = 4
+        pool.own.branch = "b"
+        assert await pool.read(*NONCE) == "4b"
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "4b"
+
+
+async def test_a_read_by_number_avoids_a_node_that_has_missed_a_reorg_which_no_probe_has_seen() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        pool.own.branch = "b"
+        assert await pool.read("eth_blockNumber") == "0x6"
+        await pool.move_client()
+        block = await pool.read("eth_getBlockByNumber", "0x5", False)
+        assert block["hash"] == pool.own.hash(5)
+
+
+async def test_after_a_node_has_died_its_client_gets_the_highest_block_that_it_may_have_shown() -> None:
+    async with two_nodes() as pool:
+        ahead = Chain(height=6)
+        third_node = await pool.rig.serve("three", ahead.respond)
+        servers = [each for each in pool.rig.wanted.values() if each.name == third_node.name]
+        await pool.rig.do(ChangeKind.SET_STATE, *map(drained, servers))
+        await pool.probe((ahead, third_node))
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        await pool.own_node.stop()
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_a_node_with_a_false_height_does_not_lock_its_clients_out_of_other_nodes() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 10**9
+        await pool.send(*LATEST)
+        await pool.send(*NONCE)
+        await pool.move_client()
+        assert [await pool.read(*NONCE) for _ in range(3)][-1] == "5a"
+
+
+async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_probe_has_seen_it() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        await pool.read(*LATEST)
+        await pool.own_node.stop()
+        response = await pool.send(*NONCE)
+        assert response.json["result"] == "6a"
+        assert response.headers["x-nodegate-node"] == pool.other_node.name
+        assert "x-nodegate-shown-node" not in response.headers
+
+
+async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        pool.own.compresses = True
+        before = time.monotonic()
+        await pool.send(*RECEIPT)
+        await pool.own_node.stop()
+
+        async def is_served() -> bool:
+            response = await pool.send(*NONCE)
+            if "error" in response.json:
+                assert (rule(response), response.json["id"]) == ("block-unavailable", 7)
+                assert "block 6" in response.json["error"]["message"]
+            return "result" in response.json
+
+        await until(is_served, what="the client is served again")
+        assert time.monotonic() - before > 4.9  # a slow machine only makes this longer
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_a_reload_keeps_what_a_client_has_seen(binding: str) -> None:
+    async with two_nodes(binding) as pool:
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        assert await pool.rig.reload() == ()
+        await pool.move_client()
+        response = await pool.send(*NONCE)
+        assert response.json.get("result") == "6a" or rule(response) == "block-unavailable"
+
+
+async def test_a_reload_works_if_the_file_with_the_shared_memorys_id_is_damaged() -> None:
+    async with two_nodes() as pool:
+        (file,) = pool.rig.driver.paths.directory.glob("*.shm")
+        segment, _ = file.read_text().split()
+        for text in (f"{segment} 1\n", "\x00 no id"):
+            file.write_text(text)
+            assert await pool.rig.reload() == ()
+            assert await pool.read(*NONCE) == "5a"
+            assert file.read_text() != text
+
+
+async def test_a_client_can_change_nodes_after_the_policy_has_stopped_reading_hashes() -> None:
+    by_number = (
+        '[chain]\nunset = ["block_request"]\n[monotonic]\nask = ["eth_blockNumber"]\nheight = "result"\n'
+    )
+    async with two_nodes(policy=POLICY + by_number + 'hash = "hash"\n') as pool:
+        await pool.rig.put(POLICY + by_number)
+        await pool.read(*NONCE)
+        await pool.move_client()
+
+        async def is_served() -> bool:
+            await pool.probe()
+            return "result" in (await pool.send(*NONCE)).json
+
+        await until(is_served, what="the read at the previous node is closed")
+
+
+async def test_a_node_of_the_same_height_needs_the_hash_of_the_block_that_a_client_has_seen() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        await pool.probe(with_hashes=False)
+        await pool.read(*LATEST)
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "6b"
+
+
+async def test_after_its_node_has_died_a_client_gets_no_other_block_of_the_height_that_it_has_seen() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        before = time.monotonic()
+        await pool.read(*LATEST)
+        assert await pool.read(*NONCE) == "6b"
+        await pool.own_node.stop()
+        response = await pool.send(*NONCE)
+        has_floor_expired = time.monotonic() - before > 4.9
+        assert rule(response) == "block-unavailable" or has_floor_expired
+
+
+async def test_a_receipt_from_a_competing_block_holds_its_client_after_the_node_has_died() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.other.height = 6
+        await pool.probe()
+        pool.own.height = 6
+        pool.own.branch = "b"
+        before = time.monotonic()
+        assert (await pool.read(*RECEIPT))["blockHash"] == pool.own.hash(6)
+        await pool.own_node.stop()
+        response = await pool.send(*NONCE)
+        has_floor_expired = time.monotonic() - before > 4.9
+        assert rule(response) == "block-unavailable" or has_floor_expired
+        pool.other.height = 7
+        assert await pool.read(*NONCE) == "7a"
+
+
+async def test_a_client_whose_orphaned_block_is_given_up_does_not_return_to_a_stalled_node() -> None:
+    async with two_nodes() as pool:
+        pool.other.height = 8
+        pool.other.branch = "b"
+        await pool.probe()
+        pool.own.branch = "c"
+        await pool.probe()
+        reads_socket = pool.rig.driver.paths.reads_socket
+        orphan = hash_prefix(Chain(branch="d").hash(7))
+        await announce_block(reads_socket, "main", height=7, hashes=orphan, clients=["192.0.2.1"])
+
+        async def result() -> Any:
+            return (await pool.send(*NONCE)).json.get("result")
+
+        assert await until(result, what="the client gets a result") == "8b"
+
+
+async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has_seen_since() -> None:
+    """The relay is late with a rewind, so it may announce a block that all nodes have dropped."""
+    async with two_nodes() as pool:
+        pool.other.height = 6
+        await pool.probe()
+        reads_socket = pool.rig.driver.paths.reads_socket
+        for height in (9, 6):
+            hashes = hash_prefix(pool.other.hash(height))
+            await announce_block(reads_socket, "main", height=height, hashes=hashes, clients=["192.0.2.1"])
+
+        async def result() -> Any:
+            return (await pool.send(*NONCE)).json.get("result")
+
+        assert await until(result, what="the client gets a result") == "6a"
+
+
+async def start_read(pool: Pool, node: Node) -> asyncio.Task[Any]:
+    """A read that is in flight until the node's gate is set."""
+    node.gate.clear()
+    count = len(node.requests)
+    read = asyncio.create_task(pool.read(*NONCE))
+    await until(lambda: len(node.requests) > count, what="the node has a request")
+    return read
+
+
+async def open_a_read_at_each_node(pool: Pool) -> None:
+    """With overlapping reads. The client sees the block 6b at its own node, and moves to the other one."""
+    await pool.read(*LATEST)
+    at_own = await start_read(pool, pool.own_node)
+    await pool.move_client()
+    at_other = await start_read(pool, pool.other_node)
+    pool.own.height = 6
+    pool.own.branch = "b"
+    pool.own_node.gate.set()
+    assert await at_own == "6b"
+    pool.other_node.gate.set()
+    assert await at_other == "5a"
+
+
+async def test_a_null_is_checked_against_all_open_reads() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await open_a_read_at_each_node(pool)
+        assert await pool.read("eth_getBlockByHash", pool.own.hash(6), False) is not None
+
+
+async def test_an_open_read_still_counts_if_its_node_reorganises_while_it_is_asked_for_its_head() -> None:
+    async with two_nodes() as pool:
+        await open_a_read_at_each_node(pool)
+        next_read = await start_read(pool, pool.own_node)  # it waits for that node's head
+        own = server(pool.own_node)
+        await announce_block(
+            pool.rig.driver.paths.reads_socket,
+            "main",
+            height=5,
+            hashes=hash_prefix(pool.own.hash(5)),
+            clients=[],
+            server=f"{server_ids([own.name])[own.name]} {server_name(own)}",
+            is_reorg=True,
+        )
+        pool.own_node.gate.set()
+        assert await next_read == "6b"
+
+
+async def test_a_filters_block_still_counts_after_a_lookup_has_revealed_the_reorg_below_it() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = 6
+        pool.other.height = 7
+        pool.other.branch = "b"
+        await pool.probe()
+        shown = hash_prefix(pool.other.hash(7))
+        reads_socket = pool.rig.driver.paths.reads_socket
+        await announce_block(reads_socket, "main", height=7, hashes=shown, clients=["192.0.2.1"])
+        lookup = {
+            "jsonrpc": "2.0",
+            "id": 1,
+            "method": "eth_getBlockByHash",
+            "params": [pool.other.hash(5), False],
+        }
+        assert (await pool.rig.ask(json.dumps(lookup).encode(), by="192.0.2.2")).json["result"]
+        assert await pool.read(*NONCE) == "7b"
+
+
+async def test_a_client_that_has_seen_both_blocks_of_an_undecided_fork_reads_from_the_winner() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.other.branch = "b"
+        await pool.probe()
+        before = time.monotonic()
+        await pool.read(*LATEST)
+        await pool.rig.driver.set_heights({"main": Heights(head=6)})
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(6), False) is not None
+        response = await pool.send(*NONCE)
+        has_floor_expired = time.monotonic() - before > 4.9
+        assert rule(response) == "block-unavailable" or has_floor_expired
+        pool.own.branch = "b"
+        assert await pool.read(*NONCE) == "6b"
+
+
+async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_has_seen_the_block() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        pool.other.preconfirms = True
+        await pool.move_client()
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        receipt = await pool.read(*RECEIPT)
+        assert any(TRANSACTION.encode() in each.body for each in pool.other_node.requests)
+        assert receipt["blockHash"] == pool.own.hash(6)
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_after_a_rewind_the_probed_height_of_another_node_does_not_count() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 3
+        pool.other.height = 2
+        assert await pool.read("eth_blockNumber") == "0x3"
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "3a"
+
+
+async def test_a_block_that_a_client_has_seen_is_not_null_by_its_hash_after_its_node_has_died() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = 6
+        seen_before = time.monotonic()
+        block = await pool.read(*LATEST)
+        await pool.own_node.stop()
+        response = await pool.send("eth_getBlockByHash", block["hash"], False)
+        is_held = time.monotonic() - seen_before < 4.9  # on a slow machine the floor may expire
+        assert rule(response) == "block-unavailable" or not is_held
+
+
+async def assert_unavailable_after_own_node_has_died(pool: Pool, seen_before: float) -> None:
+    await pool.own_node.stop()
+    response = await pool.send(*NONCE)
+    is_held = time.monotonic() - seen_before < 4.9  # on a slow machine the floor may expire
+    assert rule(response) == "block-unavailable" or not is_held
+
+
+async def test_a_dead_nodes_block_keeps_its_hash_if_the_node_last_showed_only_its_height() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        await pool.probe()
+        await pool.probe(with_hashes=False)
+        seen_before = time.monotonic()
+        assert await pool.read(*NONCE) == "6b"
+        await assert_unavailable_after_own_node_has_died(pool, seen_before)
+
+
+async def test_after_its_node_has_died_a_client_gets_no_higher_block_of_the_branch_that_it_has_left() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.other.height = 6
+        await pool.probe()
+        pool.own.branch = "b"
+        seen_before = time.monotonic()
+        assert (await pool.read(*LATEST))["hash"] == pool.own.hash(5)
+        assert await pool.read(*NONCE) == "5b"
+        await assert_unavailable_after_own_node_has_died(pool, seen_before)
+
+
+async def test_a_client_that_has_seen_the_newer_of_two_orphans_does_not_read_from_the_older_one() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.read(*LATEST)
+        await pool.reorganise(pool.other, "b")
+        by_hash = ("eth_getBlockByHash", pool.other.hash(5), False)
+        lookup = {"jsonrpc": "2.0", "id": 1, "method": by_hash[0], "params": by_hash[1:]}
+        assert (await pool.rig.ask(json.dumps(lookup).encode(), by="192.0.2.2")).json["result"]
+        await pool.reorganise(pool.other, "c")
+        assert (await pool.send(*by_hash)).headers["x-cache"] == "hit"
+        assert await pool.read(*NONCE) == "5c"
+
+
+async def test_a_client_does_not_follow_another_node_through_a_reorg_that_is_older_than_its_block() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        for branch in "bc":
+            await pool.reorganise(pool.own, branch)
+        await pool.read(*LATEST)
+        # Only the other node has this block, so the client has an open read there.
+        await pool.move_client()
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(4), False) is not None
+        await pool.reorganise(pool.other, "b")
+        assert await pool.read(*NONCE) == "5c"
+
+
+async def test_a_slow_probe_does_not_decide_a_fork_for_the_block_that_its_node_has_left() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=6)})
+        pool.own.height = pool.other.height = 6
+        probe_started = time.time()
+        pool.own.branch = "b"
+        seen_before = time.monotonic()
+        await pool.read(*LATEST)
+        await pool.move_client()
+        pool.own.branch = "a"
+        await pool.probe(started=probe_started)
+        pool.own.branch = "b"
+        assert await pool.read("eth_getBlockByHash", pool.other.hash(6), False) is not None
+        result = (await pool.send(*NONCE)).json.get("result")
+        has_floor_expired = time.monotonic() - seen_before > 4.9
+        assert result != "6a" or has_floor_expired
+
+
+async def test_a_block_that_only_a_dead_node_has_named_keeps_its_hash() -> None:
+    async with two_nodes() as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        pool.own.height = pool.other.height = 6
+        pool.own.branch = "b"
+        seen_before = time.monotonic()
+        assert (await pool.read("eth_getBlockByNumber", "0x6", False))["hash"] == pool.own.hash(6)
+        await pool.own_node.stop()
+        pool.other.height = 5
+        await pool.send(*NONCE)
+        pool.other.height = 6
+        result = (await pool.send(*NONCE)).json.get("result")
+        has_floor_expired = time.monotonic() - seen_before > 4.9
+        assert result != "6a" or has_floor_expired

@@ -1,0 +1,94 @@
+"""An archive node and a pruned one: calls for old state succeed as long as the first is there."""
+
+from __future__ import annotations
+
+import aiohttp
+import pytest
+
+from support import until
+from support.clients.programs import output_of
+from support.gateway import QUICK, Gateway, ids
+from support.nodes.anvil import Peer, ask, needs_anvil
+
+pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
+
+HOLDER = "0x0000000000000000000000000000000000abc000"
+OLD, NEW = 1, 2
+"""What it has in old blocks and now, in wei."""
+
+
+class Pruned(Peer):
+    """An anvil that keeps the state of its newest blocks."""
+
+    mining = (*Peer.mining, "--prune-history", "50")
+
+
+async def grow(node: Peer) -> None:
+    """300 blocks, in the last of which the holder gets more."""
+    await ask(node, [("anvil_setBalance", HOLDER, hex(OLD)), ("anvil_mine", hex(299))])
+    await ask(node, [("anvil_setBalance", HOLDER, hex(NEW)), ("anvil_mine", hex(1))])
+
+
+async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_when_none_has() -> None:
+    async with Peer("archive") as archive, Pruned("pruned") as pruned:
+        nodes = [archive, pruned]
+        for node in nodes:
+            await grow(node)
+        async with Gateway([pruned], toml=QUICK) as gateway:
+            await gateway.until_serving(pruned.id)
+            added = await gateway.cli(
+                "nodes", "add", archive.url, "--kind", "evm", "--id", archive.id, "--wait"
+            )
+            assert added.code == 0, added.err
+            rows = await gateway.nodes()
+            assert [rows[name]["pruned"] for name in ids(nodes)] == [0, 100]
+            assert rows[archive.id]["features"] == ["archive", "debug", "trace"]
+
+            async def asked(block: object) -> tuple[str, str]:
+                """The request's id, and a node's response: block 5 is final, so the persistent cache may have it."""
+                call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [HOLDER, block]}
+                async with (
+                    aiohttp.ClientSession() as session,
+                    session.post(gateway.url, json=call, headers={"Cache-Control": "no-cache"}) as response,
+                ):
+                    return response.headers["X-Request-Id"], await response.text()
+
+            async def is_answered_for() -> bool:
+                answers = [(await asked("0x5"))[1] for _ in range(4)]
+                return all('"0x1"' in answer for answer in answers)
+
+            await until(is_answered_for, what="old state comes from the archive node alone")
+            fifth = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBlockByNumber", "params": ["0x5", False]}
+            async with aiohttp.ClientSession() as session, session.post(archive.url, json=fifth) as response:
+                by_hash = {"blockHash": (await response.json())["result"]["hash"]}
+            assert ['"0x1"' in (await asked(by_hash))[1] for _ in range(4)] == [True] * 4
+            assert await output_of("old-state.mjs", gateway.url) == {
+                "ethers": [OLD, NEW, OLD, NEW, OLD],
+                "viem": [OLD, NEW, OLD, NEW, OLD],
+            }
+            request, _ = await asked("0x5")
+
+            async def is_explained() -> bool:
+                why = await gateway.cli("why", request)
+                words = "served by archive, one of the nodes that have old state"
+                return words in " ".join(why.out.split())
+
+            await until(is_explained, what="the access log says who served it")
+
+            async def are_shared() -> bool:
+                assert '"0x2"' in (await asked("latest"))[1]
+                rows = await gateway.nodes()
+                return all(row["requests"] > 0 for row in rows.values())
+
+            await until(are_shared, what="calls for the latest state go to all nodes")
+
+            assert (await gateway.cli("nodes", "drain", archive.id)).code == 0
+
+            async def is_refused() -> bool:
+                return "old-state" in (await asked("0x5"))[1]
+
+            await until(is_refused, what="no node has old state")
+            output = await output_of("old-state.mjs", gateway.url)
+            for library, (old, new, *_) in output.items():
+                assert "no node here has the state of blocks before 101" in old, library
+                assert new == NEW, library

@@ -1,0 +1,1 @@
+"""Clients of a gateway: libraries, browsers, terminals and validators."""

@@ -1,0 +1,1 @@
+"""Registries, service discovery and several gateways."""

@@ -1,0 +1,1 @@
+"""The daemon's processes, and stand-ins for its parts."""

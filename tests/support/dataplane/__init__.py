@@ -1,0 +1,1 @@
+"""HAProxy, the guard and the relay without a daemon."""

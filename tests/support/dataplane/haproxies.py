@@ -1,0 +1,38 @@
+"""The HAProxies that people have: the one that comes with nodegate, and that of Debian 13."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from pathlib import Path
+
+import pytest
+
+from nodegate.haproxy.runtime.binary import bundled_path
+from support.packages.debianpackages import unpacked
+
+VERSIONS = {"wheel": "2.8", "debian-13": "3.0"}
+
+
+ON_BOTH = frozenset({"test_failover.py", "test_reload.py", "test_second_tries.py", "test_tls.py"})
+"""Scenario files that run on each of `VERSIONS`. `pytest --haproxy NAME` runs any test on one of them."""
+
+
+def haproxy(name: str) -> Path:
+    """The program of this one of `VERSIONS`, for `gateway.haproxy` or for PATH. Skips the test, with the reason, where it
+    cannot be had."""
+    if name == "wheel":
+        return bundled_path() or pytest.skip("there is no HAProxy on PyPI for this machine")
+    root = unpacked("haproxy", "trixie")
+    # Its libraries are newer than the system's, the C library and the loader too. HAProxy re-executes itself under
+    # the name that it was called by, so that has to be this script's.
+    (loader,) = (root / "usr/lib").glob("*/ld-linux-*.so.?")
+    program = root / "usr/sbin/haproxy"
+    libraries = loader.parent
+    script = root / "haproxy"
+    words = f'--argv0 "$0" --library-path {shlex.quote(str(libraries))} {shlex.quote(str(program))} "$@"'
+    draft = root / f"haproxy.{os.getpid()}"  # other test processes write the same
+    draft.write_text(f"#!/bin/sh\nexec {shlex.quote(str(loader))} {words}\n")
+    draft.chmod(0o755)
+    draft.rename(script)
+    return script

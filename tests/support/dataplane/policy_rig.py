@@ -1,0 +1,154 @@
+"""A driver with a real HAProxy under a policy, and clients that can come from any address."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any, Self
+
+from nodegate.common.documents import parse
+from nodegate.common.model import Change, ChangeKind, Plan, Routing
+from nodegate.common.model.lanes import backend_name
+from nodegate.core.policy.active import PolicyApplied
+from nodegate.gateway.daemon.policies import Policies
+from nodegate.haproxy.config.static_config import StaticConfig
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.runtime.driver import HaproxyDriver
+from nodegate.nodes.kinds import adapters
+from nodegate.relay.server import serve
+from support import until
+from support.dataplane.dataplane_support import Answer, Node, Response, Rig, call, server
+
+BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
+"""The tests come from the loopback: with this they can say which client they are."""
+
+VERSION = {"X-IOTA-API-Version": "1"}
+
+
+@asynccontextmanager
+async def running_relay(state: Path) -> AsyncIterator[None]:
+    """The relay for the HAProxy of `state`, in this process."""
+    paths = Paths(directory=state / "haproxy")
+    stop = asyncio.Event()
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(paths.new_subscriptions_socket))
+        service = asyncio.create_task(serve(paths.directory, listener, stop))
+        try:
+            yield
+        finally:
+            stop.set()
+            await service
+
+
+class PolicyRig(Rig):
+    """One pool `main` of a kind under its shipped policy with `toml` over it."""
+
+    def __init__(
+        self, toml: str = BEHIND, kind: str = "iri", gateway: Mapping[str, Any] | None = None
+    ) -> None:
+        self.kind = kind
+        self.asked = 0
+        self._service = AsyncExitStack()
+        self._toml = f'kind = "{kind}"\n{toml}'
+        super().__init__({"pools": {"main": {"kind": kind}}, "gateway": dict(gateway or {})})
+
+    async def __aenter__(self) -> Self:
+        """One thread for HAProxy: of two that write the access log at once it drops a line, now and then."""
+        processors = os.sched_getaffinity(0)
+        os.sched_setaffinity(0, {min(processors)})
+        try:
+            await super().__aenter__()
+        finally:
+            os.sched_setaffinity(0, processors)
+        if self.kind in {"evm", "rebased"}:
+            await self._service.enter_async_context(running_relay(self.state))
+        return self
+
+    async def __aexit__(self, *details: object) -> None:
+        await self.stop_relay()
+        await super().__aexit__(*details)
+
+    async def stop_relay(self) -> None:
+        await self._service.aclose()
+
+    def new_driver(self) -> HaproxyDriver:
+        self.driver = HaproxyDriver(self.settings, self.state)
+        self.policies = Policies(self.settings, self.state / "policies", self.driver)
+        file = self.state / "policies" / f"{self.kind}.toml"
+        if not file.exists():
+            file.parent.mkdir(exist_ok=True)
+            file.write_text(self._toml)
+        self.reshape()
+        return self.driver
+
+    def reshape(self) -> StaticConfig:
+        """The static config that a reconciliation would want now."""
+        pools = {"main": self.kind}
+        guarded = self.policies.guarded(pools)
+        assert self.policies.faults == ()
+        self.lanes = guarded.lanes_by_pool["main"]
+        self.shape = self.driver.static_config(pools, {"main": adapters()[self.kind].traffic}, guarded)
+        return self.shape
+
+    def driver_text(self) -> str:
+        """The configuration file that HAProxy has."""
+        return (self.state / "haproxy" / "haproxy.cfg").read_text(encoding="utf-8")
+
+    async def serve(self, name: str = "one", answer: Answer | None = None) -> Node:
+        """A node in every lane."""
+        node = await self.node(name, answer)
+        for lane, shape in self.lanes.items():
+            await self.add(server(node, backend=backend_name("main", lane), maxconn=shape.concurrency))
+        return node
+
+    async def pass_(self) -> tuple[str, ...]:
+        """Update the maps and the static config, as a reconciliation does."""
+        self.reshape()
+        running = (await self.driver.running()).routing
+        changes = [
+            Change(kind=ChangeKind.SET_MAP, why="test", map_name=name, entries=entries)
+            for name, entries in self.shape.maps.items()
+            if running.maps.get(name) != entries
+        ]
+        if running.config_hash != self.shape.config_hash:
+            changes.insert(0, Change(kind=ChangeKind.RELOAD, why="test", config_hash=self.shape.config_hash))
+        wanted = Routing(config_hash=self.shape.config_hash, maps=self.shape.maps, servers=self.wanted)
+        return await self.driver.apply(Plan(changes=tuple(changes)), wanted, self.shape)
+
+    async def put(self, toml: str) -> PolicyApplied:
+        """`nodegate policy apply` of this document."""
+        return await self.policies.put(self.kind, parse(f'kind = "{self.kind}"\n{toml}', file="new.toml"))
+
+    async def ask(
+        self,
+        body: bytes | str = "getNodeInfo",
+        by: str = "192.0.2.1",
+        *,
+        path: str = "/",
+        method: str = "POST",
+        **headers: str,
+    ) -> Response:
+        """One request on a connection of its own, from the client `by`."""
+        data = body if isinstance(body, bytes) else call(body)
+        given = {"X-Forwarded-For": by, **VERSION} | {k.replace("_", "-"): v for k, v in headers.items()}
+        self.asked += 1
+        async with self.client() as client:
+            return await client.send(method, path, data, {k: v for k, v in given.items() if v})
+
+    async def last_line(self) -> dict[str, Any]:
+        """The line of the last request that `ask` made; it is written a moment later."""
+        lines: list[dict[str, Any]] = await until(self._all_lines, what="the access log has all requests")
+        return lines[-1]
+
+    def _all_lines(self) -> list[dict[str, Any]]:
+        lines = self.lines()
+        return lines if len(lines) >= self.asked else []
+
+
+def rule(response: Response) -> str:
+    """The rule that a response names."""
+    return response.headers.get("x-nodegate-rule", "")

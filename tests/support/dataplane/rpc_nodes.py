@@ -1,0 +1,86 @@
+"""Three JSON-RPC nodes behind a real HAProxy and relay, whose responses a test can change."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from support.dataplane.dataplane_support import Node, Request, http
+from support.dataplane.policy_rig import BEHIND, PolicyRig
+
+ADDRESS = "0x" + "11" * 20
+MISSING = {"error": {"code": -32000, "message": "missing trie node 5f1c (path ) state is not available"}}
+
+
+def rpc(method: str, *params: object, call_id: object = 1) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": call_id, "method": method, "params": list(params)}
+
+
+def encoded(document: object) -> bytes:
+    return json.dumps(document).encode()
+
+
+NONCE = rpc("eth_getTransactionCount", ADDRESS, "latest")
+"""A read that is never cached."""
+
+
+def responding(
+    fields: Mapping[str, Any] | Callable[[dict[str, Any]], Mapping[str, Any]],
+    send: Callable[[bytes], bytes] = http,
+) -> Callable[[Request], bytes]:
+    """A node's behaviour: each call gets these fields, and `send` makes the HTTP response."""
+
+    def one(call: dict[str, Any]) -> dict[str, Any]:
+        return {"jsonrpc": "2.0", "id": call["id"], **(fields(call) if callable(fields) else fields)}
+
+    def respond(request: Request) -> bytes:
+        calls = json.loads(request.body)
+        return send(encoded(list(map(one, calls)) if isinstance(calls, list) else one(calls)))
+
+    return respond
+
+
+@dataclass
+class RpcPool:
+    """`nodes` starts with the node to which the rig's default client sticks."""
+
+    rig: PolicyRig
+    nodes: list[Node] = field(default_factory=list)
+
+    def reset(self, *behaviours: Callable[[Request], bytes | None]) -> None:
+        """Give the first nodes these behaviours and the others the result 0x1, and forget their requests."""
+        for index, node in enumerate(self.nodes):
+            node.answer = behaviours[index] if index < len(behaviours) else responding({"result": "0x1"})
+            node.requests.clear()
+
+    @property
+    def reached(self) -> list[int]:
+        return [len(node.requests) for node in self.nodes]
+
+    async def call(self, document: object, **headers: Any) -> Any:
+        return (await self.rig.ask(encoded(document), **headers)).json
+
+    async def counts(self) -> Counter[str]:
+        """HAProxy's counts since the last call, by `OUTCOME METHOD` or by a quorum read's report."""
+        driver = self.rig.driver
+        calls, disagreements = await driver.outcomes.take((await driver.running()).routing)
+        counts = Counter({report: count for (_, report), count in disagreements.items()})
+        for each in calls:
+            counts[f"{'confirmed-' * each.confirmed}{each.outcome} {each.method}"] += each.count
+        return counts
+
+
+@asynccontextmanager
+async def rpc_pool(toml: str = "", size: int = 3, **gateway: Any) -> AsyncIterator[RpcPool]:
+    async with PolicyRig(BEHIND + toml, kind="evm", gateway=gateway) as rig:
+        pool = RpcPool(rig, [await rig.serve(f"node{number}") for number in range(size)])
+        pool.reset()
+        await pool.call(rpc("net_peerCount"))
+        pool.nodes.sort(key=lambda node: not node.requests)
+        pool.reset()
+        await pool.counts()
+        yield pool

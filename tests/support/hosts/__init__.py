@@ -1,0 +1,1 @@
+"""Debian hosts, their networks, and recordings of both."""

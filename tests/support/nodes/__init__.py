@@ -1,0 +1,1 @@
+"""Real nodes, and simulated ones that the lab does not have."""

@@ -1,0 +1,1 @@
+"""Installs nodegate and third-party programs for tests."""

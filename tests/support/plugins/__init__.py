@@ -1,0 +1,1 @@
+"""Plug-ins that select, order and report the tests."""
