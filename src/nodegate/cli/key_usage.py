@@ -37,7 +37,8 @@ def usage(
         str | None,
         Option(
             metavar="DAY",
-            help="First day: a date such as 2030-01-31, or 7d for the last 7 days (default: the first of the month).",
+            help="First day: a date such as 2030-01-31, or 7d for the last 7 days; with --until, 7d is a week ago "
+            "(default: the first of the month).",
         ),
     ] = None,
     until: Annotated[str | None, Option(metavar="DAY", help="Last day (default: today, in UTC).")] = None,
@@ -58,7 +59,7 @@ def usage(
         "key": name and key_name(name),
         "by": _groups(by),
         "month": month,
-        "since": _first_day(since),
+        "since": _first_day(since, until),
         "until": _day(until, "--until"),
     }
     if as_csv:
@@ -79,10 +80,10 @@ def _groups(text: str | None) -> list[str] | None:
     return groups
 
 
-def _first_day(text: str | None) -> date | None:
-    """Today is one of a number of days."""
+def _first_day(text: str | None, until: str | None) -> date | None:
+    """`7d` alone is the last seven days, including today. With `--until`, both ends count the days ago."""
     day = _day(text, "--since")
-    if day and text and text.endswith("d"):
+    if day and text and text.endswith("d") and until is None:
         return min(day + timedelta(1), datetime.now(UTC).date())
     return day
 
