@@ -231,6 +231,12 @@ def system_clock(clock: Clock) -> Clock:
     return getattr(clock, "system", clock)
 
 
+def retention_time(clock: Clock) -> Instant:
+    """The time by which stored data may be deleted as too old. A clock that can be wrong has it as `confirmed`."""
+    system = system_clock(clock)
+    return getattr(system, "confirmed", system.now)()
+
+
 def clock_error(clock: Clock) -> int:
     """The whole seconds by which `clock` is ahead of the system's time."""
     return round(clock.now() - system_clock(clock).now())

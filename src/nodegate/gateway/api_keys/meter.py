@@ -10,10 +10,12 @@ from pathlib import Path
 
 from nodegate.common.errors import NodegateError
 from nodegate.common.model.api_keys import CallTotals
-from nodegate.common.ports import Clock, KeyValues
+from nodegate.common.ports import Clock, KeyValues, retention_time
 from nodegate.core.api_keys import day_of, first_retained_day
 from nodegate.core.views.key_usage import Dimension, UsageDocument
+from nodegate.gateway.api_keys.progress import Progress, missing_usage
 from nodegate.gateway.api_keys.shared_usage import SharedUsage
+from nodegate.gateway.api_keys.turns import Peers
 from nodegate.gateway.api_keys.usage import Period, UsageStore
 from nodegate.haproxy.runtime.key_files import KeyFiles
 
@@ -32,6 +34,7 @@ class UsageMeter:
         shared: KeyValues | None,
         *,
         clock: Clock,
+        peers: Peers | None,
         shared_days: int | None,
         changed: Callable[[], None],
     ) -> None:
@@ -41,6 +44,10 @@ class UsageMeter:
         self._changed = changed
         self._collecting = asyncio.Lock()
         self.shared = None if shared is None else SharedUsage(self._usage, shared, clock, days=shared_days)
+        self._peers = peers
+        self._progress = None if shared is None or peers is None else Progress(shared, peers.me)
+        self._shared_day: date | None = None
+        self._peer_days: Mapping[str, date] = {}
         self.others: tuple[date, Mapping[str, CallTotals]] = self._today, {}
         """A day, and the usage by key that this gateway's counter file for that day does not include."""
 
@@ -62,7 +69,7 @@ class UsageMeter:
                     raise
                 if day == today:
                     current = source
-                elif day < today - timedelta(1):
+                elif day < day_of(retention_time(self._clock)) - timedelta(1):
                     file.unlink(missing_ok=True)
                     self._files.forget_reads()
             others = today, await self._usage.totals(today, without=current)
@@ -92,6 +99,11 @@ class UsageMeter:
             reasons.append(f"usage before {oldest} is no longer kept")
         if self.shared is not None and not self.shared.has_copied(since):
             reasons.append("this gateway has not yet copied the usage of other gateways from the registry")
+        if self._peers is not None:
+            # Gateways of release 0.5.0 and earlier publish no progress.
+            failed = {name: day_of(at) for name, at in self._peers.failed_gateways().items()}
+            days = {**failed, **self._peer_days}
+            reasons += missing_usage(days, self._peers.live_gateways(), since, until, today)
         for first, last in period.days:
             if self.shared is None or first < self.shared.first_day(today):
                 reasons += (
@@ -102,14 +114,39 @@ class UsageMeter:
         incomplete = tuple(dict.fromkeys(reasons))
         return UsageDocument(since=since, until=until, by=tuple(by), rows=rows, incomplete=incomplete)
 
+    async def share_progress(self) -> None:
+        """Tell the cluster up to which day it has this gateway's usage, and read the same of the others."""
+        if self._progress is None or self.shared is None:
+            return
+        today = self._today
+        if self._shared_day != today:
+            await self._flush()
+            self._shared_day = today
+        days = await self._progress.sync(today)
+        # A warning must not end before this gateway has copied what the other has caught up on.
+        if advanced := [day for name, day in self._peer_days.items() if days.get(name) != day]:
+            first = max(min(advanced), self.shared.first_day(today))
+            for age in range((today - first).days + 1):
+                await self.shared.sync(today - timedelta(age))
+        self._peer_days = days
+
+    async def _flush(self) -> None:
+        """Share all that HAProxy has counted, also on days when the daemon was down."""
+        if self.shared is not None:
+            days = sorted(self._files.counter_files(), reverse=True)
+            await self.collect()
+            for day in days:
+                await self.shared.sync(day)
+
     async def forget_expired(self) -> None:
-        await self._usage.forget_before(first_retained_day(self._today))
+        await self._usage.forget_before(first_retained_day(day_of(retention_time(self._clock))))
 
     async def close(self) -> None:
         """Share the last usage, since a container's state directory may not outlive it. Never raises."""
         if self.shared is not None:
             with suppress(NodegateError, TimeoutError):
                 async with asyncio.timeout(SHUTDOWN_TIMEOUT):
-                    await self.collect()
-                    await self.shared.sync(self._today)
+                    await self._flush()
+                    if self._progress is not None and not await self._files.may_change():
+                        await self._progress.sync(None)
         await self._usage.close()

@@ -19,7 +19,7 @@ from pydantic import ValidationError
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound
 from nodegate.common.model import Seconds
 from nodegate.common.model.actor import peer
-from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
 from nodegate.core.api_keys import KeyRecord, PlanRecord, day_of
 from nodegate.monitoring.telemetry.audit import acting
 from nodegate.monitoring.telemetry.events import Event
@@ -147,7 +147,7 @@ class RecordStore(ABC, Generic[R]):
 
     async def forget_obsolete(self) -> None:
         """Delete the records that ended before the oldest usage that is kept. Raises Unavailable."""
-        today = day_of(self._clock.now())
+        today = day_of(retention_time(self._clock))
         for name in [name for name, record in self.records.items() if record.is_obsolete(today)]:
             async with self._lock:
                 for store in filter(None, (self._shared, self._local)):

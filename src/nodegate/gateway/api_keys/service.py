@@ -13,7 +13,7 @@ from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model.api_keys import KEY_PREFIX, CallTotals, EnforcedKey
-from nodegate.common.ports import KeyValues, system_clock
+from nodegate.common.ports import KeyValues, retention_time, system_clock
 from nodegate.common.suggestions import did_you_mean
 from nodegate.context import GatewayContext
 from nodegate.core.api_keys import (
@@ -50,8 +50,11 @@ _NO_CALLS = CallTotals()
 class ApiKeyService:
     """`context.ApiKeys` for the HAProxy at `paths`. `shared` is the cluster's store, if there is one."""
 
-    def __init__(self, context: GatewayContext, paths: Paths, shared: KeyValues | None) -> None:
+    def __init__(
+        self, context: GatewayContext, paths: Paths, shared: KeyValues | None, peers: Peers | None = None
+    ) -> None:
         self._context = context
+        self._peers = peers
         self._clock = system_clock(context.clock)
         self._files = KeyFiles(paths)
         self._wake = asyncio.Event()
@@ -67,6 +70,7 @@ class ApiKeyService:
             self._files,
             shared,
             clock=self._clock,
+            peers=peers,
             shared_days=USAGE_DAYS if context.settings.registry.kubernetes else None,
             changed=self._wake.set,
         )
@@ -95,12 +99,12 @@ class ApiKeyService:
             *filter(None, (shared, self._notices.fault, self._own_usage.fault)),
         )
 
-    def jobs(self, peers: Peers | None = None) -> Mapping[str, Callable[[], Awaitable[None]]]:
+    def jobs(self) -> Mapping[str, Callable[[], Awaitable[None]]]:
         jobs: dict[str, Callable[[], Awaitable[None]]] = {
             "API keys": self._enforce_forever,
             "API key usage": self._collect_forever,
-            "plans": partial(self.plans.keep_up, peers),
-            "API key events": partial(self._notices.run, peers),
+            "plans": partial(self.plans.keep_up, self._peers),
+            "API key events": partial(self._notices.run, self._peers),
             "clients' own usage": self._own_usage.run,
         }
         if self._meter.shared is None:
@@ -109,7 +113,7 @@ class ApiKeyService:
             **jobs,
             "shared API keys": self._store.follow,
             "shared plans": self._store.plans.follow,
-            "shared API key usage": self._meter.shared.follow,
+            "shared API key usage": partial(self._meter.shared.follow, self._meter.share_progress),
         }
 
     async def start(self) -> None:
@@ -334,7 +338,7 @@ class ApiKeyService:
             await self._files.close_tunnels(exhausted)
 
     async def _clean_up(self) -> None:
-        if (today := self._today) != self._cleaned_on:
+        if (today := day_of(retention_time(self._clock))) != self._cleaned_on:
             await self._meter.forget_expired()
             await self._store.forget_obsolete()
             await self._store.plans.forget_obsolete()

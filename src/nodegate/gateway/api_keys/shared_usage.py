@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import json
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
 from itertools import count
@@ -22,7 +22,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from nodegate.common.errors import Conflict, NodegateError, NotFound
 from nodegate.common.model.api_keys import MonthlyCount, UsageCount, UsagePart
-from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
 from nodegate.core.api_keys import day_of, first_retained_day
 from nodegate.gateway.api_keys.usage import UsageStore
 
@@ -67,7 +67,7 @@ class SharedUsage:
         """Whether this gateway has what the others have shared from that day on."""
         return self.fault is None and self._copied_since <= since
 
-    async def follow(self) -> None:
+    async def follow(self, after_sync: Callable[[], Awaitable[None]]) -> None:
         """Sync today and yesterday at each interval, and all other days and past months in turn: at first quickly, later
         one of each per interval."""
         age = 2
@@ -84,6 +84,7 @@ class SharedUsage:
                     await self.sync(today - timedelta(days))
                 for month in months:
                     await self.sync_month(month)
+                await after_sync()
                 age = older.stop
                 self._copied_since = min(self._copied_since, today - timedelta(age - 1))
                 if age > oldest:
@@ -107,7 +108,8 @@ class SharedUsage:
             if day < self.first_day(today):
                 if entries and is_retained:
                     await self._sync_month(day)
-                await self._delete(list(entries))
+                if day < self.first_day(day_of(retention_time(self._clock))):
+                    await self._delete(list(entries))
                 return
             for source, calls in (await self._usage.sums(day)).items():
                 key = prefix + source
@@ -132,7 +134,8 @@ class SharedUsage:
         prefix = f"{PREFIX}{month:%Y-%m}/"
         entries = (await self._shared.below(prefix)).entries
         if month < first_retained_day(day_of(self._clock.now())):
-            await self._delete(list(entries))
+            if month < first_retained_day(day_of(retention_time(self._clock))):
+                await self._delete(list(entries))
             return
         for entry in filter(self._is_new, entries.values()):
             counts = await asyncio.to_thread(_decode, _MONTH_VALUE, entry.value)

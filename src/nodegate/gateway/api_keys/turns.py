@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from typing import Protocol
 
+from nodegate.common.model import Instant
 from nodegate.monitoring.alerting.sharing import FAILOVER_DELAY
 
 
 class Peers(Protocol):
     """What the API keys need of `gateway.cluster`."""
+
+    me: str
+
+    def live_gateways(self) -> frozenset[str]:
+        """The names of the live gateways."""
+
+    def failed_gateways(self) -> Mapping[str, Instant]:
+        """The other gateways that are down and have not left the cluster, and since when."""
 
     def rank(self, task: str) -> int:
         """The number of live gateways ahead of this one."""

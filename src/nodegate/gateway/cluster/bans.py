@@ -18,7 +18,7 @@ from pydantic import TypeAdapter
 from nodegate.common.errors import Conflict, Malformed, NodegateError, NotFound, Refused, Unavailable
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.model.actor import peer
-from nodegate.common.ports import Clock, Entry, KeyValues
+from nodegate.common.ports import Clock, Entry, KeyValues, retention_time
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.context import Firewall
 from nodegate.gateway.cluster.records import BANS, BanRecord, read_record, record_json
@@ -238,7 +238,7 @@ class SharedBans:
 
     async def _delete_expired(self, entries: Mapping[str, Entry]) -> None:
         """Delete long-expired bans; each key is deleted by one gateway only."""
-        cutoff = self.clock.now() - EXPIRED_BAN_TTL
+        cutoff = retention_time(self.clock) - EXPIRED_BAN_TTL
         for key, entry in entries.items():
             if owner(key, {*self.living(), self.me}) != self.me:
                 continue

@@ -30,6 +30,7 @@ from nodegate.gateway.cluster.lease_membership import LeaseMembership
 from nodegate.gateway.cluster.link import Link
 from nodegate.gateway.cluster.lost_changes import LostChanges, subject_of
 from nodegate.gateway.cluster.members import (
+    GONE,
     Member,
     NodeStatuses,
     admin_url,
@@ -246,6 +247,11 @@ class Cluster:
     def live_gateways(self) -> frozenset[str]:
         """The names of the live gateways, always including this one."""
         return frozenset({name for name, known in self._gateways.members.items() if known.alive} | {self.me})
+
+    def failed_gateways(self) -> Mapping[str, Instant]:
+        """The other gateways that are down and have not left the cluster, and since when."""
+        others = (known for name, known in self._gateways.members.items() if name != self.me)
+        return {known.id: known.since for known in others if not known.alive and known.why != GONE}
 
     def has_gateway_without_plans(self) -> bool:
         """True if another live gateway runs 0.4.0, the only release that has stored API keys but no plans."""

@@ -10,6 +10,9 @@ SLEW_RATE = 0.2
 """Slew rate: how much faster or slower the clock runs during a correction. A ten-minute error is gone after fifty
 minutes; ages and intervals are off by this fraction meanwhile, which is harmless."""
 
+CONFIRM_AFTER = 3600.0
+"""Seconds after the start in which the time is not trusted: a machine may boot with a wrong one."""
+
 
 class SystemClock:
     """The system's time, which jumps when it is corrected."""
@@ -18,14 +21,27 @@ class SystemClock:
         return Instant(time.time())
 
 
+class CheckedSystemClock(SystemClock):
+    """The system's time, and how much of it `steady` confirms."""
+
+    def __init__(self, steady: SteadyClock) -> None:
+        self._steady = steady
+        self._started = time.monotonic()
+
+    def confirmed(self) -> Instant:
+        """A time that has passed even if the system's has jumped ahead. See `ports.retention_time`."""
+        if time.monotonic() - self._started < CONFIRM_AFTER:
+            return Instant(0.0)
+        return min(self.now(), self._steady.now())
+
+
 class SteadyClock:
     """Seconds since the epoch without jumps: a corrected system clock must not look like an outage.
 
     Errors must not persist either, because blocks use the true time. Shared times use `system`."""
 
-    system = SystemClock()
-
     def __init__(self) -> None:
+        self.system = CheckedSystemClock(self)
         self._last_read = time.monotonic()
         self._offset = time.time() - self._last_read
 

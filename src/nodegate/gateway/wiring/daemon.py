@@ -127,7 +127,7 @@ class Daemon:
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
         self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock.system, me)
         self.api_keys = ApiKeyService(
-            self.context, self.driver.paths, self.cluster.keys if self.cluster else None
+            self.context, self.driver.paths, self.cluster.keys if self.cluster else None, self.cluster
         )
         self.context.api_keys = self.api_keys
         self.shared_registrations = self._make_shared_registrations()
@@ -430,7 +430,7 @@ class Daemon:
             "persistent cache": self.cache.run,
             "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
-            **self.api_keys.jobs(self.cluster),
+            **self.api_keys.jobs(),
         }
         if self.settings.sources:
             jobs["sources"] = self.sourced.run

@@ -105,6 +105,14 @@ class KeyFiles:
                 parts += _parts(day, source, chunk, records)
         return f"{number:016x}", parts
 
+    async def may_change(self) -> bool:
+        """Whether HAProxy still runs, and so may count further calls."""
+        try:
+            await self._runtime.send(["show version"])
+        except Unavailable:
+            return False
+        return True
+
     def forget_reads(self) -> None:
         """Have `read_counters` return all parts again."""
         self._digests.clear()

@@ -394,7 +394,7 @@ def make_alerting(
     alerts = settings.alerts
     dashboard = settings.dashboard
     keep = Seconds(alerts.keep_days * DAY)
-    store = EventStore(directory / "events.db", keep_events=alerts.keep_events, keep=keep)
+    store = EventStore(directory / "events.db", keep_events=alerts.keep_events, keep=keep, clock=clock)
     base_url = dashboard.public_url or f"http://{local_host_port(settings.gateway.admin)}"
     return Alerting(
         settings,

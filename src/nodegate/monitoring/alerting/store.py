@@ -17,6 +17,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from nodegate.common.model import Instant, Seconds, Status
 from nodegate.common.model.actor import Actor, ActorType
+from nodegate.common.ports import Clock, retention_time
 from nodegate.common.systemfile.private import set_aside
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteStore
 from nodegate.core.views.formats import readable
@@ -174,14 +175,15 @@ class Delivery:
 
 
 class EventStore(SqliteStore):
-    """The file at `path`. All methods raise Unavailable."""
+    """The file at `path`. Events expire by `clock`, or without one by the time of the newest. All methods raise Unavailable."""
 
     _file: EventFile
 
-    def __init__(self, path: Path, *, keep_events: int, keep: Seconds) -> None:
+    def __init__(self, path: Path, *, keep_events: int, keep: Seconds, clock: Clock | None = None) -> None:
         super().__init__(EventFile(path.absolute()), "events")
         self._keep_events = keep_events
         self._keep = keep
+        self._clock = clock
         self._unsaved_alerts: dict[Key, Alert | None] = {}
         self._unsaved_deliveries: dict[int, Delivery | None] = {}
         self._since_trim = EVENTS_PER_TRIM
@@ -195,6 +197,7 @@ class EventStore(SqliteStore):
         """Store events and changed states in one transaction; returns the events with their ids."""
         given = tuple(events)
         states = tuple(item._replace(subject=readable(item.subject)) for item in changes)
+        now = None if self._clock is None else retention_time(self._clock)
 
         def work(db: sqlite3.Connection) -> tuple[Event, ...]:
             stored = tuple(_insert(db, event) for event in given)
@@ -203,7 +206,7 @@ class EventStore(SqliteStore):
             self._since_trim += len(given)
             if given and self._since_trim >= EVENTS_PER_TRIM:
                 self._since_trim = 0
-                self._trim(db, given[-1].at)
+                self._trim(db, given[-1].at if now is None else now)
             return stored
 
         return await self.transact(work)

@@ -14,6 +14,7 @@ from typing import Any
 from nodegate.common.addresses import is_address, limit_key_of, url_host_port
 from nodegate.common.errors import Conflict, NodegateError, NotFound
 from nodegate.common.model import Instant, Intent, Node, Seconds, Snapshot, Status
+from nodegate.common.ports import retention_time
 from nodegate.core.access import operator_override
 from nodegate.web.portal import queries
 from nodegate.web.portal.advice import Advice
@@ -59,7 +60,7 @@ class Watch:
         else:
             elapsed = Seconds(now - self._last)
         self._last = now
-        await self._prune(now)
+        await self._prune(retention_time(self._clock))
         registrations, outbox = await self._store.transact(
             lambda db: (queries.listed(db), queries.outbox(db, now))
         )

@@ -36,9 +36,26 @@ BILL = [
 @dataclass
 class Clock:
     day: date = MARCH[0]
+    error: timedelta = timedelta(0)
 
     def now(self) -> Instant:
+        return Instant(self.confirmed() + self.error.total_seconds())
+
+    def confirmed(self) -> Instant:
         return Instant(datetime(self.day.year, self.day.month, self.day.day, 12, tzinfo=UTC).timestamp())
+
+
+@dataclass
+class Peers:
+    me: str
+    alive: set[str]
+    failed: dict[str, Instant]
+
+    def live_gateways(self) -> frozenset[str]:
+        return frozenset(self.alive)
+
+    def failed_gateways(self) -> dict[str, Instant]:
+        return self.failed
 
 
 @dataclass
@@ -48,6 +65,8 @@ class Cluster:
     home: Path
     clock: Clock
     gateway: Callable[[str], UsageMeter]
+    alive: set[str]
+    failed: dict[str, Instant]
 
     def count(self, gateway: str) -> None:
         """Write today's counter file."""
@@ -70,6 +89,8 @@ class Cluster:
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     clock = Clock()
+    alive: set[str] = set()
+    failed: dict[str, Instant] = {}
     async with AsyncExitStack() as stack:
         shared = ReplicatedKeys(tmp_path / "shared.db", clock)
         stack.push_async_callback(shared.close)
@@ -78,13 +99,20 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
             home = tmp_path / name
             home.mkdir(exist_ok=True)
             files = KeyFiles(Paths(directory=home))
+            alive.add(name)
             meter = UsageMeter(
-                home / "usage.db", files, shared, clock=clock, shared_days=31, changed=lambda: None
+                home / "usage.db",
+                files,
+                shared,
+                clock=clock,
+                peers=Peers(name, alive, failed),
+                shared_days=31,
+                changed=lambda: None,
             )
             stack.push_async_callback(meter.close)
             return meter
 
-        yield Cluster(tmp_path, clock, gateway)
+        yield Cluster(tmp_path, clock, gateway, alive, failed)
 
 
 async def count_in_march(cluster: Cluster, name: str) -> UsageMeter:
@@ -147,6 +175,62 @@ async def test_a_report_says_why_it_is_incomplete(cluster: Cluster) -> None:
     assert "lacks the days" not in await reasons(new, date(2030, 3, 3))
     assert "lacks the days" not in await reasons(old, MARCH[0])
     assert "before 2029-03-01 is no longer kept" in await reasons(old, date(2020, 1, 1))
+
+
+async def gateway_warnings(meter: UsageMeter, month: str = "2030-03") -> list[str]:
+    await meter.share_progress()
+    report = await meter.report(*month_period(month, date(2030, 12, 1)), None, BILL_DIMENSIONS)
+    return [reason for reason in report.incomplete if reason.startswith("gateway")]
+
+
+async def test_a_bill_names_a_gateway_that_went_down_until_it_has_shared_its_usage(cluster: Cluster) -> None:
+    absent = await count_in_march(cluster, "absent")
+    await absent.share_progress()
+    assert await gateway_warnings(cluster.gateway("early")) == []
+    cluster.alive.remove("absent")
+    cluster.clock.day = date(2030, 3, 25)
+    cluster.count("absent")
+    cluster.clock.day = date(2030, 4, 2)
+    await cluster.gateway("early").close()
+
+    new = cluster.gateway("new")
+    warning = "gateway absent is down, so calls that it served from 2030-03-20 on may be missing"
+    for month, expected in (("02", []), ("03", [warning]), ("04", [warning]), ("05", [])):
+        assert await gateway_warnings(new, f"2030-{month}") == expected
+
+    cluster.alive.add("absent")
+    assert await gateway_warnings(new) == [
+        "gateway absent has not yet shared all its usage from 2030-03-20 on"
+    ]
+    await absent.share_progress()
+    assert await gateway_warnings(new) == []
+    assert "acme,main,eth_call,200,4000,0" in await bill_of(new)  # of March 20 and 25
+
+
+async def test_a_bill_names_a_failed_gateway_of_an_earlier_release(cluster: Cluster) -> None:
+    cluster.failed["old"] = cluster.clock.now()
+    (warning,) = await gateway_warnings(cluster.gateway("a"))
+    assert warning.startswith("gateway old is down")
+
+
+@pytest.mark.parametrize("days", [-730, 2, 40, 430, 730])
+async def test_a_wrong_clock_deletes_no_usage(cluster: Cluster, days: int) -> None:
+    async def sync(meter: UsageMeter) -> None:
+        for day in (1, 4, 20):
+            await meter.shared.sync(date(2030, 3, day))
+        await meter.shared.sync_month(MARCH[0])
+
+    meter = await count_in_march(cluster, "a")
+    cluster.clock.error = timedelta(days)
+    await meter.collect()
+    await meter.forget_expired()
+    await sync(meter)
+    cluster.clock.error = timedelta(0)
+    assert await bill_of(meter) == BILL
+    assert list((cluster.home / "a").glob("key-usage-*")), "HAProxy still counts in today's file"
+    new = cluster.gateway("new")
+    await sync(new)
+    assert await new.totals() == await meter.totals()
 
 
 async def test_a_database_without_monthly_totals_gets_them(cluster: Cluster) -> None:

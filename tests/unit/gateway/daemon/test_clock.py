@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from nodegate.common.ports import retention_time
 from nodegate.gateway.daemon import clock
 from nodegate.gateway.daemon.clock import SteadyClock
 
@@ -63,3 +64,22 @@ def test_asking_often_does_not_make_it_run_away(machine: Machine) -> None:
         machine.goes_on(0.001)
         steady.now()
     assert steady.now() == pytest.approx(1.7e9 + 8.0, abs=0.01)
+
+
+@pytest.mark.parametrize("uptime", [None, 10.0, 86_400.0], ids=["at boot", "early", "late"])
+def test_a_clock_that_is_years_ahead_for_a_while_expires_nothing(
+    machine: Machine, uptime: float | None
+) -> None:
+    error = 2 * 365 * 86_400
+    if uptime is None:
+        machine.wall += error
+    steady = SteadyClock()
+    if uptime is not None:
+        machine.goes_on(uptime)
+        steady.now()
+        machine.wall += error
+    machine.goes_on(8)
+    assert retention_time(steady) < machine.wall - error + 2
+    machine.wall -= error
+    machine.goes_on(clock.CONFIRM_AFTER)
+    assert retention_time(steady) == retention_time(steady.system) == pytest.approx(machine.wall, abs=0.01)

@@ -5,6 +5,7 @@ import sqlite3
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -199,3 +200,12 @@ async def test_a_follower_of_a_damaged_log_reads_the_new_log_from_its_start(
     assert await texts(second, after=last, first=True) == ["new"]
     assert await texts(second, after=new.id, first=True) == []
     await second.close()
+
+
+async def test_an_event_with_a_wrong_time_expires_no_others(tmp_path: Path) -> None:
+    store = open_store(tmp_path / "events.db", clock=SimpleNamespace(now=lambda: T0))
+    try:
+        await store.append([happened("expired", at=-1e6), happened("recent"), happened("ahead", at=1e8)])
+        assert await texts(store) == ["recent", "ahead"]
+    finally:
+        await store.close()

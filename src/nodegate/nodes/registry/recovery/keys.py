@@ -10,7 +10,15 @@ from pathlib import Path
 
 from nodegate.common.errors import Conflict, NodegateError, NotFound, Unavailable
 from nodegate.common.model import Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, system_clock, version_of
+from nodegate.common.ports import (
+    MAX_BLOCKING_WAIT,
+    Clock,
+    Entry,
+    Listing,
+    retention_time,
+    system_clock,
+    version_of,
+)
 from nodegate.nodes.registry.recovery import checkpoints, report, rules
 from nodegate.nodes.registry.recovery.checkpoints import Checkpoint
 from nodegate.nodes.registry.recovery.comparison import Comparison
@@ -171,7 +179,7 @@ class RecoveringKeys:
         for prefix in sorted(filter(is_copied, prefixes), key=lambda prefix: prefix == NODES_PREFIX):
             await self._comparison.read_and_verify(prefix)
         self._copy.header.peers = self._peers_in(peers)
-        self._copy.prune(self._clock.now())
+        self._copy.prune(retention_time(self._clock))
         await self._copy.save()
 
     # Checkpoints
@@ -292,7 +300,9 @@ class RecoveringKeys:
         elif self._is_sync_due(peers_changed=self._peers_in(entries) != header.peers):
             await self.sync()
         for key, peer in found.items():
-            if peer.at < now - RETENTION - RENEW_INTERVAL:  # its copy counts as too old by now
+            if (
+                peer.at < retention_time(self._clock) - RETENTION - RENEW_INTERVAL
+            ):  # its copy counts as too old by now
                 with suppress(NotFound, Conflict):
                     await self._store.delete(key, version=entries[key].version)
 

@@ -20,7 +20,15 @@ from typing import TypeVar
 
 from nodegate.common.errors import Conflict, NotFound
 from nodegate.common.model import Inventory, Node, Seconds
-from nodegate.common.ports import MAX_BLOCKING_WAIT, Clock, Entry, Listing, Registry, system_clock
+from nodegate.common.ports import (
+    MAX_BLOCKING_WAIT,
+    Clock,
+    Entry,
+    Listing,
+    Registry,
+    retention_time,
+    system_clock,
+)
 from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteStore
 from nodegate.nodes.memo import Memo
 from nodegate.nodes.registry.embedded.registry import DatabaseFile
@@ -174,7 +182,7 @@ class ReplicatedKeys(SqliteStore):
 
     async def merge(self, changes: Iterable[KeyChange]) -> int:
         """Apply the changes that are newer than the local values; return their count."""
-        expired = _version_at(self._clock.now() - TOMBSTONE_TTL)
+        expired = _version_at(retention_time(self._clock) - TOMBSTONE_TTL)
 
         def work(db: sqlite3.Connection) -> tuple[int, list[LostChange]]:
             applied = 0

@@ -1,0 +1,65 @@
+"""Up to which day each gateway has shared its usage, so that a report can name those whose calls it may lack.
+
+Membership cannot tell: it forgets an absent gateway long before the month is billed, and a daemon also leaves the cluster when its
+HAProxy keeps serving.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from datetime import date, timedelta
+
+from pydantic import TypeAdapter, ValidationError
+
+from nodegate.common.errors import Conflict
+from nodegate.common.ports import KeyValues, version_of
+
+KEY = "nodegate/key-usage/progress"
+"""A JSON object with a date for each gateway. The usage of all earlier days is complete."""
+
+MAX_UNATTENDED = timedelta(31)
+"""How long an absent gateway's HAProxy is assumed to serve on. Without a limit, one lost machine would taint every later bill."""
+
+MAX_GATEWAYS = 1000
+MAX_ATTEMPTS = 5
+
+_VALUE = TypeAdapter(dict[str, date])
+
+
+def missing_usage(
+    days: Mapping[str, date], alive: Collection[str], since: date, until: date, today: date
+) -> Iterator[str]:
+    """A warning for each gateway that may not have shared all its usage of a period."""
+    for name, day in sorted(days.items()):
+        if until < day:
+            continue
+        if name not in alive and since - day <= MAX_UNATTENDED:
+            yield f"gateway {name} is down, so calls that it served from {day} on may be missing"
+        elif name in alive and day < today:
+            yield f"gateway {name} has not yet shared all its usage from {day} on"
+
+
+class Progress:
+    def __init__(self, shared: KeyValues, me: str) -> None:
+        self._shared = shared
+        self._me = me
+        self._others: dict[str, date] = {}
+
+    async def sync(self, own: date | None) -> Mapping[str, date]:
+        """Publish this gateway's date, or None if it has no usage left to share. Returns the others' dates. Raises Unavailable."""
+        for _ in range(MAX_ATTEMPTS):
+            entry = await self._shared.get(KEY)
+            days = dict(self._others)  # to write back if the store has lost the value
+            if entry is not None:
+                with suppress(ValidationError):
+                    days = _VALUE.validate_json(entry.value)
+            stored = days.pop(self._me, None)
+            self._others = dict(sorted(days.items(), key=lambda item: item[1])[-MAX_GATEWAYS:])
+            if own == stored:
+                break
+            value = self._others if own is None else self._others | {self._me: own}
+            with suppress(Conflict):  # all gateways write at midnight
+                await self._shared.put(KEY, _VALUE.dump_json(value), version=version_of(entry))
+                break
+        return self._others
