@@ -12,10 +12,10 @@ SOURCES := scripts/build_guard.py $(wildcard $(GUARD)/*.zig $(GUARD)/*/*.zig $(G
 .venv/.ready-bench: $(INPUTS) .venv/.ready-dev
 	@scripts/setup bench
 
-.PHONY: help demo test test-extended test-all explore check docs bench dist fuzz image clean format
+.PHONY: help demo setup test test-extended test-consistency test-system test-all explore check docs bench dist fuzz image clean format
 
 help: ## show this list
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 15
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
 .venv/.ready-run: $(INPUTS)
 	@scripts/setup run
@@ -29,6 +29,11 @@ help: ## show this list
 .venv/.ready-dev: $(INPUTS) .venv/.ready-check .venv/.ready-docs
 	@scripts/setup dev
 
+.venv/.ready-system: $(INPUTS) .venv/.ready-dev
+	@scripts/setup system
+
+setup: .venv/.ready-dev $(LIBRARY) ## install what CI needs, including Debian packages
+
 # The set-up has made it already, but where the sources have changed since.
 $(LIBRARY): $(SOURCES)
 	@.venv/bin/python -m pip --disable-pip-version-check install --quiet --no-deps --editable .
@@ -39,19 +44,26 @@ demo: .venv/.ready-run $(LIBRARY) ## five simulated nodes behind a gateway, and 
 # With PYTHONDONTWRITEBYTECODE set, each of the many processes of the tests would compile nodegate again.
 # The hash seed decides the order of sets, and thereby some generated examples.
 SEED := 1
-PYTEST = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED) $(VENV)/pytest -n 4 --dist worksteal --randomly-seed=$(SEED)
+WORKERS := 4
+PYTEST = PYTHONDONTWRITEBYTECODE= PYTHONHASHSEED=$(SEED) $(VENV)/pytest -n $(WORKERS) --dist worksteal --randomly-seed=$(SEED)
 
 test: .venv/.ready-check $(LIBRARY) ## the quick suite: no root, no system packages
 	@$(PYTEST) --suite quick $(ARGS)
 
-test-extended: .venv/.ready-dev $(LIBRARY) ## the other tests: browsers, hosts, clouds; installs Debian packages
+test-extended: setup ## the gateway's other scenarios: clusters, browsers, client libraries
 	@$(PYTEST) --suite extended $(ARGS)
 
-test-all: .venv/.ready-dev $(LIBRARY) ## both suites
-	@$(PYTEST) $(ARGS)
+test-consistency: WORKERS := 0
+test-consistency: setup ## the consistency checker under fault schedules; needs an idle machine
+	@$(PYTEST) --suite consistency $(ARGS)
+
+test-system: .venv/.ready-system $(LIBRARY) ## whole systems: hosts, OpenStack, images, long outages, geth and CometBFT
+	@$(PYTEST) --suite system --strict-skips --durations=15 $(ARGS)
+
+test-all: test test-extended test-consistency test-system ## all four suites
 
 explore: SEED := $(shell echo $$((RANDOM * 32768 + RANDOM)))
-explore: .venv/.ready-dev $(LIBRARY) ## the randomised tests with a new seed, or SEED=N, and 20 times the examples
+explore: .venv/.ready-system $(LIBRARY) ## the randomised tests with a new seed, or SEED=N, and 20 times the examples
 	@echo "To repeat this run: make explore SEED=$(SEED)"
 	@$(PYTEST) --explore=20 --timeout=0 $(ARGS)
 

@@ -6,7 +6,6 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis.configuration import set_hypothesis_home_dir
@@ -15,11 +14,18 @@ from nodegate.haproxy.guard import library
 from support.dataplane.haproxies import ON_BOTH, VERSIONS, haproxy
 from support.hosts.hostimage import CACHE
 from support.plugins.order import long_first
-from support.plugins.suites import SUITES, suite_of
 
 RECURSION_LIMIT = sys.getrecursionlimit()
 
-pytest_plugins = ["pytester", "support.plugins.failures", "support.plugins.leaks", "support.plugins.seeds"]
+pytest_plugins = [
+    "pytester",
+    "support.plugins.durations",
+    "support.plugins.skips",
+    "support.plugins.failures",
+    "support.plugins.leaks",
+    "support.plugins.seeds",
+    "support.plugins.suites",
+]
 
 # Hypothesis caches its Unicode tables there, which take each process of a new checkout seconds to build.
 set_hypothesis_home_dir(CACHE / "hypothesis")
@@ -30,19 +36,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--haproxy", choices=VERSIONS, help="the HAProxy of all tests that do not choose their own"
     )
     parser.addoption(
-        "--suite", choices=SUITES, help="only the files of this suite; see support/plugins/suites.py"
-    )
-    parser.addoption(
         "--soak", type=float, default=20.0, help="seconds that scenarios/health/test_soak.py runs"
     )
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    suite = config.getoption("suite")
-    tests = Path(__file__).parent
-    if suite is None or not collection_path.match("test_*.py"):
-        return None
-    return suite_of(collection_path.relative_to(tests).as_posix()) != suite or None
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

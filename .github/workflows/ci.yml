@@ -5,6 +5,11 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+    inputs:
+      system:
+        description: Also run the system tests
+        type: boolean
+        default: false
 
 permissions:
   contents: read
@@ -41,11 +46,15 @@ jobs:
           persist-credentials: false
       - run: make docs
 
-  all:
-    name: All tests (Debian)
+  debian:
+    name: ${{ matrix.command }} (Debian)
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    # The extended suite needs Debian's packages and root. It creates network namespaces and overlay mounts, which need
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        command: ${{ fromJSON(inputs.system && '[".ci/run", "make test-system"]' || '[".ci/run"]') }}
+    # These tests need Debian's packages and root. They create network namespaces and overlay mounts, which need
     # privileges and a /tmp outside the container's own overlay.
     container:
       image: debian:bookworm
@@ -57,11 +66,11 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      # For Helm, the Kubernetes API server and actionlint.
+      # For Helm, the Kubernetes API server, actionlint and Go.
       - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none
           micromamba-binary-path: /usr/local/bin/micromamba
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: ${{ matrix.command }}

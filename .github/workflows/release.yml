@@ -21,6 +21,8 @@ env:
 jobs:
   ci:
     uses: ./.github/workflows/ci.yml
+    with:
+      system: true
 
   build:
     name: Build the release files

@@ -42,7 +42,7 @@ ERRORS: list[tuple[dict[str, object], int, str]] = [
 """A call, the code of its error, and a pattern for the error's `data`."""
 
 
-@pytest.fixture(params=["simulated", pytest.param("real", marks=needs_cometbft)])
+@pytest.fixture(params=["simulated", pytest.param("real", marks=[pytest.mark.system, needs_cometbft])])
 async def url(request: pytest.FixtureRequest) -> AsyncIterator[str]:
     if request.param == "simulated":
         async with quick_lab() as lab:

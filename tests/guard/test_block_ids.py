@@ -152,6 +152,7 @@ def test_all_parsers_read_the_same_range(haproxy: InHAProxy) -> None:
     assert int(haproxy.command(f"range {call('eth_getLogs', {'blockHash': HASH}).decode()}")) == 1
 
 
+@pytest.mark.system
 @needs_geth
 async def test_the_table_says_what_geth_accepts() -> None:
     async with Geth("geth") as node, aiohttp.ClientSession() as session:

@@ -13,6 +13,7 @@ sys.path.insert(0, str(Path(__file__).parents[2] / "scripts"))
 import fuzz_guard
 
 
+@pytest.mark.system  # it builds an instrumented guard
 def test_no_request_or_response_makes_the_guard_panic(tmp_path: Path, seed: int) -> None:
     if (driver := fuzz_guard.driver()) is None:
         pytest.skip("needs libFuzzer: apt install libclang-rt-dev")

@@ -134,3 +134,25 @@ def test_a_run_that_is_killed_has_named_its_failures(pytester: pytest.Pytester) 
     pytester.makepyfile(test_run=KILLED_RUN)
     result = pytester.runpytest_subprocess("-p", "support.plugins.failures", "-p", "no:randomly")
     result.stdout.fnmatch_lines(["test_run.py::test_fails failed in call: ValueError: no leader"])
+
+
+def test_strict_skips_fail_unless_they_are_expected(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(
+        test_module="import pytest; pytest.importorskip('no_such_library')",
+        test_functions="""
+            import pytest
+
+            @pytest.mark.skipif(True, reason="geth is not installed")
+            def test_marked(): ...
+            def test_unexpected(): pytest.skip("needs root")
+            def test_expected(): pytest.skip("needs IPv6")
+        """,
+    )
+    plugins = ("-p", "support.plugins.skips", "-p", "support.plugins.durations")
+    result = pytester.runpytest_subprocess(
+        *plugins, "--strict-skips", "--durations=5", "--continue-on-collection-errors"
+    )
+    result.assert_outcomes(skipped=1, failed=1, errors=2)
+    result.stdout.fnmatch_lines(
+        ["unexpected skip: geth is not installed", "*slowest files*", "*s test_functions.py"]
+    )

@@ -15,7 +15,7 @@ import pytest
 from support import until_sync
 from support.hosts import hostlab, netlab
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(900)]
 
 NODE = 14265
 UNIT = "[Service]\nExecStart=/usr/bin/python3 -m http.server 14266\n"

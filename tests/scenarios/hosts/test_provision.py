@@ -28,7 +28,7 @@ from support.hosts.publicnode import (
 )
 from support.packages.bytecode import LIST_UNCOMPILED
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(3600)]
 
 ADDED = "tcp://198.51.100.77:15600"
 

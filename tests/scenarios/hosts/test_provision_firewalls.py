@@ -14,14 +14,11 @@ import pytest
 
 from support import until_sync
 from support.hosts import hostlab, netlab
+from support.hosts.provisionbed import FIREWALLS
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(1800)]
 pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
 
-PACKAGES = (
-    "firewalld", "ufw", "docker.io", "busybox-static", "keepalived", "unattended-upgrades", "logrotate",
-    "systemd-timesyncd", "curl", "ca-certificates",
-)  # fmt: skip
 SSH = 19522
 API = 14265
 PEER = 15600
@@ -138,7 +135,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    with netlab.network(5) as net, hostlab.host(net.hosts[0], tmp_path, more=PACKAGES) as host:
+    with netlab.network(5) as net, hostlab.host(net.hosts[0], tmp_path, more=FIREWALLS) as host:
         host.inside("systemctl", "is-system-running", "--wait", timeout=hostlab.BOOT)
         yield Site(
             host, dict(zip(("gateway", "public", "tor", "banned"), net.hosts[1:], strict=True)), tmp_path

@@ -23,7 +23,7 @@ from support.cluster.consulpackage import consul_binary
 from support.hosts import hostlab, netlab
 from support.hosts.hostimage import base, overlay
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(1200)]
 
 FLEET = """
 [ssh]

@@ -15,7 +15,12 @@ from cloud.client import ended, make_servers
 from support import TEST_TIMEOUT, until_sync
 from support.shared import Facts
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200), pytest.mark.usefixtures("calm_cloud")]
+pytestmark = [
+    pytest.mark.scenario,
+    pytest.mark.system,
+    pytest.mark.timeout(1200),
+    pytest.mark.usefixtures("calm_cloud"),
+]
 
 SERVERS = {
     "overcloud-controller-0": 10,

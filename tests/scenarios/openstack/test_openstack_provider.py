@@ -12,7 +12,12 @@ from cloud.client import cloud_of, ended, make_flavor, make_network
 from support import until_sync
 from support.shared import Facts
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200), pytest.mark.usefixtures("calm_cloud")]
+pytestmark = [
+    pytest.mark.scenario,
+    pytest.mark.system,
+    pytest.mark.timeout(1200),
+    pytest.mark.usefixtures("calm_cloud"),
+]
 
 
 class Provider:

@@ -20,7 +20,12 @@ from cloud.tenant import Size, fill, outside
 from support import until_sync
 from support.shared import Facts
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800), pytest.mark.usefixtures("calm_cloud")]
+pytestmark = [
+    pytest.mark.scenario,
+    pytest.mark.system,
+    pytest.mark.timeout(1800),
+    pytest.mark.usefixtures("calm_cloud"),
+]
 
 GROUPS = 40
 """So many that a purge of them, one by one, can be interrupted."""

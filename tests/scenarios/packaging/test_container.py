@@ -37,6 +37,7 @@ than a machine may grant."""
 
 pytestmark = [
     pytest.mark.scenario,
+    pytest.mark.system,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(
         os.geteuid() != 0 or shutil.which("buildah") is None,

@@ -17,7 +17,7 @@ from support.packages.bytecode import LIST_UNCOMPILED
 from support.packages.checkout import bring_checkout
 from support.shell import HostShell
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(1800)]
 
 NODES = {"192.0.2.1:8545": "127.0.0.1:8545", "192.0.2.2:8545": "127.0.0.1:8546"}
 """The README's nodes, and those of the test."""

@@ -23,12 +23,13 @@ from nodegate import __version__
 from nodegate.haproxy.guard import library
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import TEST_TIMEOUT, until
+from support.cluster.helm import needs_helm
 from support.gateway import QUICK, Gateway, ids, quick_lab
 from support.hosts.wayout import uv_environment
 from support.manual import Page
 from support.packages.bytecode import LIST_UNCOMPILED
 from support.packages.checkout import ROOT, copy_checkout
-from support.packages.conda import conda_program
+from support.packages.conda import actionlint, conda_program
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1500)]
 
@@ -72,6 +73,7 @@ def dist(repository: Path) -> Path:
     return repository / "dist"
 
 
+@pytest.mark.system
 def test_each_wheel_has_one_guard_and_a_tag_that_auditwheel_confirms(dist: Path) -> None:
     sdist = f"nodegate-{__version__}.tar.gz"
     assert {path.name for path in dist.iterdir()} == {*map(wheel_name, MACHINES), sdist}
@@ -90,6 +92,7 @@ def test_each_wheel_has_one_guard_and_a_tag_that_auditwheel_confirms(dist: Path)
     assert not [name for name in names if name.endswith(".so")]
 
 
+@pytest.mark.system
 def test_provisioning_takes_the_guards_for_a_mixed_fleet_from_these_wheels(
     dist: Path, tmp_path: Path
 ) -> None:
@@ -100,6 +103,7 @@ def test_provisioning_takes_the_guards_for_a_mixed_fleet_from_these_wheels(
 
 
 @pytest.mark.parametrize("python", ["default", "portable"])
+@pytest.mark.system
 async def test_a_gateway_works_when_installed_from_a_wheel(dist: Path, tmp_path: Path, python: str) -> None:
     """conda-forge's Python stands in for those that uv downloads: it is new, and built against an old C library."""
     shutil.copy(dist / wheel_name(platform.machine()), tmp_path)
@@ -109,6 +113,7 @@ async def test_a_gateway_works_when_installed_from_a_wheel(dist: Path, tmp_path:
     await serves_and_refuses(install(command, tmp_path))
 
 
+@pytest.mark.system
 async def test_a_gateway_works_when_installed_from_a_git_url(repository: Path, tmp_path: Path) -> None:
     program = install(install_command(GIT_URL).replace(GIT_URL, repository.as_uri()), tmp_path)
     assert guards_in(tmp_path) == {library.FILE.name}, "no other guard was compiled, also not in uv's cache"
@@ -173,8 +178,8 @@ async def serves_and_refuses(program: Path) -> None:
 
 
 def test_the_workflows_pass_actionlint() -> None:
-    actionlint = conda_program("actionlint", "actionlint", "actionlint", "shellcheck")
-    shell(f"'{actionlint}' -shellcheck '{actionlint.with_name('shellcheck')}' .github/workflows/*.yml", ROOT)
+    program = actionlint()
+    shell(f"'{program}' -shellcheck '{program.with_name('shellcheck')}' .github/workflows/*.yml", ROOT)
 
 
 def release_step(name: str) -> str:
@@ -196,9 +201,7 @@ def test_a_release_needs_a_tag_that_matches_every_version(tmp_path: Path) -> Non
         shell(step, ROOT, **github, GITHUB_REF_NAME="v99.0.0")
 
 
-@pytest.mark.skipif(
-    shutil.which("helm", path=f"{TOOLS}:{os.environ['PATH']}") is None, reason="needs Helm: see scripts/setup"
-)
+@needs_helm
 def test_the_released_chart_uses_the_released_image(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "deploy/chart", tmp_path / "deploy/chart")
     shutil.copy(ROOT / "CHANGELOG.md", tmp_path)

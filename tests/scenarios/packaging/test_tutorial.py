@@ -29,7 +29,7 @@ from support.nodes import geth
 from support.packages.checkout import bring_checkout
 from support.shell import HostShell
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(1800)]
 
 TUTORIAL = Page.read("tutorial.md")
 NODES = ("192.0.2.1", "192.0.2.2")

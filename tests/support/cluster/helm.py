@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from support.packages import installed
+
 CHART = Path(__file__).parents[3] / "deploy" / "chart"
-HELM = shutil.which("helm") or shutil.which("helm", path=Path(sys.executable).parent)
+HELM = installed("helm")
 ALL = ("--values", str(CHART / "ci" / "all-values.yaml"))
 needs_helm = pytest.mark.skipif(HELM is None, reason="helm is not installed")
 

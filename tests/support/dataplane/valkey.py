@@ -1,4 +1,4 @@
-"""A real Valkey or Redis server. `make test-all` installs Debian's."""
+"""A real Valkey or Redis server. `make setup` installs Debian's."""
 
 from __future__ import annotations
 

@@ -23,6 +23,10 @@ UNREACHABLE = 4
 to run the same command again."""
 ADDRESS, NAME = "192.0.2.11", "node1.example.org"
 """The host's in the guide."""
+FIREWALLS = (
+    "firewalld", "ufw", "docker.io", "busybox-static", "keepalived", "unattended-upgrades", "logrotate",
+    "systemd-timesyncd", "curl", "ca-certificates",
+)  # fmt: skip
 LARGE = ("default-jre-headless", "certbot")
 """What both hosts have already, since it takes longer to install than all the rest together."""
 OWN = ("pipx", "curl", "keepalived", "unattended-upgrades", *LARGE)

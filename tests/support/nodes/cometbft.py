@@ -1,8 +1,4 @@
-"""CometBFT with its example application kvstore, and calls to any node of that kind.
-
-Neither Debian nor conda-forge has it. Where Go is installed, `go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.21`
-takes a few minutes, and the tests find it.
-"""
+"""CometBFT with its example application kvstore, and calls to any node of that kind."""
 
 from __future__ import annotations
 
@@ -20,11 +16,12 @@ import pytest
 from yarl import URL
 
 from support import TEST_TIMEOUT, free_port, until
+from support.packages import installed
 
-BINARY = shutil.which("cometbft") or shutil.which("cometbft", path=Path.home() / "go" / "bin")
+BINARY = installed("cometbft")
 
 needs_cometbft = pytest.mark.skipif(
-    BINARY is None, reason="cometbft is not installed: see tests/support/nodes/cometbft.py"
+    BINARY is None, reason="cometbft is not installed: run scripts/setup system"
 )
 
 NEW_BLOCKS = "tm.event='NewBlock'"

@@ -1,29 +1,22 @@
-"""geth, the node that most EVM chains run, on a chain of its own; and its console, a client with go-ethereum's library.
-
-Neither Debian nor PyPI nor npm has it. Where Go is installed, `go install github.com/ethereum/go-ethereum/cmd/geth@latest` takes
-some minutes, and the tests find it.
-"""
+"""geth, the node that most EVM chains run, on a chain of its own; and its console, a client with go-ethereum's library."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import tempfile
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any, Self
 
 import pytest
 
 from support import TEST_TIMEOUT
 from support.nodes.anvil import Anvil
+from support.packages import installed
 
-BINARY = shutil.which("geth") or shutil.which("geth", path=Path.home() / "go" / "bin")
+BINARY = installed("geth")
 
-needs_geth = pytest.mark.skipif(
-    BINARY is None, reason="geth is not installed: see tests/support/nodes/geth.py"
-)
+needs_geth = pytest.mark.skipif(BINARY is None, reason="geth is not installed: run scripts/setup system")
 
 
 class Geth(Anvil):

@@ -32,3 +32,8 @@ def conda_program(program: str, environment: str, *packages: str) -> Path:
             except (OSError, subprocess.SubprocessError) as error:
                 pytest.skip(f"{program} cannot be installed with micromamba: {error}")
     return binary
+
+
+def actionlint() -> Path:
+    """The path of `actionlint`, with `shellcheck` beside it."""
+    return conda_program("actionlint", "actionlint", "actionlint", "shellcheck")

@@ -1,14 +1,20 @@
-"""Which test files belong to `make test`, and which only to `make test-all`.
+"""A pytest plug-in: `--suite` selects the tests of one `make` target. Each test is in exactly one suite.
 
-The quick suite is for everybody: it needs no root, no system packages and no npm packages, and takes about eight minutes on two
-cores. Each file is in exactly one suite.
+- quick: needs no root, no system packages and no npm packages.
+- extended: the gateway's other scenarios.
+- consistency: the checker's fault schedules, whose time limits need an otherwise idle machine.
+- system: tests with the mark `system`, in whichever file.
 """
 
 from __future__ import annotations
 
 from fnmatch import fnmatch
+from pathlib import Path
 
-SUITES = ("quick", "extended")
+import pytest
+
+TESTS = Path(__file__).parents[2]
+SUITES = ("quick", "extended", "consistency", "system")
 
 QUICK_SCENARIOS = (
     "api_keys", "beacon", "cache", "cache_evidence", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
@@ -26,15 +32,33 @@ EXTENDED = (
     "unit/test_chart.py",
     "consistency/test_anvil.py",  # anvil, from npm
     "released/test_json_types.py",  # slow: it runs about fifty commands
-    "guard/test_fuzz.py",  # libFuzzer
 )  # fmt: skip
 """Patterns of the other files that are extended, relative to `tests`."""
 
 
 def suite_of(file: str) -> str:
-    """The suite of a test file, given by its path relative to `tests`."""
+    """The suite of a file's tests without the mark `system`. The path is relative to `tests`."""
+    if file == "consistency/test_schedules.py":
+        return "consistency"
     if file.startswith("scenarios/"):
         is_quick = file.rpartition("/test_")[2].removesuffix(".py") in QUICK_SCENARIOS
     else:
         is_quick = not any(fnmatch(file, pattern) for pattern in EXTENDED)
     return "quick" if is_quick else "extended"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=SUITES, help="only the tests of this suite")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    suite = config.getoption("suite")
+    if suite in {None, "system"} or not collection_path.match("test_*.py"):
+        return None
+    return suite_of(collection_path.relative_to(TESTS).as_posix()) != suite or None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if suite := config.getoption("suite"):
+        items[:] = [item for item in items if bool(item.get_closest_marker("system")) == (suite == "system")]
