@@ -73,12 +73,12 @@ NODES: tuple[dict[str, Any], ...] = (
 def alone(mail_port: int, *, scales: bool = False) -> Gateway:
     """A gateway with a registry of its own, a portal and channels; nothing of it runs yet."""
     toml = SETTINGS if scales else SETTINGS + "dry_run = true\n"
-    return Gateway(toml=toml + portal_toml(mail_port, f"127.0.0.1:{free_port()}"), strict=True, start=False)
+    return Gateway(toml=toml + portal_toml(mail_port, f"127.0.0.1:{free_port()}"), start=False)
 
 
 def on_consul(place: str) -> Gateway:
     """A gateway whose registry is the Consul at `place`; nothing of it runs yet."""
-    return Gateway(toml=CLUSTER.format(place=place), strict=True, start=False)
+    return Gateway(toml=CLUSTER.format(place=place), start=False)
 
 
 async def fill(gateway: Gateway, mails: MailServer) -> None:

@@ -19,7 +19,7 @@ import aiohttp
 from nodegate.tools.lab.lab import Lab
 from support import until
 from support.dataplane.cache_rig import TOKEN, get_logs, rpc
-from support.gateway import AFFINE, Gateway
+from support.gateway import Gateway
 
 POLICY = """
 kind = "evm"
@@ -124,7 +124,7 @@ async def main(program: str) -> int:
     )  # drops `python -m nodegate`
     async with Lab() as lab:
         nodes = await lab.start(3, "evm")
-        async with Gateway(nodes, toml=AFFINE, policy=POLICY, strict=True, start=False) as gateway:
+        async with Gateway(nodes, policy=POLICY, start=False) as gateway:
             gateway.prefix = released
             await gateway.start()
 

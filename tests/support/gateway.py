@@ -31,14 +31,12 @@ interval = 0.25
 timeout = 5.0
 
 [pools.main]
-affinity = false
-server_timeout = 3.0
 """
-"""A nodegate.toml for tests: everything is noticed within seconds, a few clients reach all nodes, and a busy machine fails no
-probe: nodes in doubt lose their clients to others."""
+"""The shipped settings, apart from the probes' timing: changes are noticed sooner, and a busy machine fails no probe. Text that is
+appended belongs to the pool."""
 
-AFFINE = QUICK.replace("affinity = false\n", "")
-"""The same with clients that stay with one node, as shipped."""
+ROUND_ROBIN = QUICK + "affinity = false\n"
+"""For tests in which one client must reach every node."""
 
 UNPROBED = "getNodeAPIConfiguration"
 """A command that clients may send and probes never do: what a lab node counts of it came from clients."""
@@ -116,8 +114,8 @@ class Gateway:
     """One gateway. Use it as an async context manager: whatever happens, nothing of it is left afterwards.
 
     `nodes` are declared in its nodegate.toml behind `toml`. With `start=False` nothing runs yet. Without a
-    `listen` the file's addresses count. `policy` is a document over the shipped policy of pool `main`. The tests'
-    own address is trusted unless `strict` is set.
+    `listen` the file's addresses count. `policy` is a document over the shipped policy of pool `main`. `trusted`
+    exempts the tests' addresses from the limits and the head cache.
     """
 
     def __init__(
@@ -128,7 +126,7 @@ class Gateway:
         start: bool = True,
         tls: bool = False,
         policy: str | None = None,
-        strict: bool = False,
+        trusted: bool = False,
     ) -> None:
         self.home = Path(tempfile.mkdtemp(prefix="ngs-"))
         self.state = self.home / "s"
@@ -153,7 +151,7 @@ class Gateway:
         )
         self._log = self.home / "log"
         self._start = start
-        self._strict = strict
+        self._trusted = trusted
 
     async def __aenter__(self) -> Self:
         try:
@@ -198,7 +196,7 @@ class Gateway:
 
     async def start(self, *, ready: bool = True) -> None:
         """`nodegate up`; with `ready` wait for /readyz."""
-        if not self._strict and not self.state.exists():
+        if self._trusted and not self.state.exists():
             policies = self.state / "policies"
             policies.mkdir(parents=True, mode=0o700)
             for kind in ("iri", "evm", "hornet", "rebased"):
@@ -407,8 +405,8 @@ class Gateway:
     # Clients
 
     def load(self, **options: Any) -> Load:
-        """A stream of requests through the gateway: modest, so that tests can share the machine."""
-        chosen: dict[str, Any] = {"url": self.url, "connections": 6, "rate": 150.0, "expect": b'"appName"'}
+        """A modest stream of requests, from enough clients to reach every node and to stay within the shipped limits."""
+        chosen: dict[str, Any] = {"url": self.url, "connections": 30, "rate": 150.0, "expect": b'"appName"'}
         return Load(LoadOptions(**(chosen | options)))
 
 

@@ -24,7 +24,7 @@ from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
 from support.dataplane.dataplane_support import Client, Request, Response, call, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig
-from support.gateway import AFFINE, Gateway, ids
+from support.gateway import Gateway, ids
 
 pytestmark = pytest.mark.scenario
 
@@ -676,7 +676,7 @@ max_concurrent = 1000
 async def test_hundreds_of_clients_get_no_wrong_or_stale_response_while_the_head_moves() -> None:
     async with Lab(LabOptions(interval=Seconds(2.0), spread=Seconds(0.0))) as lab:
         await lab.start(2, "evm")
-        async with Gateway(lab.nodes, toml=AFFINE, policy=MANY, strict=True) as gateway:
+        async with Gateway(lab.nodes, policy=MANY) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             proven = [0]
             heights = set[int]()

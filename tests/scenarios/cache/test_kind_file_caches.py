@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from support import until
-from support.gateway import AFFINE, Gateway
+from support.gateway import Gateway
 from support.nodes.ledger import POLICY, PROBE, Ledger, LedgerNode, call
 
 pytestmark = pytest.mark.scenario
@@ -68,7 +68,7 @@ async def ledger_gateway(chain: Ledger, nodes: list[LedgerNode]) -> AsyncIterato
     async with AsyncExitStack() as stack:
         for node in nodes:
             await stack.enter_async_context(node.running())
-        gateway = await stack.enter_async_context(Gateway(nodes, toml=AFFINE, start=False))
+        gateway = await stack.enter_async_context(Gateway(nodes, start=False))
         (gateway.home / "kinds").mkdir()
         (gateway.home / "kinds/ledger.toml").write_text(POLICY + PROBE)
         await gateway.start()

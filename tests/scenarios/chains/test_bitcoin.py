@@ -12,7 +12,7 @@ from nodegate.common.model.lanes import BLOCKS_LANE
 from nodegate.core.policy.values import key_hash
 from nodegate.tools.lab.load import Load
 from support import until
-from support.gateway import AFFINE, Gateway, calm_lab, flowing, ids, unharmed
+from support.gateway import Gateway, calm_lab, flowing, ids, unharmed
 from support.nodes.bitcoin import Litecoind, call, litecoin_cli, needs_litecoind, post, result
 
 pytestmark = pytest.mark.scenario
@@ -32,7 +32,7 @@ quorum = 2
 async def test_clients_need_no_password_of_a_node_and_get_its_results_and_errors() -> None:
     async with calm_lab() as lab:
         nodes = await lab.start(3, "bitcoin")
-        async with Gateway(nodes, toml=AFFINE, policy=POLICY) as gateway:
+        async with Gateway(nodes, policy=POLICY) as gateway:
             await gateway.until_serving(*ids(nodes))
             url = f"http://client:unused@{gateway.listen}"
             genesis = await result(nodes[0].url, "getblockhash", 0)
@@ -101,7 +101,7 @@ async def test_real_nodes_that_lag_fork_or_die_are_taken_out_and_no_call_fails()
         await miner.mine(110)
         await second.sync_with(miner)
         await third.sync_with(miner)
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             await check_litecoin_cli(gateway, miner)
 

@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack
 from itertools import pairwise
 
 import aiohttp
+import pytest
 from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 
 from nodegate.core.policy.values import key_hash
@@ -28,7 +29,7 @@ from support.nodes.cometbft import (
     result,
 )
 
-TOML = QUICK.replace("server_timeout = 3.0\n", "")
+TOML = QUICK
 
 WITHOUT_LAG_LIMIT = TOML + "max_lag = 1000\n"
 """A busy machine must not get a subscriber's node ejected."""
@@ -158,6 +159,7 @@ async def test_an_old_block_comes_from_the_node_that_has_it() -> None:
                 assert response.document["result"]["height"] == str(height)
 
 
+@pytest.mark.system
 @needs_cometbft
 async def test_real_nodes_that_lag_fork_or_die_fail_no_call() -> None:
     async with AsyncExitStack() as stack:

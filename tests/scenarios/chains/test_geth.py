@@ -10,7 +10,7 @@ import pytest
 from support.gateway import Gateway, ids
 from support.nodes.geth import Geth, console, needs_geth
 
-pytestmark = [pytest.mark.scenario, needs_geth]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, needs_geth]
 
 LOGGING = "0x60006000a000"
 """A contract whose creation leaves a log, and no code."""

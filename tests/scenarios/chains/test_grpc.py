@@ -24,7 +24,7 @@ from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
 from support.clients.browser import chromium, needs_chromium, tab
 from support.clients.programs import JS, needs_npm, output_of
-from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.gateway import QUICK, Gateway, ids, quick_lab
 
 grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
 pytestmark = pytest.mark.scenario
@@ -79,7 +79,7 @@ async def refusal(call: Any) -> tuple[Any, str, dict[str, str]]:
 async def test_streams_do_not_block_calls_and_end_with_a_status_when_their_node_fails() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(3, "rebased-grpc")
-        async with Gateway(nodes, toml=AFFINE + "drain_timeout = 1.0\n", strict=True, policy=FEW) as gateway:
+        async with Gateway(nodes, toml=QUICK + "drain_timeout = 1.0\n", policy=FEW) as gateway:
             await gateway.until_serving(*ids(nodes))
             async with grpc.aio.insecure_channel(gateway.listen) as channel:
                 await stream_and_call(gateway, lab, channel)
@@ -142,7 +142,7 @@ async def test_closed_methods_and_banned_clients_are_refused_before_their_body_i
 
     async with quick_lab() as lab:
         nodes = await lab.start(1, "rebased-grpc")
-        async with Gateway(nodes, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             assert await refused("/grpc.health.v1.Health/Check") == "path-unknown"
             await gateway.api("POST", "/api/v1/bans", {"client": "127.0.0.1", "seconds": 600})
@@ -231,7 +231,7 @@ async def site() -> AsyncIterator[Pages]:
 async def test_common_clients_and_a_browser_get_responses_streams_and_refusals(site: Pages) -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(2, "rebased-grpc")
-        async with Gateway(nodes, toml=AFFINE, strict=True) as gateway, AsyncExitStack() as stack:
+        async with Gateway(nodes) as gateway, AsyncExitStack() as stack:
             await gateway.until_serving(*ids(nodes))
             for _ in range(10):
                 stack.enter_context(await asyncio.to_thread(unread, gateway.listen))

@@ -14,7 +14,7 @@ from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.stardust import issued_by, peer_id_of
 from support import until
 from support.clients.programs import needs_iota_sdk, needs_npm, output_of, running
-from support.gateway import AFFINE, Gateway, calm_lab, declared, ids, quick_lab
+from support.gateway import QUICK, Gateway, calm_lab, declared, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.scenario
 async def test_iota_sdk_reads_and_sends_under_the_shipped_policy() -> None:
     async with calm_lab() as lab:
         nodes = await lab.start(3, "hornet")
-        async with Gateway(nodes, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             output = await output_of("wallet_iota_sdk.py", gateway.url)
     assert output["info"]["name"] == "HORNET"
@@ -51,7 +51,7 @@ async def test_plug_ins_are_reached_on_the_nodes_that_have_them() -> None:
         calm_lab(plugins={"mqtt/v1": plugin["url"], "poi/v1": plugin["url"]}) as lab,
     ):
         nodes = await lab.start(2, "hornet")
-        async with Gateway(nodes, policy=OPENED, strict=True) as gateway:
+        async with Gateway(nodes, policy=OPENED) as gateway:
             await gateway.until_serving(*ids(nodes))
 
             async def answered_by(node: NodeServer) -> bool:
@@ -76,7 +76,7 @@ async def test_data_that_one_node_has_pruned_comes_from_another() -> None:
     async with calm_lab() as lab, ClientSession() as session:
         nodes = await lab.start(2, "hornet")
         newest = nodes[0].document()["height"]
-        async with Gateway(nodes, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
 
             async def milestone(index: int) -> tuple[int, int | None]:
@@ -101,7 +101,7 @@ async def test_a_token_leads_to_the_node_that_issued_it() -> None:
     async with calm_lab() as lab, ClientSession() as session:
         nodes = await lab.start(3, "hornet")
         tables = [f'{declared([node])}options = {{ peer_id = "{peer_id_of(node.id)}" }}\n' for node in nodes]
-        async with Gateway(toml=AFFINE + "".join(tables), policy=MANAGED, strict=True) as gateway:
+        async with Gateway(toml=QUICK + "".join(tables), policy=MANAGED) as gateway:
             await gateway.until_serving(*ids(nodes))
 
             async def peers(token: str | None, path: str = "peers") -> tuple[int, str]:
@@ -127,7 +127,7 @@ async def test_admin_routes_are_blocked_although_the_node_itself_would_allow_the
     ]
     async with calm_lab() as lab, ClientSession() as session:
         (node,) = await lab.start(1, "hornet")
-        async with Gateway([node], strict=True) as gateway:
+        async with Gateway([node]) as gateway:
             await gateway.until_serving(node.id)
             for method, target, counted in requests:
                 async with session.request(method, gateway.url + target, json={"index": 1}) as refused:
@@ -163,7 +163,7 @@ async def test_a_pool_keeps_serving_while_the_coordinator_is_stalled() -> None:
         nodes = await lab.start(3, "hornet")
         for node in nodes:
             await lab.fault(node.id, "frozen", seconds=600)
-        async with Gateway(nodes, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             for node in nodes:
                 row = await gateway.until_node(node.id, lambda row: row["serving"], "serves")
                 assert row["status"] == "degraded"

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from support import free_port
 from support.clients.programs import output_of
-from support.gateway import AFFINE, QUICK, Gateway
+from support.gateway import Gateway
 from support.nodes.anvil import CHAIN_ID, Anvil, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
@@ -86,7 +86,7 @@ class Wasp:
 async def test_a_library_finds_common_nodes_at_the_path_of_iota_evm(program: str) -> None:
     async with Anvil("one") as one:
         two = Named("two", one.url.replace("127.0.0.1", "localhost"))  # the same chain
-        async with Gateway([one, two], toml=AFFINE, strict=True) as gateway:
+        async with Gateway([one, two]) as gateway:
             await gateway.until_serving(one.id, two.id)
             output = await output_of(program, gateway.url + API)
     assert (output["chain"], output["paid"], output["returned"]) == (CHAIN_ID, 1, 42)
@@ -95,7 +95,7 @@ async def test_a_library_finds_common_nodes_at_the_path_of_iota_evm(program: str
 
 
 async def test_a_node_is_added_by_its_public_url_and_evaluated_by_its_own_health_route() -> None:
-    async with Wasp("wasp") as node, Gateway(toml=QUICK, policy=OPEN) as gateway:
+    async with Wasp("wasp") as node, Gateway(policy=OPEN) as gateway:
         # The address for WebSockets means the same node.
         added = await gateway.cli("nodes", "add", f"{node.url}/ws", "--kind", "evm", "--id", node.id)
         assert added.code == 0, added.err

@@ -19,7 +19,7 @@ deny = false
 async def test_pyota_reads_under_the_default_policy_and_is_refused_remote_proof_of_work() -> None:
     async with calm_lab(pow=True) as lab:
         await lab.start(3)
-        async with Gateway(lab.nodes, strict=True) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             output = await output_of("wallet_pyota.py", gateway.url)
     assert output["info"]["appName"] == "IRI"
@@ -35,7 +35,7 @@ async def test_pyota_reads_under_the_default_policy_and_is_refused_remote_proof_
 async def test_pyota_sends_through_nodes_that_do_proof_of_work() -> None:
     async with calm_lab(pow=True) as lab:
         await lab.start(3)
-        async with Gateway(lab.nodes, strict=True, policy=WITH_POW) as gateway:
+        async with Gateway(lab.nodes, policy=WITH_POW) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             output = await output_of("wallet_pyota.py", gateway.url)
     assert output["found"] == output["objects"] == [output["sent"]]

@@ -15,7 +15,7 @@ from aiohttp import ClientSession
 
 from support import TEST_TIMEOUT
 from support.clients.programs import needs_npm, output_of, running
-from support.gateway import AFFINE, QUICK, Gateway, calm_lab, declared, ids, quick_lab
+from support.gateway import QUICK, Gateway, calm_lab, declared, ids, quick_lab
 from support.nodes.grpcnode import EXECUTION, MESSAGES, SERVICE, GrpcNode, grpc
 
 pytestmark = pytest.mark.scenario
@@ -29,7 +29,7 @@ async def test_the_library_pays_and_finds_its_payments_at_once_under_the_shipped
     """Other nodes know of a transaction only with the next checkpoint, which takes long here."""
     async with calm_lab() as lab:
         nodes = await lab.start(3, "rebased")
-        async with Gateway(nodes, toml=AFFINE, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             output = await output_of("iota-sdk.mjs", gateway.url)
     assert output["payments"] == [{"same": True, "status": "success", "received": 10**9}] * 11
@@ -51,7 +51,7 @@ async def test_nodes_that_are_behind_stale_or_elsewhere_lose_their_clients_and_p
         nodes = await lab.start(7, "rebased")
         for node in nodes[3:6]:
             await lab.fault(node.id, "pruned")
-        async with Gateway(nodes, toml=QUICK + "max_lag = 10\n", strict=True) as gateway:
+        async with Gateway(nodes, toml=QUICK + "max_lag = 10\n") as gateway:
             await gateway.until_serving(*ids(nodes))
             for node, fault in zip(nodes, ("lag", "frozen", "wrong-chain"), strict=False):
                 await lab.fault(node.id, fault)
@@ -105,7 +105,7 @@ async def test_graphql_and_grpc_have_pools_with_health_of_their_own(new_certific
             graphqls = [Service(f"graphql-{number}", url) for number, url in enumerate(urls)]
             verified = (declared([node], "grpc") + "tls_verify = false\n" for node in grpcs)
             nodes = declared(graphqls, "graphql") + "".join(verified)
-            async with Gateway(toml=SERVICES + nodes, strict=True) as gateway:
+            async with Gateway(toml=SERVICES + nodes) as gateway:
                 for services in (graphqls, grpcs):
                     await gateway.until_serving(*ids(services[:2]))
                     await gateway.until_out(services[2].id, "behind the pool")

@@ -31,6 +31,7 @@ from support.manual import Page
 
 pytestmark = [
     pytest.mark.scenario,
+    pytest.mark.system,
     pytest.mark.timeout(900),
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.xdist_group("cluster"),

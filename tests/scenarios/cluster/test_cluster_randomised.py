@@ -47,7 +47,11 @@ DEFAULT_FAULTS = (
 )
 """The faults without CLUSTER_ROUNDS. Wiping Consul and restoring etcd include a kill."""
 ROUNDS = int(os.environ.get("CLUSTER_ROUNDS", "0"))
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(150 * ((ROUNDS or len(DEFAULT_FAULTS)) + 1))]
+pytestmark = [
+    pytest.mark.scenario,
+    pytest.mark.system,
+    pytest.mark.timeout(150 * ((ROUNDS or len(DEFAULT_FAULTS)) + 1)),
+]
 
 COMMANDS_PER_ROUND = 6
 """Commands of each operator."""

@@ -114,7 +114,7 @@ async def test_an_operator_accepts_a_snapshot_that_was_restored_on_purpose() -> 
         await lab.start(1)
         (node,) = lab.nodes
         agent = stack.enter_context(ConsulAgent(durable=True))
-        gateway = await stack.enter_async_context(Gateway(toml=TOML.format(url=agent.url), strict=True))
+        gateway = await stack.enter_async_context(Gateway(toml=TOML.format(url=agent.url)))
         await gateway.api("POST", "/api/v1/nodes", {"id": node.id, "url": node.url, "kind": "iri"})
         await gateway.api("POST", "/api/v1/keys", {"name": "leaked"})
         assert (await gateway.cli("registry", "rollback")).code != 0

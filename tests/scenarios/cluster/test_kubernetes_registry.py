@@ -38,7 +38,7 @@ async def gateways(exchanges: dict[str, str], registry: str) -> AsyncIterator[li
     async with AsyncExitStack() as stack:
         found = []
         for name, exchange in exchanges.items():
-            gateway = Gateway(toml=settings(name, exchange) + registry, strict=True, start=False)
+            gateway = Gateway(toml=settings(name, exchange) + registry, start=False)
             (gateway.home / "secret").write_text("shared by all\n")
             found.append(await stack.enter_async_context(gateway))
         await asyncio.gather(*(gateway.start() for gateway in found))

@@ -71,7 +71,6 @@ async def gateways(
     lab: Lab | None = None,
     interval: float = 0.25,
     exchange: bool = False,
-    strict: bool = False,
     node: Node | None = None,
     tables: str = "",
     policy: str | None = None,
@@ -95,7 +94,7 @@ async def gateways(
                 kind=node.kind if node else "iri",
             )
             nodes = [node] if node else lab.nodes if lab else ()
-            gateway = Gateway(nodes, toml=toml, strict=strict, policy=policy, start=False)
+            gateway = Gateway(nodes, toml=toml, policy=policy, start=False)
             (gateway.home / "secret").write_text("which all of them have\n")
             await stack.enter_async_context(gateway)
             found.append(gateway)
@@ -274,7 +273,7 @@ async def test_without_consul_changes_on_one_gateway_reach_all_including_one_tha
 ) -> None:
     policy = tmp_path / "iri.toml"
     policy.write_text(f'kind = "iri"\n[methods.{UNPROBED}]\ndeny = true\n')
-    async with a_lab(2) as lab, gateways(None, "abc", strict=True) as (one, two, three):
+    async with a_lab(2) as lab, gateways(None, "abc") as (one, two, three):
         for node in lab.nodes:
             said = await one.cli("nodes", "add", node.url, "--kind", node.kind, "--id", node.id)
             assert said.code == 0, said
@@ -331,7 +330,7 @@ async def test_a_gateway_that_cannot_take_a_policy_over_says_so_everywhere(consu
 async def test_a_ban_holds_on_all_gateways_and_comes_back_after_a_restart_of_all_haproxies(
     consul: ConsulAgent,
 ) -> None:
-    async with a_lab(1) as lab, gateways(consul, lab=lab, strict=True) as (one, two):
+    async with a_lab(1) as lab, gateways(consul, lab=lab) as (one, two):
         for gateway in (one, two):
             await gateway.until_serving(*ids(lab.nodes))
             assert await ask(gateway) == 200
@@ -365,7 +364,7 @@ async def test_a_budget_counts_a_clients_requests_across_all_gateways(
     units = 300
     policy = tmp_path / "iri.toml"
     policy.write_text(BUDGET.format(units=units))
-    async with a_lab(1) as lab, gateways(consul, lab=lab, strict=True) as (one, two):
+    async with a_lab(1) as lab, gateways(consul, lab=lab) as (one, two):
         for gateway in (one, two):
             await gateway.until_serving(*ids(lab.nodes))
             await until_learned(gateway.state / "haproxy" / "haproxy.sock")
@@ -464,7 +463,7 @@ async def test_whom_one_node_blocks_is_refused_by_all_gateways_until_an_operator
     upstream = await DoubleNode("n1", answer=full_node).start()
     node = Node(id="n1", url=f"http://127.0.0.1:{upstream.port}", kind="rebased")
     policy = f'kind = "rebased"\n{BEHIND}'
-    async with gateways(consul, "abc", node=node, tables=FOR_NODES, policy=policy, strict=True) as three:
+    async with gateways(consul, "abc", node=node, tables=FOR_NODES, policy=policy) as three:
         for gateway in three:
             await gateway.until_serving("n1")
             assert await rule_for(gateway, "203.0.113.5") is None
@@ -545,7 +544,7 @@ async def test_api_keys_and_their_usage_are_shared_and_exact_after_a_kill(
 
 
 async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_rolled_back() -> None:
-    async with a_lab(1) as lab, gateways(None, "ab", strict=True) as (a, b):
+    async with a_lab(1) as lab, gateways(None, "ab") as (a, b):
         await a.api("POST", "/api/v1/nodes", {"id": "n", "url": lab.nodes[0].url, "kind": "iri"})
         await asyncio.gather(a.until_serving("n"), b.until_serving("n"))
         await a.api("PATCH", "/api/v1/nodes/n", {"weight": 7})

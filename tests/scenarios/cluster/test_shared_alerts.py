@@ -11,7 +11,7 @@ import pytest
 
 from support import free_port, until
 from support.cluster.consul import ConsulAgent, consul_binary
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -54,7 +54,7 @@ async def test_a_dead_node_is_one_alert_and_its_return_another(tmp_path: Path) -
         await lab.start(3)
         gateways = []
         for name in ("east", "west"):
-            toml = TOML.format(consul=consul.url, name=name, service=service, alert_log=file) + AFFINE
+            toml = TOML.format(consul=consul.url, name=name, service=service, alert_log=file) + QUICK
             gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
         east, west = gateways
         for node in lab.nodes:

@@ -18,7 +18,7 @@ from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
 from support.clients.keys import add_key
 from support.dataplane.rpc_nodes import NONCE, encoded, rpc
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 from support.manual import Page
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin") or ""
@@ -81,12 +81,12 @@ async def nginx_before(gateway: Gateway, certificate: str) -> AsyncIterator[int]
 async def test_calls_large_bodies_and_subscriptions_pass_through_nginx_with_their_client() -> None:
     authority = Authority()
     trust = ssl.create_default_context(cadata=authority.pem)
-    toml = f'{AFFINE}[gateway]\ntrusted_proxies = ["127.0.0.1"]\n'
+    toml = f'{QUICK}[gateway]\ntrusted_proxies = ["127.0.0.1"]\n'
     blob_transaction = rpc("eth_sendRawTransaction", "0x" + "00" * 800_000)
     async with quick_lab() as lab:
         (node,) = await lab.start(1, "evm")
         async with (
-            Gateway([node], toml=toml, strict=True) as gateway,
+            Gateway([node], toml=toml) as gateway,
             nginx_before(gateway, authority.issue(HOST)) as port,
             aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(ssl=trust, local_addr=(CLIENT, 0)),

@@ -9,7 +9,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 from support import TEST_TIMEOUT, until
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -83,7 +83,7 @@ async def test_a_provider_gets_its_query_and_its_websocket_url_and_the_key_stays
         endpoints() as (node, session),
         listening(node.http) as http,
         listening(node.websocket, "127.0.0.2") as socket,
-        Gateway(toml=AFFINE) as gateway,
+        Gateway() as gateway,
     ):
         added = await gateway.cli(
             "nodes",
@@ -115,7 +115,7 @@ async def test_geths_websocket_port_is_detected():
         listening(node.http, host, 8545),
         listening(node.websocket, host, 8546),
         Gateway(
-            toml=AFFINE + f'[[nodes]]\nid = "geth"\nkind = "evm"\nurl = "http://{host}:8545"\n'
+            toml=QUICK + f'[[nodes]]\nid = "geth"\nkind = "evm"\nurl = "http://{host}:8545"\n'
         ) as gateway,
     ):
         await gateway.until_serving("geth")
@@ -124,7 +124,7 @@ async def test_geths_websocket_port_is_detected():
 
 
 async def test_labels_filter_nodes_and_reach_the_table_and_the_metrics():
-    async with quick_lab() as lab, Gateway(toml=AFFINE) as gateway:
+    async with quick_lab() as lab, Gateway() as gateway:
         for name, node in zip(("eu", "us"), await lab.start(2, "evm"), strict=True):
             labels = ("-l", f"region={name}", "-l", "rack=4")
             await gateway.cli("nodes", "add", node.url, "--id", name, "--kind", "evm", *labels)

@@ -16,7 +16,7 @@ from support import TEST_TIMEOUT, free_port, until
 from support.dataplane.dataplane_support import Client, Response, Rig, call, server
 from support.dataplane.policy_rig import VERSION, PolicyRig, rule
 from support.dataplane.rpc_nodes import NONCE, responding, rpc
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -107,12 +107,12 @@ async def test_requests_that_pass_through_the_relay_are_logged_with_their_client
 
 
 async def test_a_grpc_web_call_counts_for_the_client_behind_the_proxy() -> None:
-    toml = f'{AFFINE}[gateway]\ntrusted_proxies = ["127.0.0.1"]\n'
+    toml = f'{QUICK}[gateway]\ntrusted_proxies = ["127.0.0.1"]\n'
     headers = {"Content-Type": "application/grpc-web", "X-Forwarded-For": "192.0.2.1"}
     path = "/iota.grpc.v1.ledger_service.LedgerService/GetHealth"
     async with quick_lab() as lab:
         (node,) = await lab.start(1, "rebased-grpc")
-        async with Gateway([node], toml=toml, strict=True) as gateway, ClientSession(gateway.url) as session:
+        async with Gateway([node], toml=toml) as gateway, ClientSession(gateway.url) as session:
             await gateway.until_serving(node.id)
             async with session.post(path, data=bytes(5), headers=headers) as response:
                 assert b"grpc-status: 0" in await response.read()
@@ -203,7 +203,7 @@ async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned(
     toml = '[gateway]\nproxy_protocol = ["127.0.0.1"]\n[pools.main]\nkind = "beacon"\n'
     bridge = version_1("10.244.0.1")
     validators = json.dumps([]).encode()
-    async with Gateway(toml=toml, policy=f'kind = "beacon"\n{QUICK_BAN}', strict=True) as gateway:
+    async with Gateway(toml=toml, policy=f'kind = "beacon"\n{QUICK_BAN}') as gateway:
         port = int(gateway.listen.rpartition(":")[2])
 
         async def rule_of(header: bytes, path: str = FEE_RECIPIENTS) -> str:
@@ -232,9 +232,7 @@ async def test_a_private_address_with_all_traffic_is_reported_and_is_not_banned(
 
 
 async def test_an_early_automatic_ban_of_a_proxy_on_this_host_is_lifted() -> None:
-    async with Gateway(
-        toml='[pools.main]\nkind = "iri"\n', policy=f'kind = "iri"\n{QUICK_BAN}', strict=True
-    ) as gateway:
+    async with Gateway(toml='[pools.main]\nkind = "iri"\n', policy=f'kind = "iri"\n{QUICK_BAN}') as gateway:
         port = int(gateway.listen.rpartition(":")[2])
         assert [rule(await after(b"", port, b"{")) for _ in range(4)][-1] == "banned"
 

@@ -17,7 +17,7 @@ from support import until
 from support.clients.keys import add_key, post
 from support.dataplane.dataplane_support import Node, Request, http
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, responding, rpc
-from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.gateway import QUICK, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -135,8 +135,8 @@ async def test_own_nodes_get_the_trace_context_on_every_path_and_providers_never
         records = [
             NodeRecord(id=each.name, url=f"http://127.0.0.1:{each.port}", kind="evm") for each in nodes
         ]
-        toml = AFFINE + POOLS.replace("{url}", records[2].url)
-        gateway = Gateway(records[:2], toml=toml, policy=POLICY, strict=True)
+        toml = QUICK + POOLS.replace("{url}", records[2].url)
+        gateway = Gateway(records[:2], toml=toml, policy=POLICY)
         stage = Stage(gateway, await stack.enter_async_context(aiohttp.ClientSession()), nodes)
         for node in nodes:
             node.answer = stage.respond
@@ -248,7 +248,7 @@ async def test_a_grpc_call_keeps_its_trace_context_through_the_relay() -> None:
 
 async def test_a_gateway_without_any_policy_logs_the_trace_id_and_a_hostile_method_as_text() -> None:
     hostile = '"}\n{"key":"acme'
-    toml = AFFINE.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\n')
+    toml = QUICK.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\n')
     async with quick_lab() as lab, aiohttp.ClientSession() as session:
         nodes = await lab.start(1, "evm")
         async with Gateway(nodes, toml=toml) as gateway:

@@ -6,7 +6,7 @@ import pytest
 from aiohttp import ClientSession
 
 from support import free_port, until
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -16,7 +16,7 @@ async def test_healthy_nodes_serve_until_a_files_replacement_is_healthy(tmp_path
     async with quick_lab() as lab, ClientSession() as session:
         old, new = await lab.start(2, "evm")
         file.write_text(f"id,url\nold,{old.url}\n")
-        async with Gateway(toml=f'{AFFINE}[[sources]]\nurl = "file://{file}"\nkind = "evm"\n') as gateway:
+        async with Gateway(toml=f'{QUICK}[[sources]]\nurl = "file://{file}"\nkind = "evm"\n') as gateway:
             await gateway.until_serving("old")
             file.write_text(f"id,url\nnew,http://127.0.0.1:{free_port()}")
             await gateway.until_node("new", lambda row: row["status"] == "down", "is down")

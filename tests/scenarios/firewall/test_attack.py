@@ -16,7 +16,7 @@ from nodegate.tools.lab.load import Load, LoadOptions
 from nodegate.tools.lab.remote import LabNode, LabProcess
 from nodegate.tools.lab.server import WORKERS
 from support import TEST_TIMEOUT
-from support.gateway import QUICK, Gateway, Said, run
+from support.gateway import Gateway, Said, run
 
 pytestmark = pytest.mark.scenario
 
@@ -99,7 +99,7 @@ async def test_a_bare_node_stops_answering_under_the_stall_and_connections_pile_
 
 
 async def test_five_nodes_behind_the_gateway_do_not_notice_the_stall_in_any_disguise() -> None:
-    async with await LabProcess.start(NODES) as lab, Gateway(lab.nodes, toml=QUICK, strict=True) as gateway:
+    async with await LabProcess.start(NODES) as lab, Gateway(lab.nodes) as gateway:
         await ready(gateway, lab)
         said = await command(gateway.url, *DISGUISES, seconds=0.7)
         assert said.code in {0, 1}, said.err
@@ -114,7 +114,7 @@ async def test_five_nodes_behind_the_gateway_do_not_notice_the_stall_in_any_disg
 
 
 async def test_five_nodes_behind_the_gateway_bear_slow_clients_and_floods() -> None:
-    async with await LabProcess.start(NODES) as lab, Gateway(lab.nodes, toml=QUICK, strict=True) as gateway:
+    async with await LabProcess.start(NODES) as lab, Gateway(lab.nodes) as gateway:
         await ready(gateway, lab)
         campaign = await attack(options(gateway.url, *FLOODS, seconds=0.8))
         for report in campaign.reports:
@@ -124,7 +124,7 @@ async def test_five_nodes_behind_the_gateway_bear_slow_clients_and_floods() -> N
 
 
 async def test_a_stall_that_no_list_knows_reaches_nodes_only_as_often_as_the_policy_says() -> None:
-    async with await LabProcess.start(NODES) as lab, Gateway(lab.nodes, toml=QUICK, strict=True) as gateway:
+    async with await LabProcess.start(NODES) as lab, Gateway(lab.nodes) as gateway:
         await ready(gateway, lab)
         (report,) = (await attack(options(gateway.url, "stall-unlisted", seconds=3.0))).reports
         assert report.sent.sent > 100

@@ -46,7 +46,7 @@ async def test_bans_outlive_everything_and_counters_a_reload(name: str) -> None:
     toml = (f'[gateway]\nhaproxy = "{program}"\n' if program else "") + QUICK
     async with quick_lab() as lab:
         await lab.start(2)
-        async with Gateway(lab.nodes[:1], toml=toml, policy=POLICY, strict=True) as gateway:
+        async with Gateway(lab.nodes[:1], toml=toml, policy=POLICY) as gateway:
             await gateway.until_serving("iri-1")
             began = time.monotonic()
             await gateway.api("POST", "/api/v1/bans", {"client": "192.0.2.9", "seconds": 7200})

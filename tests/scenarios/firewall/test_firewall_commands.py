@@ -45,7 +45,7 @@ async def ask(gateway: Gateway, command: dict[str, object]) -> Answer:
 async def serving() -> AsyncIterator[Gateway]:
     async with quick_lab() as lab:
         nodes = await lab.start(2)
-        async with Gateway(nodes, toml=GUARDED, strict=True) as gateway:
+        async with Gateway(nodes, toml=GUARDED) as gateway:
             await gateway.until_serving(*ids(nodes))
             yield gateway
 
@@ -159,7 +159,7 @@ async def test_a_replay_comes_to_the_verdicts_that_haproxy_came_to() -> None:
 async def test_a_policy_that_nodegate_toml_names_is_changed_in_its_file_only() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(1)
-        gateway = Gateway(nodes, start=False, strict=True)
+        gateway = Gateway(nodes, start=False)
         named = written(gateway, "[methods.getTips]\ndeny = true\n")
         table = f"[pools.main]\npolicy = {json.dumps(named)}\n"
         gateway.config.write_text(gateway.config.read_text().replace("[pools.main]\n", table))

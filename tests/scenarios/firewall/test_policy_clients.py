@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.scenario, pytest.mark.npm]
 async def test_a_wallet_that_does_its_own_proof_of_work_meets_no_refusal() -> None:
     async with calm_lab() as lab:
         await lab.start(3)
-        async with Gateway(lab.nodes, strict=True) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             output = await output_of("wallet.cjs", gateway.url)
     assert output["info"]["appName"] == "IRI"
@@ -70,7 +70,7 @@ async def preflight(url: str, headers: str) -> tuple[int, Mapping[str, str]]:
 async def test_a_wallet_in_a_browser_passes_cors() -> None:
     async with quick_lab() as lab:
         await lab.start(2)
-        async with Gateway(lab.nodes, strict=True) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             status, granted = await preflight(gateway.url, "content-type,x-iota-api-version")
             assert status in {200, 204}
@@ -123,7 +123,7 @@ async def sent(client: AsyncWeb3[AsyncHTTPProvider], **fields: Any) -> Any:
 
 @needs_anvil
 async def test_web3_pays_deploys_calls_and_reads_events_through_the_shipped_policy() -> None:
-    async with anvils(1) as nodes, Gateway(nodes, strict=True) as gateway:  # each anvil is a chain of its own
+    async with anvils(1) as nodes, Gateway(nodes) as gateway:  # each anvil is a chain of its own
         await gateway.until_serving(*ids(nodes))
         async with web3(gateway.url) as client:
             assert await client.is_connected()
@@ -157,7 +157,7 @@ async def test_web3_pays_deploys_calls_and_reads_events_through_the_shipped_poli
 
 @needs_anvil
 async def test_web3_sends_batches_and_gets_errors_for_refused_calls() -> None:
-    async with anvils(2) as nodes, Gateway(nodes, strict=True) as gateway:
+    async with anvils(2) as nodes, Gateway(nodes) as gateway:
         await gateway.until_serving(*ids(nodes))
         async with web3(gateway.url) as client:
             async with client.batch_requests() as batch:

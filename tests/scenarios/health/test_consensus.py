@@ -14,7 +14,7 @@ import pytest
 from nodegate.tools.lab.lab import Kind
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.consul import ConsulAgent
-from support.gateway import AFFINE, QUICK, Gateway, declared, ids, quick_lab
+from support.gateway import QUICK, Gateway, declared, ids, quick_lab
 from support.nodes.anvil import Anvil, SharedChain, ask, needs_anvil
 from support.nodes.geth import Geth, needs_geth
 
@@ -98,7 +98,7 @@ async def test_each_kind_of_wrong_data_takes_its_node_out_with_one_alert_also_af
 async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third_decides() -> None:
     async with quick_lab() as lab:
         first, second, third = await lab.start(3, "evm")
-        async with Gateway((first, second), toml=AFFINE + NO_HOLD) as gateway:
+        async with Gateway((first, second), toml=QUICK + NO_HOLD) as gateway:
             await gateway.until_serving(first.id, second.id)
             await lab.fault(second.id, "fork")
             await until(lambda: firing(gateway), what="an alert fires")
@@ -119,7 +119,7 @@ async def test_two_nodes_that_disagree_keep_serving_with_one_alert_until_a_third
 async def test_a_forked_node_serves_only_while_no_other_one_responds() -> None:
     async with quick_lab() as lab:
         first, second, forked = nodes = await lab.start(3, "evm")
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             await lab.fault(forked.id, "fork")
             await reason_once_down(gateway, forked.id)
@@ -136,7 +136,7 @@ async def test_draining_a_wrong_majority_brings_the_correct_node_back() -> None:
         correct, *wrong = nodes = await lab.start(3, "evm")
         for node in wrong:
             await lab.fault(node.id, "wrong-state")
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             assert "is 0 wei, but 1 wei on 2 of 3 nodes" in await reason_once_down(gateway, correct.id)
             for node in wrong:
                 await gateway.intend(node.id, "drain")
@@ -153,7 +153,7 @@ async def test_gateways_that_share_probes_both_eject_a_forked_node_and_send_one_
         for name in ("east", "west"):
             toml = (
                 f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n'
-                f'[alerts]\ngroup = 0\n[alerts.channels.log]\nkind = "command"\ncommand = ["/bin/true"]\n{NO_HOLD}{AFFINE}'
+                f'[alerts]\ngroup = 0\n[alerts.channels.log]\nkind = "command"\ncommand = ["/bin/true"]\n{NO_HOLD}{QUICK}'
             )
             gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
         for node in nodes:
@@ -201,7 +201,7 @@ async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_no
         nodes = await lab.start(3, "evm")
         await lab.fault(nodes[0].id, "lag", milestones=1)
         await lab.fault(nodes[1].id, "lag", milestones=2)
-        async with Gateway(nodes, toml=QUICK) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             await until(lambda: identity(gateway), what="the pool has a finalized block")
             for tag in ("safe", "finalized"):
@@ -230,7 +230,7 @@ async def test_subscribers_get_only_the_majoritys_blocks_while_an_anvil_forks() 
     async with SharedChain("a", "b", "c") as chain, aiohttp.ClientSession() as session:
         forked = chain.peers[2]
         await chain.mine()
-        async with Gateway(chain.peers, toml=AFFINE) as gateway, session.ws_connect(gateway.url) as socket:
+        async with Gateway(chain.peers) as gateway, session.ws_connect(gateway.url) as socket:
             await gateway.until_serving("a", "b", "c")
             await socket.send_json(
                 {"jsonrpc": "2.0", "id": 1, "method": "eth_subscribe", "params": ["newHeads"]}
@@ -254,7 +254,11 @@ async def test_subscribers_get_only_the_majoritys_blocks_while_an_anvil_forks() 
 
 
 @pytest.mark.parametrize(
-    "kind", [pytest.param(Anvil, marks=[pytest.mark.npm, needs_anvil]), pytest.param(Geth, marks=needs_geth)]
+    "kind",
+    [
+        pytest.param(Anvil, marks=[pytest.mark.npm, needs_anvil]),
+        pytest.param(Geth, marks=[pytest.mark.system, needs_geth]),
+    ],
 )
 async def test_a_chain_keeps_its_identity_across_a_restart_and_loses_it_in_a_reset(kind: type[Anvil]) -> None:
     node = kind("dev")
@@ -272,7 +276,7 @@ async def test_a_chain_keeps_its_identity_across_a_restart_and_loses_it_in_a_res
         running = await stack.enter_async_context(AsyncExitStack())
         await running.enter_async_context(node)
         await transact()
-        gateway = await stack.enter_async_context(Gateway([node], toml=AFFINE))
+        gateway = await stack.enter_async_context(Gateway([node]))
         await until(lambda: identity(gateway), what="the chain has an identity")
         first = identity(gateway)
         await gateway.restart()

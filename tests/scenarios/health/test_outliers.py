@@ -97,6 +97,7 @@ async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_eve
             await until(has_event, within=60)
 
 
+@pytest.mark.system
 @needs_geth
 async def test_geths_compressed_errors_are_classified() -> None:
     async with Geth("geth") as geth, aiohttp.ClientSession() as session, Gateway([geth]) as gateway:

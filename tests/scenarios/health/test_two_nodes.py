@@ -6,7 +6,7 @@ import aiohttp
 import pytest
 
 from support import until
-from support.gateway import AFFINE, Gateway
+from support.gateway import Gateway
 from support.nodes.anvil import Anvil, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
@@ -22,7 +22,7 @@ async def test_the_node_that_is_ahead_serves_and_the_lag_of_the_other_is_shown()
                 return answer
 
         await ask(ahead.url, "anvil_mine", hex(40))
-        async with Gateway([behind, ahead], toml=AFFINE) as gateway:
+        async with Gateway([behind, ahead]) as gateway:
             row = await gateway.until_node("behind", lambda row: row["status"] == "degraded", "is degraded")
             assert 20 <= row["lag"] <= 50
             row = await gateway.until_node("ahead", lambda row: row["status"] == "up", "is up")

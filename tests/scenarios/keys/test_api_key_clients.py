@@ -15,7 +15,7 @@ from support.clients.browser import chromium, is_live, needs_chromium, tab
 from support.clients.keys import add_key, calls_by_method, outcome
 from support.clients.programs import needs_npm, output_of
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import Gateway, quick_lab
 from support.nodes.anvil import CHAIN_ID, Anvil, SharedChain, cast, mine_empty_blocks, needs_anvil
 
 pytestmark = pytest.mark.scenario
@@ -36,7 +36,7 @@ SOCKET = """url => new Promise((resolve, reject) => {
 @needs_npm("viem")
 async def test_ethers_viem_web3_and_cast_need_only_a_url() -> None:
     web3 = pytest.importorskip("web3")
-    async with Anvil("one") as node, Gateway([node], toml=AFFINE, policy=REQUIRED.format("evm")) as gateway:
+    async with Anvil("one") as node, Gateway([node], policy=REQUIRED.format("evm")) as gateway:
         await gateway.until_serving("one")
         in_path = await add_key(gateway, "acme")
         secret = in_path.rpartition("/")[2]
@@ -58,7 +58,7 @@ async def test_calls_that_the_gateway_repeats_splits_or_serves_from_disk_count_o
     async with SharedChain("a", "b") as chain, aiohttp.ClientSession() as session:
         for peer in chain.peers:
             await mine_empty_blocks(peer, 200)
-        async with Gateway(chain.peers, toml=AFFINE, policy=policy) as gateway:
+        async with Gateway(chain.peers, policy=policy) as gateway:
             await gateway.until_serving("a", "b")
             plain = await add_key(gateway, "plain")
             quorum = await add_key(gateway, "quorum", quorum=2)
@@ -81,7 +81,7 @@ async def test_a_grpc_call_counts_once_and_revocation_ends_a_stream() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(1, "rebased-grpc")
         async with (
-            Gateway(nodes, toml=AFFINE, policy=REQUIRED.format("rebased-grpc")) as gateway,
+            Gateway(nodes, policy=REQUIRED.format("rebased-grpc")) as gateway,
             grpc.aio.insecure_channel(gateway.listen) as channel,
             aiohttp.ClientSession(headers={"content-type": "application/grpc-web"}) as session,
         ):
@@ -112,7 +112,7 @@ async def test_a_grpc_call_counts_once_and_revocation_ends_a_stream() -> None:
 async def test_an_operator_adds_and_revokes_a_key_in_the_dashboard_that_a_browser_uses() -> None:
     async with (
         Anvil("one") as node,
-        Gateway([node], toml=AFFINE, policy=REQUIRED.format("evm")) as gateway,
+        Gateway([node], policy=REQUIRED.format("evm")) as gateway,
         chromium() as browser,
         tab(browser) as window,
         aiohttp.ClientSession() as session,

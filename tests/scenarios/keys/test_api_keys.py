@@ -18,7 +18,7 @@ from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, calls_by_method, outcome, post
 from support.dataplane.dataplane_support import Node, Request, http
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, responding, rpc
-from support.gateway import AFFINE, Gateway
+from support.gateway import QUICK, Gateway
 
 pytestmark = pytest.mark.scenario
 
@@ -57,10 +57,10 @@ async def serving(policy: str = "", tables: str = "") -> AsyncIterator[tuple[Gat
     """A gateway with one EVM node in the pool `main`. In `tables`, {url} is that node's."""
     node = await Node("one", respond).start()
     url = f"http://127.0.0.1:{node.port}"
-    toml = AFFINE + tables.replace("{url}", url)
+    toml = QUICK + tables.replace("{url}", url)
     record = NodeRecord(id="one", url=url, kind="evm")
     try:
-        async with Gateway([record], toml=toml, strict=True, policy=f'kind = "evm"\n{policy}') as gateway:
+        async with Gateway([record], toml=toml, policy=f'kind = "evm"\n{policy}') as gateway:
             await gateway.until_serving("one")
             yield gateway, node
     finally:

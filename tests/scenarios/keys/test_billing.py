@@ -20,7 +20,7 @@ from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, calls_by_method, outcome, post
 from support.dataplane.dataplane_support import Node, Request, http
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
-from support.gateway import AFFINE, Gateway, calm_lab, quick_lab
+from support.gateway import Gateway, calm_lab, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -77,7 +77,7 @@ async def scene() -> AsyncIterator[Scene]:
     record = NodeRecord(id="one", url=f"http://127.0.0.1:{node.port}", kind="evm")
     try:
         async with (
-            Gateway([record], toml=AFFINE, policy=POLICY) as gateway,
+            Gateway([record], policy=POLICY) as gateway,
             aiohttp.ClientSession() as session,
         ):
             await gateway.until_serving("one")
@@ -157,7 +157,7 @@ async def test_calls_in_flight_are_not_billed_if_their_client_the_relay_or_hapro
 async def test_notifications_are_counted_until_the_key_is_exhausted() -> None:
     async with (
         quick_lab() as lab,
-        Gateway(await lab.start(1, kind="evm"), toml=AFFINE, policy=POLICY) as gateway,
+        Gateway(await lab.start(1, kind="evm"), policy=POLICY) as gateway,
         aiohttp.ClientSession() as session,
     ):
         await gateway.until_serving(*await gateway.nodes())
@@ -175,7 +175,7 @@ async def test_notifications_are_counted_until_the_key_is_exhausted() -> None:
 async def test_a_quorum_read_with_a_large_body_is_refused_once_the_quota_is_exhausted() -> None:
     async with (
         calm_lab() as lab,
-        Gateway(await lab.start(3, kind="evm"), toml=AFFINE, policy=POLICY) as gateway,
+        Gateway(await lab.start(3, kind="evm"), policy=POLICY) as gateway,
         aiohttp.ClientSession() as session,
     ):
         await gateway.until_serving(*await gateway.nodes())

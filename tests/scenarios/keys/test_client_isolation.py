@@ -17,7 +17,7 @@ from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key, outcome, post
 from support.dataplane.dataplane_support import Node
 from support.dataplane.rpc_nodes import NONCE, responding, rpc
-from support.gateway import AFFINE, Gateway
+from support.gateway import QUICK, Gateway
 
 pytestmark = [pytest.mark.scenario, pytest.mark.asyncio(loop_scope="module")]
 
@@ -86,8 +86,8 @@ def at(address: str) -> dict[str, str]:
 async def rig() -> AsyncIterator[Rig]:
     node = await Node("one", responding(chain)).start()
     url = f"http://127.0.0.1:{node.port}"
-    toml = AFFINE + OTHER_POOL.format(url=url)
-    gateway = Gateway([NodeRecord(id="one", url=url, kind="evm")], toml=toml, strict=True, start=False)
+    toml = QUICK + OTHER_POOL.format(url=url)
+    gateway = Gateway([NodeRecord(id="one", url=url, kind="evm")], toml=toml, start=False)
     (gateway.home / "other.toml").write_text(POLICY)
     try:
         async with gateway, aiohttp.ClientSession() as session:

@@ -10,7 +10,7 @@ import pytest
 
 from support import until
 from support.clients.keys import add_key, outcome
-from support.gateway import AFFINE, Gateway, calm_lab
+from support.gateway import QUICK, Gateway, calm_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -36,7 +36,7 @@ async def test_a_customer_and_the_operator_both_see_a_quota_run_out(tmp_path) ->
     alerts.touch()
     async with calm_lab() as lab, aiohttp.ClientSession() as session:
         nodes = await lab.start(1, "evm")
-        async with Gateway(nodes, toml=AFFINE + CHANNEL.format(file=alerts), strict=True) as gateway:
+        async with Gateway(nodes, toml=QUICK + CHANNEL.format(file=alerts)) as gateway:
             await gateway.until_serving(nodes[0].id)
             month = datetime.now(UTC).month
             for command in (

@@ -13,7 +13,7 @@ from support import TEST_TIMEOUT, until
 from support.clients.browser import chromium, is_live, needs_chromium, tab
 from support.clients.keys import add_key, outcome, post
 from support.dataplane.rpc_nodes import NONCE, rpc
-from support.gateway import AFFINE, Gateway, declared, quick_lab
+from support.gateway import QUICK, Gateway, declared, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -43,9 +43,9 @@ async def test_one_setting_closes_every_pool_but_its_exceptions_and_follows_a_re
         *first, late = nodes
         pools = ("main", "own", "raw", "public", "public-raw")
         toml = (
-            AFFINE + POOLS + "".join(declared([node], pool) for node, pool in zip(first, pools, strict=True))
+            QUICK + POOLS + "".join(declared([node], pool) for node, pool in zip(first, pools, strict=True))
         )
-        gateway = Gateway(toml=toml, strict=True)
+        gateway = Gateway(toml=toml)
         (gateway.home / "own.toml").write_text(OWN_POLICY)
         async with gateway:
             await gateway.until_serving(*(node.id for node in first))
@@ -130,7 +130,7 @@ async def _check_dry_runs(gateway: Gateway, secret: str) -> None:
 async def test_a_websocket_that_was_opened_without_a_key_gets_no_result_after_the_reload() -> None:
     async with quick_lab() as lab, aiohttp.ClientSession() as session:
         (node,) = await lab.start(1, "evm")
-        async with Gateway([node], toml=AFFINE) as gateway:
+        async with Gateway([node]) as gateway:
             await gateway.until_serving(node.id)
             async with session.ws_connect(gateway.url) as websocket:
                 gateway.config.write_text("[gateway]\nkey_required = true\n" + gateway.config.read_text())
@@ -146,7 +146,7 @@ async def test_a_pool_of_another_kind_with_an_invalid_policy_is_closed_to_grpc_t
     headers = {"Content-Type": "application/grpc-web"}
     async with quick_lab() as lab:
         (node,) = await lab.start(1, "rebased-grpc")
-        toml = f"{AFFINE}[gateway]\nkey_required = true\n"
+        toml = f"{QUICK}[gateway]\nkey_required = true\n"
         async with (
             Gateway([node], toml=toml, policy="not TOML") as gateway,
             aiohttp.ClientSession(headers=headers) as session,

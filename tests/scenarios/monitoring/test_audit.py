@@ -8,7 +8,7 @@ from support.gateway import Gateway, quick_lab
 
 
 async def test_each_change_is_recorded_once_with_its_actor_and_policies_roll_back(tmp_path: Path) -> None:
-    async with quick_lab() as lab, Gateway(strict=True) as gateway:
+    async with quick_lab() as lab, Gateway() as gateway:
 
         async def cli(*arguments: str, stdin: str = "") -> str:
             done = await gateway.cli(*arguments, stdin=stdin)

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 
 from nodegate.tools.lab.lab import Lab
-from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.gateway import QUICK, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -28,7 +28,7 @@ async def events(gateway: Gateway) -> list[str]:
 async def test_two_dead_nodes_of_five_are_not_well_and_a_healed_fleet_is() -> None:
     async with quick_lab() as lab:
         nodes = await lab.start(5)
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             said = await gateway.cli("status")
             assert (said.code, said.out.split()[:2]) == (0, ["nodegate", "ok,"])
@@ -56,7 +56,7 @@ async def test_two_dead_nodes_of_five_are_not_well_and_a_healed_fleet_is() -> No
 
 
 async def test_a_pools_first_node_and_a_drained_one_are_not_faults_but_a_dead_one_is() -> None:
-    toml = AFFINE + '\n[pools.other]\nhosts = ["other.example.org"]\n'
+    toml = QUICK + '\n[pools.other]\nhosts = ["other.example.org"]\n'
     async with quick_lab() as lab, Gateway(toml=toml) as gateway:
         assert (await gateway.cli("status")).code == 0
         first = await _added(lab, gateway, "first", "main")

@@ -10,7 +10,7 @@ import pytest
 
 from support import until
 from support.clients.terminal import NEEDS_TMUX, Terminal
-from support.gateway import AFFINE, NODEGATE, Gateway, ids, quick_lab
+from support.gateway import NODEGATE, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.scenario
 async def test_a_fleet_is_watched_drained_and_found_again_in_80_columns() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway, gateway.load():
+        async with Gateway(lab.nodes) as gateway, gateway.load():
             await gateway.until_serving(*ids(lab.nodes))
             with Terminal("top", "--state", str(gateway.state), "-i", "0.5") as terminal:
                 screen = await terminal.until("3 nodes: 3 up", "iri-3", "requests/s")

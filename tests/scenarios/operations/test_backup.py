@@ -10,7 +10,7 @@ from aiohttp import ClientSession
 from support.clients.keys import outcome
 from support.cluster.consul import ConsulAgent
 from support.cluster.kubernetes import ApiServer
-from support.gateway import AFFINE, Gateway, quick_lab, run
+from support.gateway import QUICK, Gateway, quick_lab, run
 
 pytestmark = pytest.mark.scenario
 
@@ -27,15 +27,15 @@ async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registr
 
         def new_settings():
             if registry == "embedded":
-                return AFFINE
+                return QUICK
             if server is not None:
-                return AFFINE + server.cluster().toml
+                return QUICK + server.cluster().toml
             address = agents.enter_context(ConsulAgent()).url.removeprefix("http://")
-            return f'{AFFINE}\n[registry]\nurl = "consul://{address}"\n'
+            return f'{QUICK}\n[registry]\nurl = "consul://{address}"\n'
 
         async with quick_lab() as lab, ClientSession() as session:
             (node,) = await lab.start(1, "evm")
-            async with Gateway(toml=new_settings(), strict=True) as old:
+            async with Gateway(toml=new_settings()) as old:
                 await old.api("POST", "/api/v1/nodes", {"id": "n", "url": node.url, "kind": "evm"})
                 await old.until_serving("n")
                 assert (await old.cli("policy", "apply", str(policy))).code == 0
@@ -47,7 +47,7 @@ async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registr
                 assert (await run("backup", file, "--state", str(old.state))).code == 0
                 assert (await run("restore", file, "--state", str(old.state), "--replace")).code == 7
 
-            async with Gateway(toml=new_settings(), strict=True, start=False) as new:
+            async with Gateway(toml=new_settings(), start=False) as new:
                 flag = "--consul" if registry == "consul" else "--registry"
                 shared = () if registry == "embedded" else (flag, "--config", str(new.config))
                 restored = await run("restore", file, "--state", str(new.state), *shared)
@@ -66,7 +66,7 @@ async def test_nodes_keys_policies_and_bans_survive_the_loss_of_the_host(registr
 
 async def test_a_restore_keeps_later_revocations_rotations_tokens_passwords_and_bans(tmp_path):
     file = str(tmp_path / "backup.tar.gz")
-    async with Gateway(toml=f'{AFFINE}kind = "evm"\n', strict=True) as gateway, ClientSession() as session:
+    async with Gateway(toml=f'{QUICK}kind = "evm"\n') as gateway, ClientSession() as session:
         state = ("--state", str(gateway.state))
         secrets = {
             name: (await gateway.api("POST", "/api/v1/keys", {"name": name}))["secret"]
@@ -98,8 +98,8 @@ async def test_a_restore_in_a_cluster_takes_revocations_from_the_registry_and_wr
 ):
     file = str(tmp_path / "backup.tar.gz")
     with ConsulAgent() as consul:
-        toml = f'{AFFINE}kind = "evm"\n\n[registry]\nurl = "consul://{consul.url.removeprefix("http://")}"\n'
-        async with Gateway(toml=toml, strict=True) as gateway:
+        toml = f'{QUICK}kind = "evm"\n\n[registry]\nurl = "consul://{consul.url.removeprefix("http://")}"\n'
+        async with Gateway(toml=toml) as gateway:
             await gateway.api("POST", "/api/v1/keys", {"name": "acme"})
             assert (await run("backup", file, "--state", str(gateway.state))).code == 0
             await gateway.api("DELETE", "/api/v1/keys/acme")

@@ -32,7 +32,7 @@ NODE_URLS = [f"http://192.0.2.{number}:8545" for number in (1, 2, 3)]
 async def operating(nodes: Iterable[Declared] = (), toml: str = "") -> AsyncIterator[Operator]:
     """A gateway with the built-in policy, whose nodes serve."""
     nodes = list(nodes)
-    async with Gateway(nodes, toml=CONFIG + toml, strict=True) as gateway:
+    async with Gateway(nodes, toml=CONFIG + toml) as gateway:
         await gateway.until_serving(*ids(nodes))
         yield Operator(gateway)
 

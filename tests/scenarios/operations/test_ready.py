@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from support import until
-from support.gateway import AFFINE, QUICK, Gateway, flowing, ids, quick_lab, unharmed
+from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -46,7 +46,7 @@ async def test_a_gateway_without_nodes_is_ready_and_returns_503_to_clients() -> 
 async def test_a_nodegate_without_file_descriptors_concludes_nothing_and_recovers() -> None:
     async with quick_lab() as lab:
         await lab.start(4)
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             assert gateway.process is not None
             daemon = psutil.Process(gateway.process.pid)

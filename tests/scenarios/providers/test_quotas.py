@@ -101,7 +101,7 @@ async def test_a_provider_is_not_paid_for_the_calls_of_a_batch_that_are_cached()
     async with (
         Anvil("hidden") as hidden,
         LabProvider(hidden.url) as provider,
-        Gateway(toml=QUICK, strict=True) as gateway,
+        Gateway() as gateway,
     ):
         said = await gateway.cli("nodes", "add", provider.url, "--id", "paid", "--requests-per-day", "100000")
         assert said.code == 0, said.err

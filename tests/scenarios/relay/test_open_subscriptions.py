@@ -9,7 +9,7 @@ import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
 from support import until
-from support.gateway import AFFINE, TRUSTING, Gateway, ids, quick_lab
+from support.gateway import TRUSTING, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -29,7 +29,7 @@ async def ask(socket: ClientWebSocketResponse, method: str, *params: object) -> 
 async def test_websockets_stay_open_that_haproxy_would_take_again() -> None:
     async with quick_lab() as lab, ClientSession() as session:
         nodes = await lab.start(1, "evm")
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             log = gateway.state / "access.log"
             policy = gateway.home / "new.toml"
             policy.write_text(TRUSTING.format(kind="evm") + "max_subscriptions = 50\n")
@@ -45,7 +45,7 @@ async def test_websockets_stay_open_that_haproxy_would_take_again() -> None:
 async def test_websockets_subscriptions_and_filters_are_shown_everywhere() -> None:
     async with quick_lab() as lab, ClientSession() as session:
         nodes = await lab.start(1, "evm")
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             assert (await gateway.status())["subscriptions"]["open"]["websockets"] == 0
             async with session.post(gateway.url, json=call("eth_newBlockFilter")) as answer:

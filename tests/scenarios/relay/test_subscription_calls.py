@@ -13,7 +13,7 @@ import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse, web
 
 from support import TEST_TIMEOUT
-from support.gateway import AFFINE, Gateway, declared, quick_lab
+from support.gateway import QUICK, Gateway, declared, quick_lab
 from support.nodes.anvil import SENDER, Anvil, needs_anvil
 
 pytestmark = pytest.mark.scenario
@@ -59,8 +59,8 @@ async def fronted(url: str = "", keys: str = "") -> AsyncIterator[tuple[Front, G
             web.Server(front.answer, access_log=None), "127.0.0.1", 0
         )
         front.url = "http://127.0.0.1:{1}".format(*server.sockets[0].getsockname())
-        toml = AFFINE + 'checks = "forks"\n'  # spot checks would count as calls
-        async with server, Gateway(toml=toml + declared([front]) + keys, strict=True) as gateway:
+        toml = QUICK + 'checks = "forks"\n'  # spot checks would count as calls
+        async with server, Gateway(toml=toml + declared([front]) + keys) as gateway:
             await gateway.until_serving(front.id)
             yield front, gateway, session
 

@@ -16,7 +16,7 @@ from aiohttp import ClientSession, ClientWebSocketResponse, WSCloseCode, WSMsgTy
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
 from support import until
-from support.gateway import AFFINE, Gateway
+from support.gateway import Gateway
 from support.nodes.anvil import SharedChain, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
@@ -96,7 +96,7 @@ async def apply(gateway: Gateway, policy: str) -> None:
 async def test_misbehaving_clients_get_a_clear_error_and_others_are_unaffected() -> None:
     async with (
         SharedChain("one") as chain,
-        Gateway(chain.peers, toml=AFFINE, strict=True) as gateway,
+        Gateway(chain.peers) as gateway,
         ClientSession() as session,
     ):
         await gateway.until_serving("one")

@@ -24,12 +24,12 @@ from nodegate.gateway.relay.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
 from support import until
 from support.clients.programs import JS, NODE
-from support.gateway import AFFINE, Gateway, ids
+from support.gateway import QUICK, Gateway, ids
 from support.nodes.anvil import Anvil, SharedChain, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
 
-PATIENT = AFFINE + "drain_timeout = 300\n"
+PATIENT = QUICK + "drain_timeout = 300\n"
 """WebSockets may stay at a node that is removed for longer than the test waits."""
 
 Heard = defaultdict[tuple[str, str], list[int]]

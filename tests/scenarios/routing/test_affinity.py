@@ -15,7 +15,7 @@ from nodegate.common.model import Seconds
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, fake_trytes, with_fields
 from support import until
-from support.gateway import AFFINE, Declared, Gateway, ids, quick_lab, unharmed
+from support.gateway import Declared, Gateway, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -106,7 +106,7 @@ def _all_asked(clients: Iterable[Client], times: int) -> bool:
 async def test_no_client_sees_the_chain_go_back_while_nodes_stand_at_different_heights() -> None:
     async with Lab(UNEVEN) as lab:
         await lab.start(4, "evm")
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await until_all_serve(gateway, lab.nodes)
             async with readers(gateway, 12) as clients:
                 await until(lambda: _all_asked(clients, 20), what="clients ask")
@@ -200,7 +200,7 @@ async def asks_on(clients: Iterable[Client]) -> None:
 async def test_a_client_finds_what_it_has_just_stored() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await until_all_serve(gateway, lab.nodes)
             client = Client(gateway, 1)
             for number in range(10):
@@ -217,7 +217,7 @@ async def test_a_client_finds_what_it_has_just_stored() -> None:
 async def test_many_clients_are_spread_evenly_and_one_busy_client_reaches_all_nodes() -> None:
     async with quick_lab() as lab:
         await lab.start(3)
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await until_all_serve(gateway, lab.nodes)
             async with gateway.load(connections=200, rate=100.0, requests=600) as stream:
                 report = await stream.wait()

@@ -16,7 +16,7 @@ from nodegate.tools.lab.beacon import EVENTS_PATH
 from nodegate.tools.lab.lab import Lab, LabOptions
 from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
-from support.gateway import AFFINE, Gateway, declared, ids
+from support.gateway import QUICK, Gateway, declared, ids
 from support.nodes.anvil import SharedChain, needs_anvil
 
 pytestmark = pytest.mark.scenario
@@ -27,7 +27,7 @@ TRANSACTION = "0x02" + "ab" * 100
 LEVEL = LabOptions(interval=Seconds(1.0), spread=Seconds(0.0))
 CLIENTS = range(1, 21)
 RARELY_PROBED = (
-    AFFINE.replace("interval = 0.25", "interval = 600.0").replace("\ntimeout = 5.0", "\ntimeout = 60.0")
+    QUICK.replace("interval = 0.25", "interval = 600.0").replace("\ntimeout = 5.0", "\ntimeout = 60.0")
     + "\n[health]\nmax_age = 3600\n"
 )
 """Each node gets a single probe, which must not time out on a busy machine."""
@@ -137,7 +137,7 @@ async def test_an_absurd_receipt_does_not_make_a_late_node_count_as_having_new_b
 async def test_a_busy_client_reads_its_own_writes() -> None:
     async with Lab(LEVEL) as lab:
         await lab.start(3, "evm")
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway, session(1) as own:
+        async with Gateway(lab.nodes) as gateway, session(1) as own:
             await gateway.until_serving(*ids(lab.nodes))
             for node in lab.nodes:
                 await lab.fault(node.id, "slow", seconds=0.02)
@@ -167,7 +167,7 @@ async def test_old_traces_go_to_the_archive_node_and_new_ones_to_all() -> None:
         archive, pruned = await lab.start(2, "evm")
         await lab.fault(pruned.id, "pruned-state", milestones=128)
         nodes = "".join(declared([node]) + "options = { debug = true }\n" for node in lab.nodes)
-        async with Gateway(toml=AFFINE + nodes) as gateway:
+        async with Gateway(toml=QUICK + nodes) as gateway:
             await gateway.until_history(archive.id, lane="heavy.debug.archive")
 
             async def is_routed() -> bool:
@@ -190,7 +190,7 @@ async def test_each_method_reaches_the_nodes_that_serve_it_and_a_sequencer_gets_
             sequencer.id: '"eth_sendRawTransaction"',
         }
         nodes = "".join(f"{declared([node])}provider.methods = [{methods[node.id]}]\n" for node in lab.nodes)
-        async with Gateway(toml=AFFINE + nodes) as gateway:
+        async with Gateway(toml=QUICK + nodes) as gateway:
             await gateway.until_serving(*ids(replicas), gas.id)
             await gateway.until_history(sequencer.id, lane="write")
             row = await gateway.until_node(sequencer.id, lambda row: row["status"] == "up", "is up")
@@ -209,7 +209,7 @@ async def test_a_call_with_feature_only_never_reaches_another_node() -> None:
     async with Lab(LEVEL) as lab:
         *public, relay = await lab.start(3, "evm")
         nodes = f'{declared(lab.nodes)}options = {{ features = "private" }}\n'
-        async with Gateway(toml=AFFINE + nodes, policy=policy) as gateway:
+        async with Gateway(toml=QUICK + nodes, policy=policy) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             send = call("eth_sendRawTransaction", TRANSACTION)
             assert await sources(gateway, send) == {relay.id}
@@ -241,7 +241,7 @@ async def test_blobs_come_from_the_one_node_that_has_them_and_event_streams_leav
         *lacking, complete = await lab.start(5, "beacon")
         for node in lacking:
             await lab.fault(node.id, "no-blobs")
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
 
             async def blobs(client: int) -> tuple[int, int]:
@@ -270,7 +270,7 @@ async def test_pruned_iota_objects_are_looked_up_at_the_node_that_keeps_them_lon
         *pruned, longest = await lab.start(3, "rebased-grpc")
         for node in pruned:
             await lab.fault(node.id, "pruned-state", milestones=5)
-        async with Gateway(lab.nodes, toml=AFFINE) as gateway:
+        async with Gateway(lab.nodes) as gateway:
             await gateway.until_history(longest.id)
             version = longest.simulated.height(lab.now()) - 50
             message = field(1, field(1, field(1, number(2, version))))

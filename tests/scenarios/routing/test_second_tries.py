@@ -149,7 +149,7 @@ def busy_for_one(request: Request) -> bytes:
 async def test_a_node_that_has_enough_of_one_client_or_sender_serves_all_others() -> None:
     node = await Node(name="own", answer=busy_for_one).start()
     try:
-        async with Gateway(toml=QUICK) as gateway:
+        async with Gateway() as gateway:
             url = f"http://127.0.0.1:{node.port}"
             said = await gateway.cli(
                 "nodes", "add", url, "--kind", "http", "--id", "own", "--header", "X-Chain: eth"

@@ -33,7 +33,7 @@ async def test_validators_get_a_node_that_can_serve_them_and_receive_each_event_
     plugins = {EVENTS_PATH: f"http://127.0.0.1:{port}"}
     async with ClientSession() as session, quick_lab(plugins=plugins) as lab:
         nodes = await lab.start(2, "beacon")
-        async with Gateway(nodes, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             await lab.fault(nodes[0].id, "unhealthy")  # its execution client is away
             await gateway.until_out(nodes[0].id, "not healthy")

@@ -24,7 +24,7 @@ from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.outcomes import Rejected
 from support import TEST_TIMEOUT, until
 from support.clients.keys import add_key
-from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.gateway import Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -68,7 +68,7 @@ async def beacon_fleet() -> AsyncIterator[Fleet]:
     # Slots are short here, so a busy machine would make nodes seem to lag.
     async with aiohttp.ClientSession() as session, quick_lab(interval=2.0) as lab:
         nodes = await lab.start(3, "beacon")
-        async with Gateway(nodes, toml=AFFINE, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             async with session.get(gateway.url + DUTY) as response:
                 own = response.headers["X-Nodegate-Node"]

@@ -19,7 +19,7 @@ from nodegate.tools.lab.beacon_validators import PROPOSERS, SLOTS_PER_EPOCH
 from nodegate.tools.lab.lab import Lab
 from support import running, until
 from support.clients.validator_client import ValidatorClient, fee_recipient
-from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.gateway import Gateway, ids, quick_lab
 from support.manual import Page
 from support.shell import Operator
 
@@ -133,7 +133,7 @@ async def test_no_duty_is_missed_and_no_fee_is_lost_while_one_healthy_node_remai
         nodes = await lab.start(3, "beacon")
         first = nodes[0].simulated.height(lab.now()) // SLOTS_PER_EPOCH * SLOTS_PER_EPOCH
         slots = range(first, first + EPOCHS * SLOTS_PER_EPOCH)
-        async with Gateway(nodes, toml=AFFINE, strict=True) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             client = ValidatorClient(session, gateway.url)
             disruptor = Disruptor(lab, gateway, seed)
@@ -173,7 +173,7 @@ async def test_the_guide_for_stakers_works_as_written() -> None:
         config, policy = page.blocks("toml")
         apply, show, drain, serve = page.commands()
         (expected,) = re.findall(r"current \(.*\)", page.text)
-        async with Gateway(toml=f"[probe]\ninterval = 0.25\ntimeout = 5.0\n{config}", strict=True) as gateway:
+        async with Gateway(toml=f"[probe]\ninterval = 0.25\ntimeout = 5.0\n{config}") as gateway:
             operator = Operator(gateway)
             await gateway.until_serving("lighthouse", "teku", "prysm")
             operator.write("policy.toml", policy)

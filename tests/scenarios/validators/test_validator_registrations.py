@@ -38,7 +38,7 @@ from support.clients.validator_registrations import (
     sync_subscription,
 )
 from support.cluster.consul import ConsulAgent, consul_binary
-from support.gateway import AFFINE, Gateway, ids, quick_lab
+from support.gateway import QUICK, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -105,7 +105,7 @@ async def until_state(gateway: Gateway, node_id: str, state: str, detail: str = 
 async def three_nodes() -> AsyncIterator[tuple[Lab, Gateway, Client]]:
     async with ClientSession() as session, quick_lab() as lab:
         nodes = await lab.start(3, "beacon")
-        async with Gateway(nodes, toml=AFFINE) as gateway:
+        async with Gateway(nodes) as gateway:
             await gateway.until_serving(*ids(nodes))
             yield lab, gateway, Client(session, gateway)
 
@@ -264,7 +264,7 @@ async def test_a_gateway_proposes_for_a_client_that_registered_through_another_o
         service = f"gw{free_port()}"
         gateways = []
         for name in ("east", "west"):
-            toml = f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n{AFFINE}'
+            toml = f'[registry]\nurl = "{consul.url}"\n[cluster]\nname = "{name}"\nservice = "{service}"\n{QUICK}'
             gateways.append(await stack.enter_async_context(Gateway(nodes, toml=toml)))
             await gateways[-1].until_serving(*ids(nodes))
         east, west = (Client(session, gateway) for gateway in gateways)

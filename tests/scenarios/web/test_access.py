@@ -11,12 +11,12 @@ import pytest
 
 from support import free_port, until
 from support.daemon.portal_rig import MailServer, portal_toml
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
 
 PAGE = (Path(__file__).parents[3] / "docs" / "concepts/security.md").read_text("utf-8")
-TOML = AFFINE.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n')
+TOML = QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n')
 OWNER = "owner@example.org"
 VIEWER_PASSWORD = "for those who look"
 

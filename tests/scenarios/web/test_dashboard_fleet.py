@@ -18,7 +18,7 @@ from support import free_port, until
 from support.clients.browser import Tab, chromium, needs_chromium, open_at, tab
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.daemon.portal_rig import MailServer, portal_toml, register
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = [
     pytest.mark.scenario,
@@ -92,7 +92,7 @@ async def stage() -> AsyncIterator[Stage]:
         portal = portal_toml(mails.port, listen, more="approval = true") + ALERTS.format(alert_log=alert_log)
         for name, more in (("east", portal), ("west", "")):
             cluster = CLUSTER.format(consul=consul.url, name=name, service=service, peers=free_port())
-            toml = cluster + AFFINE.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n') + more
+            toml = cluster + QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n') + more
             gateways.append(await stack.enter_async_context(Gateway(toml=toml)))
         browser = await stack.enter_async_context(chromium())
         yield Stage(*gateways, f"http://{listen}", mails, lab, browser, alert_log)

@@ -13,7 +13,7 @@ from nodegate.tools.lab.server import NodeServer
 from support import free_port, until
 from support.clients.browser import THEMES, Tab, chromium, needs_chromium, tab
 from support.daemon.portal_rig import MailServer, portal_toml, press, register
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import QUICK, Gateway, quick_lab
 
 pytestmark = [
     pytest.mark.scenario,
@@ -22,7 +22,7 @@ pytestmark = [
     needs_chromium,
 ]
 
-KIND = AFFINE.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n')
+KIND = QUICK.replace("[pools.main]\n", '[pools.main]\nkind = "iri"\n')
 OWNER = "owner@example.org"
 SIZE = (1000, 900)
 
