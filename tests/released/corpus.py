@@ -12,7 +12,18 @@ from nodegate.core.policy.patterns import Atom, parse_path, parse_pattern
 from nodegate.core.policy.values import ArgRule, ItemRule, Method, Policy, key_hash
 from nodegate.nodes.kinds.policies import default_document
 
-KINDS = ("beacon", "evm", "hornet", "http", "iri", "rebased", "rebased-graphql", "rebased-grpc")
+KINDS = (
+    "beacon",
+    "bitcoin",
+    "cometbft",
+    "evm",
+    "hornet",
+    "http",
+    "iri",
+    "rebased",
+    "rebased-graphql",
+    "rebased-grpc",
+)
 MAX_BODY_BYTES = 1000
 
 
@@ -111,6 +122,10 @@ def requests(policy: Policy) -> Iterator[Request]:
         arguments = {path: _argument(rule) for path, rule in method.args.items() if _is_needed(method, path)}
         if policy.form == "command":
             yield Request("POST", "/", json.dumps({"command": name, **arguments}))
+        elif not all(map(str.isdigit, arguments)):
+            yield Request(
+                "POST", "/", json.dumps({"jsonrpc": "2.0", "id": 1, "method": name, "params": arguments})
+            )
         else:
             count = max(map(int, arguments), default=-1) + 1
             yield _rpc(name, *(arguments.get(str(position)) for position in range(count)))

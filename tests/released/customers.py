@@ -1,4 +1,4 @@
-"""A gateway with API keys, their usage, a policy history and an audit log, on each kind of registry."""
+"""A gateway with API keys, their plans and usage, a policy history and an audit log, on each kind of registry."""
 
 from __future__ import annotations
 
@@ -28,6 +28,12 @@ KEYS: dict[str, dict[str, Any]] = {
     "limited": {"methods": ["eth_chainId", "net_*"], "origins": ["https://*.example"], "quorum": 2},
     "rotated": {"expires_at": "2100-01-01T00:00:00Z"},
     "revoked": {},
+    "on-plan": {"plan": "starter", "units_per_month": 70_000},
+    "public": {"address_per_10s": 50, "address_per_1m": 200, "units_per_day": 9000},
+}
+PLANS: dict[str, dict[str, Any]] = {
+    "starter": {"per_10s": 2000, "units_per_month": 50_000, "methods": ["eth_*"], "note": "5 € monthly"},
+    "retired": {"calls_per_day": 5},
 }
 CALLS = 7
 _RESOURCES = ("secrets", "configmaps")
@@ -36,7 +42,7 @@ _RESOURCES = ("secrets", "configmaps")
 def gateway_on(registry: str = "") -> Gateway:
     """A gateway that is not started yet. `registry` is its `[registry]` table; empty: the embedded one."""
     cluster = '\n[cluster]\nname = "gw1"\n' if registry else ""
-    return Gateway(toml=SETTINGS + registry + cluster, strict=True, start=False)
+    return Gateway(toml=SETTINGS + registry + cluster, start=False)
 
 
 def consul_table(url: str) -> str:
@@ -45,6 +51,9 @@ def consul_table(url: str) -> str:
 
 async def fill(gateway: Gateway) -> dict[str, str]:
     """Issue, use, rotate and revoke keys on a running gateway, and change its policy. Returns the secrets by name."""
+    for name, limits in PLANS.items():
+        await gateway.api("POST", "/api/v1/plans", {"name": name, **limits})
+    await gateway.api("DELETE", "/api/v1/plans/retired")
     secrets = {}
     for name, settings in KEYS.items():
         secrets[name] = (await gateway.api("POST", "/api/v1/keys", {"name": name, **settings}))["secret"]
@@ -86,7 +95,7 @@ async def shared_state(gateway: Gateway, secrets: dict[str, str]) -> dict[str, A
     """What the registry holds, as the API reports it, and the rule that refuses each secret."""
     keys = (await gateway.api("GET", "/api/v1/keys"))["keys"]
     for key in keys:
-        del key["calls_today"], key["calls_this_month"]
+        del key["calls_today"], key["calls_this_month"], key["units_today"], key["units_this_month"]
     nodes = await gateway.nodes()
     async with aiohttp.ClientSession() as session:
         unknown = rpc("no_such_method")  # refused after the key is checked, so it adds no usage
@@ -96,8 +105,11 @@ async def shared_state(gateway: Gateway, secrets: dict[str, str]) -> dict[str, A
         rules["none"] = await outcome(session, gateway.url)
     return {
         "keys": keys,
+        "plans": (await gateway.api("GET", "/api/v1/plans"))["plans"],
         "refusals": rules,
-        "usage": (await gateway.api("GET", "/api/v1/usage?by=day&by=key&by=method&since=2020-01-01"))["rows"],
+        "usage": (await gateway.api("GET", "/api/v1/usage?by=day&by=key&by=pool&by=method&since=2020-01-01"))[
+            "rows"
+        ],
         "policy history": (await gateway.api("GET", "/api/v1/policies/evm/history"))["revisions"],
         "labels": {name: node["labels"] for name, node in nodes.items()},
     }

@@ -23,6 +23,8 @@ COMMANDS = (
     "policy replay LOG FILE", "policy try --kind evm --body CALL", "policy try --kind evm --body DENIED",
     "clients ban 192.0.2.9", "clients", "clients unban 192.0.2.9",
     "keys add acme --per-month 9", "keys list", "keys show acme", "keys usage", "keys rotate acme", "keys revoke acme",
+    "plans add pro --per-month 9", "plans set pro --per-month 8", "plans list", "plans show pro", "plans remove pro",
+    "keys usage --month last",
     "nodes list", "nodes show n", "nodes costs", "nodes set n --weight 7", "nodes drain n", "nodes serve n",
     "status", "plan", "gateways", "routes", "cache", "cache purge", "alerts list", "events", "why REQUEST", "scale status",
     "reload", "policy reset evm", "nodes remove n",
@@ -43,7 +45,7 @@ _JSON_TYPES = {bool: "boolean", int: "number", float: "number", str: "string", l
 
 async def json_types() -> Types:
     """The types of each command that succeeds in this version."""
-    async with quick_lab() as lab, Gateway(toml=QUICK + 'kind = "evm"\n', strict=True) as gateway:
+    async with quick_lab() as lab, Gateway(toml=QUICK + 'kind = "evm"\n') as gateway:
         (node,) = await lab.start(1, "evm")
         await gateway.api("POST", "/api/v1/nodes", {"id": "n", "url": node.url, "kind": "evm"})
         await gateway.until_serving("n")

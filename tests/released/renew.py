@@ -14,13 +14,14 @@ from typing import Any
 
 from nodegate import __version__
 from nodegate.gateway.api_keys.shared_usage import SYNC_INTERVAL
-from released import customers, life, verdicts
+from released import customers, life, transient, verdicts
 from released.json_types import json_types
 from released.surface import surface
 from support.cluster.consul import ConsulAgent, consul_binary
 from support.cluster.kubernetes import ApiServer
 from support.daemon.portal_rig import MailServer
-from support.gateway import Gateway
+from support.dataplane.cache_rig import CacheRig
+from support.gateway import Gateway, ids, quick_lab
 
 UNKEPT = ("admin", "lock")
 """Names in a state directory that belong to the running process."""
@@ -74,7 +75,25 @@ async def renew(folder: Path) -> None:
     (folder / "consul.tar.xz").write_bytes(state)
     (folder / "consul.json").write_text(knows, "utf-8")
     await record_customers(folder)
+    await record_transient(folder)
     await record_behaviour(folder)
+
+
+async def record_transient(folder: Path) -> None:
+    """Write the files that `test_transient.py` reads."""
+    async with quick_lab() as lab, Gateway(await lab.start(1, "beacon"), policy=transient.POLICY) as gateway:
+        await gateway.until_serving(*ids(lab.nodes))
+        recorded = await transient.fill(gateway)
+        await gateway.interrupt()
+        (folder / "transient.tar.xz").write_bytes(packed(gateway.state))
+    (folder / "transient.json").write_text(life.as_text(recorded), "utf-8")
+
+    async with CacheRig() as rig:
+        await transient.add_nodes(rig)
+        for call in transient.CACHED:
+            await rig.until_stored(call)
+        await rig.stop_relay()
+        (folder / "cache.tar.xz").write_bytes(packed(rig.state / "cache"))
 
 
 async def record_behaviour(folder: Path) -> None:
@@ -120,6 +139,6 @@ async def _with_customers(gateway: Gateway) -> dict[str, Any]:
 
 if __name__ == "__main__":
     version = Path(__file__).parent / __version__
-    version.mkdir(exist_ok=True)
+    version.mkdir()  # a release's record is never overwritten
     asyncio.run(renew(version))
     print(f"{__version__} is written", file=sys.stderr)

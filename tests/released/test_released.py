@@ -11,9 +11,9 @@ to decide, not for this test.
 the `.json` files beside them say what it knew when it was started again on them, and `keys.json` what lay in Consul. A
 change to a stored format comes with a migration, and these tests show that it works.
 
-Later releases also have the files of `test_customers.py`, `test_verdicts.py` and `test_json_types.py`.
+Later releases also have the files of `test_customers.py`, `test_transient.py`, `test_verdicts.py` and `test_json_types.py`.
 
-At a release, after the version in `nodegate/__init__.py` is set, run this in the commit that is released, and commit
+At a release, run this in the commit that is released, and commit
 what it writes:
 
     PYTHONPATH=tests .venv/bin/python -m released.renew

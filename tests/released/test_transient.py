@@ -1,0 +1,43 @@
+"""The bans, validator registrations and cache entries that a release stored are all there in this version."""
+
+from __future__ import annotations
+
+import json
+import tarfile
+import time
+from pathlib import Path
+
+import pytest
+
+from released import transient
+from released.records import of_each_release_with, read_json, unpack
+from support.dataplane.cache_rig import CacheRig, ChainNode, without_deadlines
+from support.gateway import QUICK, Gateway
+
+pytestmark = [pytest.mark.scenario, of_each_release_with("transient.json")]
+
+
+async def test_bans_and_validator_registrations_open_whole(release: Path) -> None:
+    recorded = read_json(release / "transient.json")
+    async with Gateway(toml=QUICK + 'kind = "beacon"\n', start=False) as gateway:
+        unpack(release / "transient.tar.xz", gateway)
+        assert await transient.registrations(gateway.state, recorded["at"]) == recorded["registrations"]
+        file = gateway.state / "bans.json"
+        stored = read_json(file)
+        for ban in stored["bans"]:  # they have ended long ago
+            ban["until"] += time.time() - recorded["at"]
+        file.write_text(json.dumps(stored))
+        await gateway.start()
+        assert await transient.bans(gateway) == recorded["bans"]
+
+
+async def test_cache_entries_are_served(release: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    without_deadlines(monkeypatch)
+    async with CacheRig() as rig:
+        with tarfile.open(release / "cache.tar.xz") as files:
+            files.extractall(rig.state / "cache", filter="data")
+        await rig.restart()
+        await transient.add_nodes(rig)
+        for call in transient.CACHED:
+            response = await rig.post(call)
+            assert (response.headers["x-cache"], response.json) == ("hit", ChainNode().respond(call))
