@@ -20,7 +20,7 @@ from nodegate.common.errors import Conflict, NodegateError, Unavailable
 from nodegate.common.ports import Clock, KeyValues
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.common.systemfile.text import UnusableFile, read_text
-from nodegate.gateway.cluster.link import Link, sync_peer_tasks
+from nodegate.gateway.cluster.link import Link, is_cancelled, sync_peer_tasks
 from nodegate.gateway.cluster.records import SECRET
 from nodegate.gateway.cluster.shared_probes import ProbeReport, SharedProbes, read_report, report_json
 
@@ -66,7 +66,7 @@ class Exchange:
         name, address = gateway
         cursor = ""
         known = ""
-        while True:
+        while not is_cancelled():
             try:
                 path = f"{PATH}?after={cursor}&known={known}"
                 raw, known_now = await self.link.request(session, address, path)

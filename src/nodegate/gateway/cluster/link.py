@@ -105,6 +105,12 @@ class Link:
         return self._secret
 
 
+def is_cancelled() -> bool:
+    """Whether the current task was cancelled. A library may swallow that, and a task group never repeats it."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
 def sync_peer_tasks(
     wanted: Set[PeerKey],
     known: dict[PeerKey, asyncio.Task[None]],

@@ -25,7 +25,7 @@ from nodegate.common.errors import Malformed, NodegateError, Refused, Unavailabl
 from nodegate.common.model import Instant, Seconds
 from nodegate.common.ports import Clock
 from nodegate.core.views.cluster import SCALED_AWAY
-from nodegate.gateway.cluster.link import Link, sync_peer_tasks
+from nodegate.gateway.cluster.link import Link, is_cancelled, sync_peer_tasks
 from nodegate.gateway.cluster.members import Member, member_of, meta_of
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.nodes.probe.addresses import resolve
@@ -257,7 +257,7 @@ class Replication:
 
     async def _poll_forever(self, session: aiohttp.ClientSession, endpoint: str) -> None:
         cursor = ""
-        while True:
+        while not is_cancelled():
             response = await self._poll(session, endpoint, cursor)
             if response is None:
                 await asyncio.sleep(RETRY_INTERVAL)
