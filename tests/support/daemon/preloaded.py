@@ -20,6 +20,8 @@ from importlib import import_module
 from typing import Any
 
 from nodegate.cli import COMMANDS, main, module_of
+from nodegate.nodes.kinds.policies import load_policy
+from nodegate.web.api.app import api_router
 
 LONGEST = 200_000
 """Bytes of a request: mostly the environment."""
@@ -84,9 +86,18 @@ def become(request: dict[str, Any], files: list[int]) -> None:
     sys.argv = ["nodegate", *request["arguments"]]
 
 
+def warm_caches() -> None:
+    """Do once what each gateway would do at its start."""
+    for kind in ("beacon", "evm", "iri"):
+        load_policy(kind)
+    for route in api_router().routes:
+        route.matches({"type": "http", "method": "GET", "path": "/unknown", "headers": []})
+
+
 if __name__ == "__main__":
     for module in (*map(module_of, COMMANDS), *LATE):
         import_module(module)
+    warm_caches()
     gc.freeze()
     serve(socket.socket(fileno=int(sys.argv[1])))
     main()

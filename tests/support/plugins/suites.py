@@ -31,7 +31,7 @@ EXTENDED = (
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
     "unit/test_chart.py",
     "consistency/test_anvil.py",  # anvil, from npm
-    "released/test_json_types.py",  # slow: it runs about fifty commands
+    "released/test_json_types.py", "released/test_transient.py",  # whole gateways
 )  # fmt: skip
 """Patterns of the other files that are extended, relative to `tests`."""
 

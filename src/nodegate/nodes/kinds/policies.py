@@ -49,9 +49,15 @@ def closed_policy(kind: str) -> LoadedPolicy:
     return LoadedPolicy(policy=validate(Policy, base), document=base)
 
 
+_parse_shipped = lru_cache(parse)
+"""Each policy of a kind is laid over the same long document."""
+
+
 def _shipped(kind: str, package: str, name: str) -> Document:
     folder = "defaults" if package == FALLBACK_POLICY[0] else package
-    document = parse((resources.files(package) / name).read_text(encoding="utf-8"), file=f"{folder}/{name}")
+    document = _parse_shipped(
+        (resources.files(package) / name).read_text(encoding="utf-8"), file=f"{folder}/{name}"
+    )
     return Document(file=document.file, data={**document.data, "kind": kind}, lines=document.lines)
 
 

@@ -3,10 +3,11 @@ directly only for state that the registry does not hold: counters and bans."""
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
 from typing import Any
 
-from fastapi import FastAPI, Security
+from fastapi import APIRouter, FastAPI, Security
 from fastapi.security import HTTPBearer
 from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp
@@ -40,18 +41,10 @@ DESCRIPTION = (
 )
 
 
-def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None = None) -> FastAPI:
-    """Build the application for `context`, with the `mounts` next to it (see `AdminMiddleware`)."""
-    app = FastAPI(
-        title="nodegate admin API",
-        version=__version__,
-        description=DESCRIPTION,
-        openapi_url="/api/openapi.json",
-        docs_url=None,
-        redoc_url=None,
-    )
-    app.state.context = context
-    errors.install(app)
+@functools.cache
+def api_router() -> APIRouter:
+    """All routes. Applications share them, because FastAPI takes most of a second to prepare them."""
+    router = APIRouter()
     # Both are only for the OpenAPI schema: `AdminMiddleware` checks the token before a route runs.
     bearer = [Security(HTTPBearer(auto_error=False, description="the file `token` of the state directory"))]
     unauthorized: dict[int | str, dict[str, Any]] = {
@@ -72,8 +65,24 @@ def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None 
         system,
         reload,
     ):
-        app.include_router(module.router, dependencies=bearer, responses=unauthorized)
-    app.include_router(system.open_router)
+        router.include_router(module.router, dependencies=bearer, responses=unauthorized)
+    router.include_router(system.open_router)
+    return router
+
+
+def create_app(context: GatewayContext, *, mounts: Mapping[str, ASGIApp] | None = None) -> FastAPI:
+    """Build the application for `context`, with the `mounts` next to it (see `AdminMiddleware`)."""
+    app = FastAPI(
+        title="nodegate admin API",
+        version=__version__,
+        description=DESCRIPTION,
+        openapi_url="/api/openapi.json",
+        docs_url=None,
+        redoc_url=None,
+    )
+    app.state.context = context
+    errors.install(app)
+    app.router.routes.extend(api_router().routes)
     app.add_route("/api/docs", lambda request: HTMLResponse(page(app.openapi())), include_in_schema=False)
     app.add_middleware(ChangeWarning, warning=lambda: context.gateways().warning)
     app.add_middleware(
