@@ -11,8 +11,6 @@ from typing import Any
 
 import pytest
 
-from support.gateway import Gateway
-
 
 def releases_with(file: str) -> list[Path]:
     """The folders that have this file, oldest release first."""
@@ -29,9 +27,10 @@ def read_json(file: Path) -> Any:
     return json.loads(lzma.decompress(data) if file.suffix == ".xz" else data)
 
 
-def unpack(archive: Path, gateway: Gateway) -> None:
+def unpack(archive: Path, folder: Path) -> None:
     with tarfile.open(archive) as files:
-        files.extractall(gateway.state, filter="data")
+        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none
+        files.extractall(folder)
 
 
 def lost(before: Any, now: Any, place: str = "") -> list[str]:

@@ -42,7 +42,7 @@ async def test_the_embedded_registry_opens_whole(release: Path, source: str) -> 
             restored = await gateway.cli("restore", str(release / "customers-backup.tar.gz"))
             assert restored.code == 0, restored.err
         else:
-            unpack(release / "customers.tar.xz", gateway)
+            unpack(release / "customers.tar.xz", gateway.state)
         await gateway.start()
         await until_complete(gateway, recorded)
         assert lost(recorded["audit log"], await customers.audit_log(gateway)) == []

@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import base64
 import json
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -62,8 +61,7 @@ def test_no_released_interface_is_gone_or_has_new_requirements(release: Path) ->
 )  # the native guard came with 0.3.0
 def test_the_relay_reads_the_compiled_policies_of_the_running_release(release: Path, tmp_path: Path) -> None:
     """During an upgrade the relay is replaced before HAProxy gets the new policies."""
-    with tarfile.open(release / "alone.tar.xz") as files:
-        files.extractall(tmp_path, filter="data")
+    unpack(release / "alone.tar.xz", tmp_path)
     guard = Guards(tmp_path / "haproxy/maps/guard.map").for_policy("iri")
     assert guard.validate_body(b'{"command":"getNodeInfo"}').outcome is Outcome.ALLOWED
     assert guard.validate_body(b'{"command":"getTips"}').outcome is Outcome.REFUSED
@@ -75,7 +73,7 @@ async def test_a_state_directory_opens_whole(release: Path) -> None:
     knew = json.loads((release / "alone.json").read_text("utf-8"))
     with MailServer() as mails:
         async with life.alone(mails.port) as gateway:
-            unpack(release / "alone.tar.xz", gateway)
+            unpack(release / "alone.tar.xz", gateway.state)
             secrets = {name: (gateway.state / name).read_bytes() for name in ("token", "portal.key")}
             await gateway.start()
             assert lost(knew, await life.remembered(gateway)) == []
@@ -94,7 +92,7 @@ async def test_a_state_directory_opens_whole(release: Path) -> None:
 async def test_a_gateway_on_consul_starts_from_its_local_cache_while_consul_is_down(release: Path) -> None:
     knew = json.loads((release / "consul.json").read_text("utf-8"))
     async with life.on_consul(f"127.0.0.1:{free_port()}") as gateway:
-        unpack(release / "consul.tar.xz", gateway)
+        unpack(release / "consul.tar.xz", gateway.state)
         await gateway.start()
         assert lost(knew, await life.shared(gateway)) == []
 

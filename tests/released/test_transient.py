@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tarfile
 import time
 from pathlib import Path
 
@@ -20,7 +19,7 @@ pytestmark = [pytest.mark.scenario, of_each_release_with("transient.json")]
 async def test_bans_and_validator_registrations_open_whole(release: Path) -> None:
     recorded = read_json(release / "transient.json")
     async with Gateway(toml=QUICK + 'kind = "beacon"\n', start=False) as gateway:
-        unpack(release / "transient.tar.xz", gateway)
+        unpack(release / "transient.tar.xz", gateway.state)
         assert await transient.registrations(gateway.state, recorded["at"]) == recorded["registrations"]
         file = gateway.state / "bans.json"
         stored = read_json(file)
@@ -34,8 +33,7 @@ async def test_bans_and_validator_registrations_open_whole(release: Path) -> Non
 async def test_cache_entries_are_served(release: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     without_deadlines(monkeypatch)
     async with CacheRig() as rig:
-        with tarfile.open(release / "cache.tar.xz") as files:
-            files.extractall(rig.state / "cache", filter="data")
+        unpack(release / "cache.tar.xz", rig.state / "cache")
         await rig.restart()
         await transient.add_nodes(rig)
         for call in transient.CACHED:
