@@ -39,17 +39,14 @@ async def web3(url: str) -> AsyncIterator[AsyncWeb3[AsyncHTTPProvider]]:
         await provider.disconnect()
 
 
-CLIENTS = 12
-
-
-def reads(gateway: Gateway, connections: int = 6) -> Load:
+def reads(gateway: Gateway) -> Load:
     """Clients that read: what may be asked twice."""
     bodies = tuple(
         json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": []}).encode()
         for method in CHANGES_NOTHING
     )
-    headers = {"Content-Type": "application/json"}
-    return gateway.load(bodies=bodies, headers=headers, expect=b'"result"', connections=connections)
+    headers = {"Content-Type": "application/json", "Cache-Control": "no-cache"}
+    return gateway.load(bodies=bodies, headers=headers, expect=b'"result"')
 
 
 UNLOCKED = """
@@ -130,7 +127,7 @@ async def test_a_frozen_anvil_costs_no_client_a_request() -> None:
     toml = "[pools.main]\nmax_lag = 1000\n"
     async with anvils(*[CHAIN_ID] * 3) as nodes, Gateway(nodes, toml=toml) as gateway:
         await gateway.until_serving(*ids(nodes))
-        async with reads(gateway, connections=CLIENTS) as stream:
+        async with reads(gateway) as stream:
             await served_by(stream, *ids(nodes))
             nodes[2].freeze()
             await gateway.until_out("anvil-3")

@@ -15,7 +15,7 @@ from aiohttp import ClientWebSocketResponse, WSCloseCode, WSMsgType
 from nodegate.core.policy.values import key_hash
 from nodegate.tools.lab.cometbft import MAX_BATCH
 from support import TEST_TIMEOUT, running, until
-from support.gateway import QUICK, Gateway, ids, quick_lab
+from support.gateway import ROUND_ROBIN, Gateway, ids, quick_lab
 from support.nodes.cometbft import (
     NEW_BLOCKS,
     Comet,
@@ -29,9 +29,7 @@ from support.nodes.cometbft import (
     result,
 )
 
-TOML = QUICK
-
-WITHOUT_LAG_LIMIT = TOML + "max_lag = 1000\n"
+WITHOUT_LAG_LIMIT = ROUND_ROBIN + "max_lag = 1000\n"
 """A busy machine must not get a subscriber's node ejected."""
 
 KEY = "k" * 43
@@ -66,7 +64,7 @@ async def test_the_policy_applies_by_post_in_a_url_and_over_a_websocket() -> Non
     async with quick_lab() as lab:
         (node,) = await lab.start(1, "cometbft")
         async with (
-            Gateway([node], toml=TOML, policy=LIMITS) as gateway,
+            Gateway([node], policy=LIMITS) as gateway,
             aiohttp.ClientSession() as session,
         ):
             await gateway.until_serving(node.id)
@@ -170,7 +168,7 @@ async def test_real_nodes_that_lag_fork_or_die_fail_no_call() -> None:
             Comet(name, genesis_of=validator, peer=peer) for name, peer in peers.items()
         ]
         await asyncio.gather(*map(stack.enter_async_context, nodes))
-        gateway = await stack.enter_async_context(Gateway([validator, *nodes], toml=TOML))
+        gateway = await stack.enter_async_context(Gateway([validator, *nodes], toml=ROUND_ROBIN))
         await gateway.until_serving(validator.id, killed.id, lagging.id)
         await gateway.until_out(forked.id, "fork")
 

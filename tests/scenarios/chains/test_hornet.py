@@ -14,7 +14,7 @@ from nodegate.tools.lab.server import NodeServer
 from nodegate.tools.lab.stardust import issued_by, peer_id_of
 from support import until
 from support.clients.programs import needs_iota_sdk, needs_npm, output_of, running
-from support.gateway import QUICK, Gateway, calm_lab, declared, ids, quick_lab
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, calm_lab, declared, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -51,7 +51,7 @@ async def test_plug_ins_are_reached_on_the_nodes_that_have_them() -> None:
         calm_lab(plugins={"mqtt/v1": plugin["url"], "poi/v1": plugin["url"]}) as lab,
     ):
         nodes = await lab.start(2, "hornet")
-        async with Gateway(nodes, policy=OPENED) as gateway:
+        async with Gateway(nodes, policy=OPENED, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(nodes))
 
             async def answered_by(node: NodeServer) -> bool:
@@ -76,7 +76,7 @@ async def test_data_that_one_node_has_pruned_comes_from_another() -> None:
     async with calm_lab() as lab, ClientSession() as session:
         nodes = await lab.start(2, "hornet")
         newest = nodes[0].document()["height"]
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(nodes))
 
             async def milestone(index: int) -> tuple[int, int | None]:

@@ -8,7 +8,7 @@ from aiohttp import ClientSession
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.transaction import TRANSACTION_TRYTES, with_fields
 from support.clients.programs import needs_npm, output_of
-from support.gateway import Gateway, calm_lab, ids
+from support.gateway import ROUND_ROBIN, Gateway, calm_lab, ids
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_npm("@iota/core")]
 
@@ -66,7 +66,7 @@ async def test_a_wallet_reads_attaches_and_broadcasts_through_the_gateway() -> N
 async def test_a_wallet_does_not_notice_that_nodes_are_dead_and_lag() -> None:
     async with calm_lab(pow=True) as lab:
         await lab.start(5)
-        async with Gateway(lab.nodes, policy=WITH_POW) as gateway:
+        async with Gateway(lab.nodes, policy=WITH_POW, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             await lab.fault("iri-4", "lag", milestones=20)
             await gateway.until_out("iri-4")

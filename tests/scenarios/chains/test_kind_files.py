@@ -11,7 +11,7 @@ import pytest
 from aiohttp import ClientSession
 
 from support import until
-from support.gateway import QUICK, Gateway, run
+from support.gateway import ROUND_ROBIN, Gateway, run
 from support.nodes.near import KIND_FILE, NearNode
 
 pytestmark = pytest.mark.scenario
@@ -61,7 +61,7 @@ async def test_a_kind_file_is_added_by_a_reload_and_gives_routing_and_fork_and_l
         NearNode("archive") as archive,
         NearNode("pruned", earliest=900) as pruned,
         NearNode("faulty", earliest=900) as faulty,
-        Gateway(toml=QUICK.replace("timeout = 5.0", "timeout = 25.0")) as gateway,
+        Gateway(toml=ROUND_ROBIN.replace("timeout = 5.0", "timeout = 25.0")) as gateway,
     ):
         nodes = (archive, pruned, faulty)
         file = write_kind_file(gateway.home, KIND_FILE)

@@ -15,7 +15,7 @@ from aiohttp import ClientSession
 
 from support import TEST_TIMEOUT
 from support.clients.programs import needs_npm, output_of, running
-from support.gateway import QUICK, Gateway, calm_lab, declared, ids, quick_lab
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, calm_lab, declared, ids, quick_lab
 from support.nodes.grpcnode import EXECUTION, MESSAGES, SERVICE, GrpcNode, grpc
 
 pytestmark = pytest.mark.scenario
@@ -51,7 +51,7 @@ async def test_nodes_that_are_behind_stale_or_elsewhere_lose_their_clients_and_p
         nodes = await lab.start(7, "rebased")
         for node in nodes[3:6]:
             await lab.fault(node.id, "pruned")
-        async with Gateway(nodes, toml=QUICK + "max_lag = 10\n") as gateway:
+        async with Gateway(nodes, toml=ROUND_ROBIN + "max_lag = 10\n") as gateway:
             await gateway.until_serving(*ids(nodes))
             for node, fault in zip(nodes, ("lag", "frozen", "wrong-chain"), strict=False):
                 await lab.fault(node.id, fault)

@@ -112,7 +112,7 @@ async def test_a_haproxy_that_died_comes_back_with_its_nodes_and_is_taken_over()
             await gateway.until_status(lambda status: not status["haproxy"]["ok"], "misses HAProxy", 60)
             assert gateway.haproxy_pids == []
             await service.start()
-            await gateway.until_status(lambda status: status["haproxy"]["ok"], "has taken it over", 60)
+            await gateway.until_status(lambda status: status["haproxy"]["ok"], "has taken it over")
             load = gateway.load()
             await load.start()
             await flowing(load)
@@ -127,7 +127,7 @@ async def test_clients_wait_for_a_haproxy_that_its_service_starts_again_and_not_
         async with apart(lab) as (gateway, service):
             await service.start()
             await gateway.start()
-            await gateway.until_serving("iri-1", "iri-2", within=60)
+            await gateway.until_serving("iri-1", "iri-2")
             async with gateway.load(timeout=60.0) as stream:
                 await flowing(stream)
                 gateway.kill_haproxy()
@@ -138,7 +138,7 @@ async def test_clients_wait_for_a_haproxy_that_its_service_starts_again_and_not_
                 await service.start()
                 await served_by(stream, "iri-1", "iri-2")
 
-            await gateway.until_status(lambda status: status["haproxy"]["ok"], "has taken it over", 60)
+            await gateway.until_status(lambda status: status["haproxy"]["ok"], "has taken it over")
             await service.stop()
 
             async def refused() -> bool:

@@ -18,7 +18,7 @@ from support import free_port, until
 from support.certificates import Authority
 from support.dataplane.dataplane_support import WEBSOCKET, Node, Rig, Stream, call, resting, server
 from support.dataplane.haproxies import VERSIONS, haproxy
-from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, served_by, unharmed
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, flowing, ids, quick_lab, served_by, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -220,7 +220,7 @@ async def test_nodes_behind_one_name_based_proxy_are_distinguished_by_name() -> 
     async with quick_lab() as lab:
         await lab.start(3)
         nodes = {f"{node.id}.example.org": node.url for node in lab.nodes}
-        async with guarded(nodes.get) as port, Gateway() as gateway:
+        async with guarded(nodes.get) as port, Gateway(toml=ROUND_ROBIN) as gateway:
             for node in lab.nodes:
                 await add(gateway, node.id, f"http://{node.id}.example.org:{port}")
             await gateway.until_serving(*ids(lab.nodes))
@@ -240,7 +240,7 @@ async def test_nodes_behind_one_name_based_proxy_are_distinguished_by_name() -> 
 async def test_over_tls_the_name_in_the_handshake_and_in_the_header_are_the_nodes(tmp_path: Path) -> None:
     authority = Authority()
     (tmp_path / "ca.pem").write_text(authority.pem)
-    toml = QUICK.replace("[pools.main]\n", f'[pools.main]\ntls_ca = "{tmp_path / "ca.pem"}"\n')
+    toml = ROUND_ROBIN.replace("[pools.main]\n", f'[pools.main]\ntls_ca = "{tmp_path / "ca.pem"}"\n')
     async with quick_lab() as lab:
         await lab.start(1)
         nodes = {"node.example.org": lab.nodes[0].url}

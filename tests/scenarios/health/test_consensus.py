@@ -14,7 +14,7 @@ import pytest
 from nodegate.tools.lab.lab import Kind
 from support import TEST_TIMEOUT, free_port, until
 from support.cluster.consul import ConsulAgent
-from support.gateway import QUICK, Gateway, declared, ids, quick_lab
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, declared, ids, quick_lab
 from support.nodes.anvil import Anvil, SharedChain, ask, needs_anvil
 from support.nodes.geth import Geth, needs_geth
 
@@ -201,7 +201,7 @@ async def test_safe_and_finalized_never_go_back_for_a_client_that_reaches_all_no
         nodes = await lab.start(3, "evm")
         await lab.fault(nodes[0].id, "lag", milestones=1)
         await lab.fault(nodes[1].id, "lag", milestones=2)
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(nodes))
             await until(lambda: identity(gateway), what="the pool has a finalized block")
             for tag in ("safe", "finalized"):

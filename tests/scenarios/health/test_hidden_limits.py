@@ -11,7 +11,7 @@ import pytest
 from nodegate.tools.lab.evm import LOGS_PER_BLOCK, EvmNode
 from nodegate.tools.lab.habits import Habit, ResponseFields
 from support import until
-from support.gateway import QUICK, Gateway, calm_lab, ids, quick_lab
+from support.gateway import ROUND_ROBIN, Gateway, calm_lab, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -40,7 +40,7 @@ async def test_old_logs_come_from_the_only_node_that_has_them_and_are_refused_wi
         for each in short:
             assert isinstance(each.simulated, EvmNode)
             each.simulated.habit = without_logs_before(limit)
-        async with Gateway(nodes, toml=QUICK) as gateway:
+        async with Gateway(nodes, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(nodes))
             for name in ids(short):
                 await gateway.until_node(name, lambda row: (row["first_log"] or 0) >= limit, "lacks old logs")
@@ -77,7 +77,7 @@ async def test_nodes_that_all_ignore_the_block_parameter_are_recognised_and_keep
         for each in nodes:
             assert isinstance(each.simulated, EvmNode)
             each.simulated.habit = latest_only
-        async with Gateway(nodes, toml=QUICK) as gateway:
+        async with Gateway(nodes) as gateway:
             for name in ids(nodes):
                 row = await gateway.until_node(
                     name, lambda row: row["block_parameter"] == "ignored", "ignores it"

@@ -10,7 +10,7 @@ import pytest
 
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, NONCE, rpc
-from support.gateway import QUICK, TRUSTING, Gateway, calm_lab, ids
+from support.gateway import ROUND_ROBIN, TRUSTING, Gateway, calm_lab, ids
 from support.nodes.geth import Geth, needs_geth
 
 pytestmark = pytest.mark.scenario
@@ -25,7 +25,7 @@ async def test_a_broken_node_fails_no_call_is_ejected_with_its_error_and_returns
     async with calm_lab() as lab, aiohttp.ClientSession() as session:
         nodes = await lab.start(3, "evm")
         broken = nodes[2].id
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(nodes))
             await lab.fault(broken, "missing-data")
 
@@ -71,9 +71,9 @@ async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_eve
     policy = TRUSTING.format(kind="evm") + "[methods.eth_getBalance]\nquorum = 2\n"
     async with calm_lab() as lab, aiohttp.ClientSession() as session:
         own, paid = await lab.start(2, "evm")
-        toml = f'{QUICK}[[nodes]]\nid = "paid"\nkind = "evm"\nurl = "{paid.url}"\nprovider = {{ max_batch = 100 }}\n'
+        toml = f'{ROUND_ROBIN}[[nodes]]\nid = "paid"\nkind = "evm"\nurl = "{paid.url}"\nprovider = {{ max_batch = 100 }}\n'
         async with Gateway([own], toml=toml, policy=policy) as gateway:
-            await gateway.until_serving(own.id, "paid", within=60)
+            await gateway.until_serving(own.id, "paid")
             balance = rpc("eth_getBalance", ADDRESS, "latest")
             assert "result" in await post(session, gateway.url, balance)
             await lab.fault(paid.id, "plan-exhausted")
@@ -82,7 +82,7 @@ async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_eve
                 assert "result" in await post(session, gateway.url, NONCE)
                 return bool((await gateway.nodes())["paid"]["status"] == "down")
 
-            await until(is_ejected, within=60)
+            await until(is_ejected)
             await gateway.until_out(
                 "paid", "access refused: eth_getTransactionCount fails with status 402", 60
             )
@@ -94,7 +94,7 @@ async def test_a_providers_exhausted_plan_fails_over_and_quorum_failures_are_eve
                     in (await gateway.cli("events", "--kind", "quorum-failed")).out
                 )
 
-            await until(has_event, within=60)
+            await until(has_event)
 
 
 @pytest.mark.system
@@ -105,7 +105,7 @@ async def test_geths_compressed_errors_are_classified() -> None:
         await post(
             session, geth.url, rpc("eth_sendTransaction", {"from": sender, "to": ADDRESS})
         )  # the first block
-        await gateway.until_serving(geth.id, within=60)
+        await gateway.until_serving(geth.id)
         for call in (
             rpc("eth_getBalance", ADDRESS, {"blockHash": "0x" + "ab" * 32}),
             rpc("eth_call", {"data": "0x60006000fd"}, "latest"),

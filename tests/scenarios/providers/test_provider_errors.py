@@ -14,7 +14,7 @@ from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.rpc_provider import LabProvider
 from support import until
 from support.dataplane.rpc_nodes import ADDRESS, rpc
-from support.gateway import QUICK, Gateway
+from support.gateway import ROUND_ROBIN, Gateway
 
 pytestmark = pytest.mark.scenario
 
@@ -63,7 +63,11 @@ async def test_only_throttling_pauses_a_provider(policy: str) -> None:
         reply(result={"calls": [{"error": {"code": -32005, "message": limit}}]}),
         *map(page, (403, 413, 504)),
     ]
-    toml = QUICK.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\n') if policy == "off" else QUICK
+    toml = (
+        ROUND_ROBIN.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\n')
+        if policy == "off"
+        else ROUND_ROBIN
+    )
     async with Lab() as lab, aiohttp.ClientSession() as session:
         (node,) = await lab.start(1, "evm")
         async with ScriptedProvider(node.url) as provider, Gateway(toml=toml) as gateway:

@@ -95,7 +95,7 @@ async def test_a_provider_gets_the_same_request_as_other_nodes_but_not_the_clien
         "Forwarded",
     )
     try:
-        async with Gateway(toml=QUICK) as gateway:
+        async with Gateway() as gateway:
             url = f"http://127.0.0.1:{sold.port}/v1/0123456789abcdef0123456789abcdef"
             said = await gateway.cli("nodes", "add", url, "--kind", "http", "--id", "sold")
             assert said.code == 0, said.err
@@ -131,7 +131,7 @@ async def test_another_tier_takes_over_from_a_provider_that_refuses() -> None:
     async with (
         Anvil("standby") as standby,
         LabProvider(standby.url, Terms()) as provider,
-        Gateway(toml=QUICK) as gateway,
+        Gateway() as gateway,
     ):
         words = ("nodes", "add", "--kind", "evm")
         seldom_probed = ("--requests-per-day", "1000")
@@ -148,7 +148,7 @@ async def test_another_tier_takes_what_is_beyond_a_providers_rate() -> None:
     async with (
         Anvil("standby") as standby,
         LabProvider(standby.url, Terms()) as provider,
-        Gateway(toml=QUICK) as gateway,
+        Gateway() as gateway,
     ):
         words = ("nodes", "add", "--kind", "evm")
         assert (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
@@ -51,6 +52,12 @@ async def is_hedged(pool: RpcPool, document: object = NONCE, wait: float = CHECK
     return sum(pool.reached) > 1
 
 
+async def is_hedged_within(pool: RpcPool, document: object = NONCE, seconds: float = CHECK_SECONDS) -> bool:
+    """Whether a request is hedged that early. A busy machine can prolong the stall, so a later hedge does not count."""
+    began = time.monotonic()
+    return await is_hedged(pool, document, wait=0.7 * seconds) and time.monotonic() - began < seconds
+
+
 @pytest.mark.parametrize("binding", ["native", "lua"])
 async def test_a_read_is_hedged_by_its_methods_latency_and_sooner_once_nodes_stall(binding: str) -> None:
     async with rpc_pool(**({"guard_binding": "lua"} if binding == "lua" else {})) as pool:
@@ -58,10 +65,10 @@ async def test_a_read_is_hedged_by_its_methods_latency_and_sooner_once_nodes_sta
         assert await is_hedged(pool, wait=30)
         assert (pool.reached[0], sum(pool.reached)) == (1, 2)
         # Only a timer acts before the check.
-        await until(lambda: is_hedged(pool, wait=CHECK_SECONDS / 2), what="a timer hedges a read")
+        await until(lambda: is_hedged_within(pool), what="a timer hedges a read")
         # Timers delay no response. If they did, the hedge delay would soon have grown beyond the check.
         await learn(pool)
-        await until(lambda: is_hedged(pool, wait=CHECK_SECONDS / 2), what="a timer hedges a read")
+        await until(lambda: is_hedged_within(pool), what="a timer hedges a read")
         # Nothing is known of batches of this size, so this one may honestly be slow.
         assert not await is_hedged(pool, BATCH)
         await learn(pool, BATCH)
@@ -81,7 +88,7 @@ async def test_a_method_that_is_always_slow_is_not_hedged() -> None:
             await until(lambda: pool.reached[0] >= 11)
             await asyncio.sleep(1)
         await calls
-        assert not await is_hedged(pool, slow, wait=0.8)
+        assert not await is_hedged_within(pool, slow, 1.0)
 
 
 async def test_no_read_is_hedged_in_a_busy_pool_or_after_its_clients_transaction() -> None:
@@ -114,9 +121,9 @@ async def test_no_timer_hedges_at_a_providers_cost_or_to_a_node_with_another_hea
         await learn(pool, head, Cache_Control="no-cache")
         assert await is_hedged(pool, wait=30)
         await driver.set_pools({"main": PoolSnapshot(view=view, level=False, paid=False, affine=True)})
-        assert not await is_hedged(pool, head, wait=0.5)
+        assert not await is_hedged_within(pool, head, 1.0)
         await driver.set_pools({"main": PoolSnapshot(view=view, level=True, paid=True, affine=True)})
-        assert not await is_hedged(pool, wait=0.5)
+        assert not await is_hedged_within(pool, seconds=1.0)
 
 
 async def test_each_client_has_one_vote_on_its_nodes_latency() -> None:
@@ -125,9 +132,11 @@ async def test_each_client_has_one_vote_on_its_nodes_latency() -> None:
         await learn(pool)
         await learn(pool, by="192.0.2.2")
         for _ in range(5):
+            pool.reset()
             async with stalled(node):
                 calls = asyncio.gather(*(pool.call(NONCE) for _ in range(3)))
-                await asyncio.sleep(0.4)
+                await until(lambda: pool.reached[0] == 3)
+                await asyncio.sleep(0.4)  # the node's latency
             await calls
         assert (await pool.rig.driver.running()).votes == {node.name: (1, 2)}
 

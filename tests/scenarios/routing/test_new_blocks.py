@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from aiohttp import ClientSession, ClientWebSocketResponse
 
-from support.gateway import QUICK, Gateway, ids
+from support.gateway import ROUND_ROBIN, Gateway, ids
 from support.nodes.anvil import SENDER, SharedChain, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
@@ -65,7 +65,7 @@ async def test_every_call_about_a_just_announced_block_is_answered_for_every_cli
     wrong: Counter[str] = Counter()
     async with (
         SharedChain("early", "late") as chain,
-        Gateway(chain.peers, toml=QUICK, policy=POLICY) as gateway,
+        Gateway(chain.peers, toml=ROUND_ROBIN, policy=POLICY) as gateway,
         ClientSession() as session,
     ):
         await chain.mine()

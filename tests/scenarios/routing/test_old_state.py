@@ -7,7 +7,7 @@ import pytest
 
 from support import until
 from support.clients.programs import output_of
-from support.gateway import QUICK, Gateway, ids
+from support.gateway import ROUND_ROBIN, Gateway, ids
 from support.nodes.anvil import Peer, ask, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
@@ -34,7 +34,7 @@ async def test_old_state_comes_from_nodes_that_have_it_and_is_refused_clearly_wh
         nodes = [archive, pruned]
         for node in nodes:
             await grow(node)
-        async with Gateway([pruned], toml=QUICK) as gateway:
+        async with Gateway([pruned], toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(pruned.id)
             added = await gateway.cli(
                 "nodes", "add", archive.url, "--kind", "evm", "--id", archive.id, "--wait"

@@ -13,7 +13,7 @@ from nodegate.tools.lab.transaction import TRANSACTION_TRYTES
 from support import until
 from support.dataplane.dataplane_support import Client, Node, Request, call, http, read_request
 from support.dataplane.policy_rig import PolicyRig, rule
-from support.gateway import QUICK, Gateway
+from support.gateway import ROUND_ROBIN, Gateway
 from support.nodes.anvil import Anvil, needs_anvil
 
 pytestmark = pytest.mark.scenario
@@ -188,7 +188,9 @@ SEND = b'{"jsonrpc":"2.0","id":1,"method":"eth_sendRawTransaction","params":["0x
 @pytest.mark.npm
 async def test_a_request_that_a_provider_refuses_fails_over_even_without_a_policy() -> None:
     async with Anvil("own") as own, Anvil("hidden") as hidden, LabProvider(hidden.url, Terms()) as provider:
-        toml = QUICK.replace("[pools.main]\n", '[pools.main]\npolicy = "off"\nretries = 5\nchecks = "none"\n')
+        toml = ROUND_ROBIN.replace(
+            "[pools.main]\n", '[pools.main]\npolicy = "off"\nretries = 5\nchecks = "none"\n'
+        )
         async with Gateway([own], toml=toml) as gateway:
             said = await gateway.cli(
                 "nodes", "add", provider.url, "--kind", "evm", "--id", "paid", "--requests-per-second", "1"

@@ -9,7 +9,7 @@ from aiohttp import ClientSession, web
 
 from nodegate.tools.lab.beacon import EVENTS_PATH
 from support import free_port
-from support.gateway import Gateway, ids, quick_lab
+from support.gateway import ROUND_ROBIN, Gateway, ids, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -33,7 +33,7 @@ async def test_validators_get_a_node_that_can_serve_them_and_receive_each_event_
     plugins = {EVENTS_PATH: f"http://127.0.0.1:{port}"}
     async with ClientSession() as session, quick_lab(plugins=plugins) as lab:
         nodes = await lab.start(2, "beacon")
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, toml=ROUND_ROBIN) as gateway:
             await gateway.until_serving(*ids(nodes))
             await lab.fault(nodes[0].id, "unhealthy")  # its execution client is away
             await gateway.until_out(nodes[0].id, "not healthy")
