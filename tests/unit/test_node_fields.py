@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from nodegate.common.model import Intent, Node, Provider, Source
+from nodegate.common.model import Intent, Node, Ownership, Provider, Source
 from nodegate.common.settings import FabioSettings, ProbeSettings, RegistrySettings
 from nodegate.core.views.models import NodeRow
 from nodegate.core.views.nodes import node_rows, record_of
@@ -40,6 +40,7 @@ NODE = Node(
     options={"pow": True},
     address="192.0.2.7",
     tier=2,
+    ownership=Ownership.PROVIDER,
     labels={"rack": "4", "region": "eu west"},
     headers={"Authorization": "Bearer {key}", "X-Chain": "eth"},
     key="env:EXAMPLE_KEY",

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from rich.text import Text
 
 from nodegate.cli.common.output import Listing, ago, latency, number
-from nodegate.common.model import Intent, Source, Status
+from nodegate.common.model import Intent, Ownership, Source, Status
 from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import named_chain, span
+from nodegate.core.views.formats import named_chain, ownership_text, span
 
 if TYPE_CHECKING:
     from nodegate.core.views.costs import NodeCosts
@@ -46,6 +46,7 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
     "URL": lambda row: row.url,
     "POOL": lambda row: row.pool,
     "TIER": lambda row: row.tier,
+    "OWNERSHIP": lambda row: str(row.effective_ownership or "unknown"),
     "KIND": lambda row: row.kind,
     "LABELS": lambda row: format_labels(row.labels),
     "STATUS": status_text,
@@ -61,11 +62,12 @@ _NODES: Mapping[str, Callable[[NodeRow], object]] = {
 
 
 def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
-    """One row per node; `wide` adds URLs. Label, tier, quota and cost columns appear only if they are used."""
+    """One row per node; `wide` adds URLs. Optional columns appear only if they are used."""
     visible = {
         "URL": wide,
         "LABELS": any(row.labels for row in rows),
         "TIER": any(row.tier != 1 for row in rows),
+        "OWNERSHIP": any(row.effective_ownership is not Ownership.OWN for row in rows),
         "QUOTA LEFT": any(row.usage and row.usage.quotas for row in rows),
         "COST": any(row.usage and row.usage.cost_this_month for row in rows),
     }
@@ -75,7 +77,19 @@ def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
         (tuple(show(row) for show in columns.values()) for row in rows),
         right=("HEIGHT", "LAG", "LATENCY", "REQUESTS", "QUOTA LEFT", "COST", "SINCE"),
         below=("REASONS", "URL", "LABELS"),
-        spare=("REQUESTS", "LATENCY", "KIND", "POOL", "HEIGHT", "TIER", "LAG", "SINCE", "COST", "QUOTA LEFT"),
+        spare=(
+            "OWNERSHIP",
+            "REQUESTS",
+            "LATENCY",
+            "KIND",
+            "POOL",
+            "HEIGHT",
+            "TIER",
+            "LAG",
+            "SINCE",
+            "COST",
+            "QUOTA LEFT",
+        ),
     )
 
 
@@ -159,6 +173,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "software": node.software_version,
         "weight": node.weight,
         "tier": node.tier,
+        "ownership": ownership_text(node.ownership, node.effective_ownership),
         "provider": node.provider
         and ", ".join(
             f"{name.replace('_', ' ')} {' '.join(value) if isinstance(value, list) else value}"

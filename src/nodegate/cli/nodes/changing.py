@@ -15,6 +15,7 @@ from nodegate.cli.nodes.values import (
     Header,
     KeyReference,
     Label,
+    OwnershipOption,
     ProviderOptions,
     format_value,
     label_pairs,
@@ -126,6 +127,7 @@ def set_nodes(
     key: KeyReference = None,
     header: Header = None,
     label: Label = None,
+    ownership: OwnershipOption = None,
     provider: ProviderOptions,
     yes: Yes = False,
     options: JsonOptions,
@@ -136,6 +138,7 @@ def set_nodes(
         "maxconn": maxconn,
         "pool": pool,
         "tier": tier,
+        "ownership": ownership,
         "key": key,
         "headers": parse_headers(header) if header else None,
         "labels": label_pairs(label) or None,
@@ -143,7 +146,7 @@ def set_nodes(
     changes: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
     limits = provider.given()
     if not changes and not limits:
-        message = "nothing to change: give --weight, --maxconn, --pool, --tier, --label, --key or --header, or a provider limit"
+        message = "nothing to change: give --ownership, --weight, --maxconn, --pool, --tier, --label, --key or --header, or a provider limit"
         raise BadDocument.at("command line", message)
     summary = ", ".join(
         f"{name.replace('_', ' ')} {format_value(name, value)}" for name, value in (changes | limits).items()

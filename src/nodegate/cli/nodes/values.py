@@ -9,6 +9,7 @@ from typing import Annotated, Any
 from typer import Option
 
 from nodegate.common.errors import BadDocument
+from nodegate.common.model import Ownership
 
 KeyReference = Annotated[
     str | None,
@@ -87,6 +88,14 @@ def _scalar(text: str) -> str | int | float | bool:
         return int(text)
     return text
 
+
+OwnershipOption = Annotated[
+    Ownership | None,
+    Option(
+        "--ownership",
+        help="Whose node it is. Unless stated, that is unknown for a node with a key or a password.",
+    ),
+]
 
 _PANEL = "Provider limits and price"
 

@@ -34,6 +34,14 @@ class Source(StrEnum):
     DISCOVERED = "discovered"  # listed by one of `[[sources]]`
 
 
+class Ownership(StrEnum):
+    """Whose node it is."""
+
+    OWN = "own"
+    PROVIDER = "provider"  # a service that the operator has chosen, and that may bill calls
+    THIRD_PARTY = "third-party"  # a volunteer's, whose responses may be false
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secret:
     """A node's resolved key. If it is unreadable, `fault` is the reason and `value` is the last one read, or ""."""
@@ -53,7 +61,8 @@ class Node:
     probes and traffic (None: resolve the name in `url`); it is set for third-party nodes, whose owners could later
     point the name at our own network. `headers` are added to each request. `{key}` in them and in `url` is replaced
     by the node's key, which `key` locates: `file:PATH` or `env:NAME`, or a literal key only inside the registry.
-    `secret` is the key as last read; it is never shown. `provider` holds a provider's limits, None for own nodes.
+    `secret` is the key as last read; it is never shown. `provider` holds a provider's limits, if any.
+    `ownership` is what the operator has stated; decisions use `effective_ownership`.
     """
 
     id: str
@@ -69,6 +78,7 @@ class Node:
     version: int = 0
     address: str | None = None
     tier: int = 1
+    ownership: Ownership | None = None
     provider: Provider | None = None
     labels: Mapping[str, str] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
@@ -84,14 +94,30 @@ class Node:
         return str(self.options.get(FEATURES_OPTION, "")).replace(",", " ").split()
 
     @property
+    def effective_ownership(self) -> Ownership | None:
+        """As stated, or as the record implies. None is unknown: a credential fits an own node as well as a provider.
+        The operator has chosen such a node in either case, so it is no third party's."""
+        if self.ownership is not None:
+            return self.ownership
+        if self.address is not None and self.source is Source.REGISTRY:  # as the registration page writes it
+            return Ownership.THIRD_PARTY
+        if self.provider is not None:
+            return Ownership.PROVIDER
+        if self.key is not None:
+            return None
+        return Ownership.OWN
+
+    @property
     def is_provider(self) -> bool:
-        """True if it has a key or a provider's limits, and so is taken for somebody else's service."""
+        """True if it needs the precautions for a provider, which may bill calls and must not identify clients. They are
+        also taken in doubt, so this is no basis for trust or exclusion."""
+        if self.ownership in {Ownership.OWN, Ownership.PROVIDER}:
+            return self.ownership is Ownership.PROVIDER
         return self.key is not None or self.provider is not None
 
     @property
     def is_third_party(self) -> bool:
-        """True if its owner has added it through the registration page."""
-        return self.address is not None and self.source is Source.REGISTRY
+        return self.effective_ownership is Ownership.THIRD_PARTY
 
     @property
     def transactions_only(self) -> bool:

@@ -1,12 +1,9 @@
-"""Which nodes may serve validators, and whether they have the validators' registrations."""
+"""Whether nodes have the validators' registrations."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-
-from nodegate.common.model.inventory import Node
 
 VALIDATORS_FEATURE = "validators"
 """The feature of the lanes for registrations and block production. Nodes do not report it: see `validator_nodes`."""
@@ -27,12 +24,3 @@ class NodeRegistrations:
 
     state: RegistrationState
     detail: str
-
-
-def validator_nodes(pool: Sequence[Node]) -> list[Node]:
-    """The nodes of a pool that get registrations and build blocks: the operator's own, and those that declare the
-    feature. An operator who has no own node in the pool has chosen the providers of the first tier."""
-    chosen = [node for node in pool if node.kind == "beacon" and not node.is_third_party]
-    own = [node for node in chosen if not node.is_provider]
-    ids = {node.id for node in own or (node for node in chosen if node.tier == 1)}
-    return [node for node in pool if node.id in ids or VALIDATORS_FEATURE in node.declared_features]

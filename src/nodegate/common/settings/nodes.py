@@ -23,6 +23,7 @@ from pydantic import (
 )
 
 from nodegate.common.addresses import url_host_port
+from nodegate.common.model import Ownership
 from nodegate.common.redaction import ENV_KEY_PREFIX, looks_secret
 from nodegate.common.settings.checks import Kind, Name, NodeUrl, Scalar, Section, checked_node_url
 from nodegate.common.settings.labels import Labels
@@ -235,9 +236,12 @@ class NodeSettings(Section):
     tier: int = Field(1, ge=1, le=9, description="nodes of a higher tier serve when lower ones have too few")
     """Failover [tier](guides/fallback-provider.md#failover-tiers). Tiers 2 and up are backups, which serve only
     while the lower tiers have too few healthy nodes."""
-    provider: ProviderSettings | None = Field(
-        None, description="the provider's limits and price; null: a self-hosted node"
+    ownership: Annotated[Ownership | None, Field(strict=False)] = Field(
+        None, description="whose node it is; null: not stated"
     )
+    """[Whose node it is](guides/nodes.md#state-whose-node-it-is). Set it for a node with a key or a password, whose
+    ownership is otherwise unknown."""
+    provider: ProviderSettings | None = Field(None, description="the provider's limits and price; null: none")
     labels: Labels = Field(default_factory=dict, description="free name-value pairs, such as the region")
     """Your own labels for filters, tables and metrics, such as `{ region = "eu" }`. A node can have 16."""
     options: Mapping[str, Scalar] = Field(default_factory=dict)

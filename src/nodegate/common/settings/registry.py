@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, SecretStr, model_validator
 
+from nodegate.common.model import Ownership
 from nodegate.common.settings.checks import Kind, Name, Scalar, Section, checked_address
 
 SQLITE = "sqlite"
@@ -206,6 +207,8 @@ class SourceSettings(Section):
     kind: Kind | None = None
     """[Kind](reference/node-kinds.md) of the nodes for which the source names no kind. If unset, it is detected by
     probing."""
+    ownership: Ownership | None = None
+    """[Ownership](guides/nodes.md#state-whose-node-it-is) of all its nodes, whatever the source says about them."""
 
     @property
     def scheme(self) -> str:

@@ -38,9 +38,10 @@ from nodegate.common.model.lanes import (
     backend_name,
 )
 from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
-from nodegate.common.model.validators import VALIDATORS_FEATURE, validator_nodes
+from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.methods import nodes_for_lane
+from nodegate.core.planner.validators import validator_nodes
 
 PRUNING_TOLERANCE_HEIGHTS = 20
 """Pruning heights this close count as equal: nodes with the same settings prune at different moments."""
@@ -212,7 +213,9 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
             elif feature is not None and feature in HISTORY_FEATURES.values():
                 eligible[backend] = nodes_with_history(feature, members, backend, facts)
             elif feature == VALIDATORS_FEATURE:
-                eligible[backend] = frozenset(node.id for node in validator_nodes(members))
+                eligible[backend] = frozenset(
+                    node.id for node in validator_nodes(members, facts.health.nodes)
+                )
             elif feature is not None:
                 eligible[backend] = _feature_lane(members, config, backend, facts)
             elif len(members) < len(nodes):

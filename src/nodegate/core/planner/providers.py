@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from nodegate.common.addresses import url_path
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Change, ChangeKind, Node, Plan, Server, Traffic
+from nodegate.common.model import Change, ChangeKind, Node, Ownership, Plan, Server, Traffic
 from nodegate.common.model.lanes import Topology, backend_name
 from nodegate.common.model.runtime_maps import (
     MAX_PATH_SEGMENTS,
@@ -59,7 +59,7 @@ def custom_header_names(
 
 def _is_rewritten(node: Node, path: str | None) -> bool:
     """`path` is the pool's default path; None if paths are not compared."""
-    special = node.key is not None or bool(node.headers) or node.provider is not None
+    special = node.is_provider or node.key is not None or bool(node.headers) or node.provider is not None
     special = special or "?" in node.url or WEBSOCKET_URL in node.options
     return special or (path is not None and url_path(node.url) != path)
 
@@ -111,6 +111,8 @@ def with_upstreams(plan: Plan, facts: ReconcileFacts, topology: Topology) -> Pla
 def _may_echo_key(node: Node, topology: Topology) -> bool:
     """A provider may; a Bitcoin node never repeats its password. Masking would slow down its large blocks, and corrupt
     results that contain a weak password. No provider accepts a password without TLS."""
+    if node.ownership in {Ownership.PROVIDER, Ownership.THIRD_PARTY}:
+        return True
     is_own = node.pool in topology.basic_auth_pools and node.provider is None and not endpoint(node.url).tls
     return not is_own or KEY in node.url
 

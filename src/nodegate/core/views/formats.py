@@ -78,3 +78,9 @@ def readable(text: str | None) -> str | None:
     if text is None or text.isascii():
         return text
     return text.encode("utf-8", "replace").decode("utf-8")
+
+
+def ownership_text(stated: str | None, effective: str | None) -> str:
+    if stated is not None:
+        return str(stated)
+    return f"{effective or 'unknown'} (not stated)"

@@ -11,7 +11,7 @@ from typing import Self
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from nodegate.common.model import BlockParameter, ChangeKind, Intent, ServerState, Source, Status
+from nodegate.common.model import BlockParameter, ChangeKind, Intent, Ownership, ServerState, Source, Status
 from nodegate.common.model.validators import RegistrationState
 from nodegate.common.settings import ProviderSettings, Scalar
 from nodegate.core.views.formats import money
@@ -117,10 +117,12 @@ class NodeRow(View):
     tier: int = Field(
         1, description="nodes of a higher tier serve when lower ones have too few healthy nodes"
     )
-    labels: Mapping[str, str] = Field(default_factory=dict, description="the operator's own labels")
-    provider: ProviderView | None = Field(
-        None, description="the provider's limits and price; null for a self-hosted node"
+    ownership: Ownership | None = Field(None, description="whose node it is, as stated; null: not stated")
+    effective_ownership: Ownership | None = Field(
+        None, description="whose node it is, as stated or as its record implies; null: unknown"
     )
+    labels: Mapping[str, str] = Field(default_factory=dict, description="the operator's own labels")
+    provider: ProviderView | None = Field(None, description="the provider's limits and price; null: none")
     headers: Mapping[str, str] = Field(
         default_factory=dict, description="added to each request to the node; {key} stands for its key"
     )

@@ -237,6 +237,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "features": _features(reading),
         "address": health.address,
         "pinned_address": node.address,
+        "effective_ownership": node.effective_ownership,
         "alias": alias_of(snapshot, node.id),
         "provider": node.provider and ProviderSettings(**asdict(node.provider)).model_dump(mode="json"),
         "usage": usage_fields(node, snapshot.usage, snapshot.at),

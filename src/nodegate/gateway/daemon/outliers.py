@@ -201,7 +201,7 @@ class Outliers:
             and health.status.is_healthy
             and health.rests_until is None
         ]
-        return sorted(others, key=lambda node: (self._defect_rate(node.id) > 0.5, node.provider is not None))[
+        return sorted(others, key=lambda node: (self._defect_rate(node.id) > 0.5, node.is_provider))[
             :WITNESSES
         ]
 

@@ -120,8 +120,8 @@ def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool
 
 def _is_provider(node: Node, policy: Policy) -> bool:
     """Where all nodes require a password, having one does not make a node somebody else's."""
-    if policy.head.basic_auth:
-        return node.provider is not None
+    if policy.head.basic_auth and node.effective_ownership is None:
+        return False
     return node.is_provider
 
 

@@ -53,13 +53,19 @@ class Blocked(BaseModel):
 LOOPBACK = ("127.0.0.0/8", "::1/128")
 
 
+def _may_report(node: Node) -> bool:
+    if node.ownership is None:
+        return node.address is None
+    return not node.is_third_party
+
+
 def sender(source: str, port: int | None, snapshot: Snapshot, settings: RemoteFirewallSettings) -> str:
     """The id of the node at the IP address `source`, or the address itself if only `networks` allows it. Among several
     nodes at one address, the one on `port` is preferred.
 
-    Raises Refused for anyone else, and for owner-registered nodes (only they have a fixed address) unless allowed."""
+    Raises Refused for anyone else, and for third parties' nodes unless allowed."""
     here = [node for node, address in _addresses(snapshot) if address == source]
-    allowed = [node for node in here if settings.registered_nodes or node.address is None]
+    allowed = [node for node in here if settings.registered_nodes or _may_report(node)]
     if allowed:
         return min(allowed, key=lambda node: (url_host_port(node.url)[1] != port, node.id)).id
     if any(ip_address(source) in ip_network(network) for network in settings.networks):

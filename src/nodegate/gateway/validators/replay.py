@@ -20,9 +20,9 @@ from nodegate.common.model.validators import (
     VALIDATORS_FEATURE,
     NodeRegistrations,
     RegistrationState,
-    validator_nodes,
 )
 from nodegate.common.ports import Clock
+from nodegate.core.planner.validators import validator_nodes
 from nodegate.relay.validators.formats import TOPICS, Topic, batches, error_message
 from nodegate.relay.validators.store import RegistrationStore, Scope
 
@@ -45,6 +45,10 @@ Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
 _EXCLUDED = NodeRegistrations(
     state=RegistrationState.EXCLUDED,
     detail=f'a provider or third party gets none and builds no blocks, unless its option features has "{VALIDATORS_FEATURE}"',
+)
+_ON_STANDBY = NodeRegistrations(
+    state=RegistrationState.EXCLUDED,
+    detail='a backup of unknown ownership gets them when it takes over; if it is yours, set its ownership to "own"',
 )
 
 
@@ -112,15 +116,15 @@ class Replay:
             self.states = {node.id: unknown for node in beacon_nodes}
             return
         self.faults = ()
-        states = {node.id: _EXCLUDED for node in beacon_nodes}
+        states = {node.id: _EXCLUDED if node.effective_ownership else _ON_STANDBY for node in beacon_nodes}
         for pool, members in by_pool(beacon_nodes).items():
             stored = {
                 topic: revisions[pool, topic.name] for topic in TOPICS if (pool, topic.name) in revisions
             }
-            for node in validator_nodes(members):
+            for node in validator_nodes(members, snapshot.health.nodes):
                 states[node.id] = self._reconcile_node(node, snapshot, stored)
         for node_id in list(self._nodes):
-            if states.get(node_id, _EXCLUDED) is _EXCLUDED:
+            if states.get(node_id, _EXCLUDED).state is RegistrationState.EXCLUDED:
                 self._forget(node_id)
         self.states = states
 

@@ -13,7 +13,7 @@ from typing import Literal
 from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed, is_address
-from nodegate.common.model import Intent, Node, Provider, Scalar, Source, provider_of
+from nodegate.common.model import Intent, Node, Ownership, Provider, Scalar, Source, provider_of
 from nodegate.common.settings import NAME, ProviderSettings, checked_url, provider_value
 from nodegate.common.settings.checks import checked_node_url
 from nodegate.common.settings.fabio import FabioSettings
@@ -270,6 +270,11 @@ def _node(
     provider = None
     labels = {}
     try:
+        ownership = _pop_ownership(own_meta(instance))
+    except ValueError as error:  # without the statement, the node would be trusted as an own one
+        errors.append(f"{label}: {error}")
+        return None
+    try:
         provider = pop_provider(own_meta(instance))
         labels = checked_labels(pop_labels(own_meta(instance)))
     except ValueError as error:
@@ -295,6 +300,7 @@ def _node(
         intent=Intent.DRAIN if health.maintenance else Intent.SERVE,
         address=instance.address if named else None,
         tier=int(tier) if re.fullmatch("[1-9]", tier) else 1,
+        ownership=ownership,
         provider=provider,
         labels=labels,
     )
@@ -305,7 +311,7 @@ def _from_meta(
 ) -> tuple[str, str, int | None, dict[str, Scalar]]:
     """Kind, pool, connection limit and the kind's options, from the meta or by default."""
     meta = own_meta(instance)
-    for key in (*_GIVEN_BY_TAGS, "tier", *ProviderSettings.model_fields):
+    for key in (*_GIVEN_BY_TAGS, "tier", "ownership", *ProviderSettings.model_fields):
         meta.pop(key, None)
     pop_labels(meta)
     if legacy is None:
@@ -387,6 +393,16 @@ def pop_provider(meta: dict[str, str]) -> Provider | None:
     return provider_of(found.model_dump())
 
 
+def _pop_ownership(meta: dict[str, str]) -> Ownership | None:
+    """Remove the ownership from `meta` and parse it. Raises ValueError."""
+    text = meta.pop("ownership", None)
+    if text is None:
+        return None
+    if text not in tuple(Ownership):
+        raise ValueError(f"meta {META_PREFIX}ownership: {text!r} is not one of {', '.join(Ownership)}")
+    return Ownership(text)
+
+
 _BOUNDS = {"weight": (0, 256), "maxconn": (1, 1_000_000), "tier": (1, 9)}
 
 
@@ -415,6 +431,7 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
     for key, text in (("kind", kind), ("pool", pool)):
         if NAME.fullmatch(text) is None:
             raise ValueError(f"meta {META_PREFIX}{key}: {text!r} is not a valid name")
+    ownership = _pop_ownership(meta)
     provider = pop_provider(meta)
     labels = checked_labels(pop_labels(meta))
     headers, secret = _parse_credentials(url, meta.pop("headers", None), meta.pop("key", None))
@@ -437,6 +454,7 @@ def _meta_node(instance: Instance, settings: FabioSettings) -> Node:
         tier=numbers.get("tier", 1),
         headers=headers,
         key=secret,
+        ownership=ownership,
         provider=provider,
         labels=labels,
     )

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from nodegate.common.addresses import host_port, url_host_port
 from nodegate.common.errors import Malformed
-from nodegate.common.model import Node, Scalar
+from nodegate.common.model import Node, Ownership, Scalar
 from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, must_be
 from nodegate.nodes.kinds.fields import optional_quantity
@@ -51,8 +51,16 @@ def probe_websocket(node: Node, chain: int) -> Conversation[dict[str, Scalar]]:
             return {}
         return {ENDPOINT: found}
     host, port = url_host_port(node.url)
-    # A pinned address marks a third party's node, which has offered only its one port.
-    if port != HTTP_PORT or "websocket_port" in node.options or node.address or node.provider or node.key:
+    # Others have offered only their one port, and a key is meant only for its URL.
+    is_own = node.effective_ownership is Ownership.OWN
+    if (
+        port != HTTP_PORT
+        or "websocket_port" in node.options
+        or node.address
+        or node.provider
+        or node.key
+        or not is_own
+    ):
         return {}
     if (yield from _endpoint(node.url, chain)):
         return {ENDPOINT: ""}

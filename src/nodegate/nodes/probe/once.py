@@ -77,8 +77,12 @@ async def probe_once(
                 break
     now = clock.now()
     outcome = failure or _read(adapter, node, responses)
-    has_provider = node.provider is not None or node.key is not None
-    if isinstance(outcome, Failure) and responses and has_provider and is_throttled(node.kind, responses[-1]):
+    if (
+        isinstance(outcome, Failure)
+        and responses
+        and node.is_provider
+        and is_throttled(node.kind, responses[-1])
+    ):
         outcome = replace(outcome, kind=FailureKind.LIMITED)
     if isinstance(outcome, Failure):
         text = outcome.text

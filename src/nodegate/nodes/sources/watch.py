@@ -94,7 +94,7 @@ def update_list(
     for each in found:
         name = str(each.get("id") or each.get("url"))
         file = f"{before.name}: node {name}"
-        fields = {**defaults, **each}
+        fields = {**defaults, **each, **_overrides(settings)}
         fields.setdefault("kind", kinds.get(str(fields["pool"])))
         try:
             if "fault" in fields:
@@ -159,6 +159,13 @@ def _defaults(settings: SourceSettings) -> dict[str, str]:
     if settings.kind is not None:
         defaults["kind"] = settings.kind
     return defaults
+
+
+def _overrides(settings: SourceSettings) -> dict[str, str]:
+    """The fields that nodes cannot change: somebody else's list must not declare its nodes the operator's."""
+    if settings.ownership is None:
+        return {}
+    return {"ownership": settings.ownership.value}
 
 
 def _outgoing(delisted: Sequence[Node], listed: Sequence[Node], status_of: StatusOf) -> list[Node]:

@@ -13,7 +13,7 @@ from nodegate.nodes.kinds import adapters, conventions_of
 
 LABEL_PREFIX = "nodegate."
 """Prefix of nodegate's labels: `nodegate.pool`, `nodegate.weight`…"""
-_FIELDS = frozenset({"kind", "pool", "weight", "tier", "maxconn"})
+_FIELDS = frozenset({"kind", "pool", "weight", "tier", "maxconn", "ownership"})
 """Node fields that labels may set. Headers and keys can be set only in nodegate.toml."""
 _URL_LABELS = frozenset({"port", "path"})
 

@@ -77,7 +77,7 @@ def require_operator(hub: Hub, session: str) -> Session:
 
 
 async def change_node(context: GatewayContext, node_id: str, changes: Mapping[str, object]) -> ActionResult:
-    """Change intent, weight or tier. Raises as `intents.change`; the undo raises Conflict after another change."""
+    """Change a node's fields. Raises as `intents.change`; the undo raises Conflict after another change."""
     before = intents.require_node((await context.registry.read()).nodes, node_id)
     after = await intents.change(context, node_id, changes, None, by=ACTOR)
     await intents.wait_until_applied(context, after, within=APPLY_TIMEOUT)
@@ -197,6 +197,8 @@ def _description(node_id: str, changes: Mapping[str, object]) -> str:
         sentences.append(_INTENT_MESSAGES[Intent(str(changes["intent"]))].format(node_id))
     if "weight" in changes:
         sentences.append(f"the weight of {node_id} is {changes['weight']}")
+    if "ownership" in changes:
+        sentences.append(f"the ownership of {node_id} is {changes['ownership'] or 'not stated'}")
     if "tier" in changes:
         sentences.append(f"{node_id} is in tier {changes['tier']}")
     return "; ".join(sentences)

@@ -8,7 +8,7 @@ from typing import Any
 
 from nicegui import ui
 
-from nodegate.common.model import Intent, Source
+from nodegate.common.model import Intent, Ownership, Source
 from nodegate.core.views.events import AlertRow
 from nodegate.core.views.formats import plural
 from nodegate.core.views.nodes import node_rows
@@ -49,6 +49,14 @@ _DECLARED_IN = {
 }  # fmt: skip
 
 
+_OWNERSHIPS = {"": "not stated"} | {each.value: each.value for each in Ownership}
+
+
+def ownership_select(stated: Ownership | None = None) -> ui.select:
+    """Its value is empty for an ownership that is not stated."""
+    return ui.select(_OWNERSHIPS, label="Ownership", value=str(stated or "")).props("outlined dense")
+
+
 async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
     if not may_open_dialog(frame):
         return
@@ -63,14 +71,16 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
         weight.props("outlined dense").set_enabled(not declared or row["source"] is Source.DISCOVERED)
         tier = ui.number("Tier, 1 to 9", value=row["tier"], step=1)
         tier.props("outlined dense").set_enabled(not declared)
+        ownership = ownership_select(row["ownership"])
+        ownership.set_enabled(not declared)
         if declared:
-            its = "its tier" if row["source"] is Source.DISCOVERED else "its weight or tier"
+            its = "its tier or ownership" if row["source"] is Source.DISCOVERED else "its settings"
             note(f"{where} declares this node. Remove it, or change {its}, there.")
         effect = ui.label("").classes("effect").props('role="status"')
         apply = _dialog_buttons(dialog, "Apply")
 
         def show_effect() -> None:
-            changes = _changes(row, intent.value, weight.value, tier.value)
+            changes = _changes(row, intent.value, weight.value, tier.value, ownership.value)
             error = _out_of_range("weight", weight.value, WEIGHTS) or _out_of_range("tier", tier.value, TIERS)
             effect.set_text(error or _effect(frame, row, changes))
             enable(apply, bool(changes) and not error)
@@ -78,10 +88,15 @@ async def ask_change(frame: Frame, row: Mapping[str, Any]) -> None:
         intent.on_value_change(show_effect)
         weight.on_value_change(show_effect)
         tier.on_value_change(show_effect)
+        ownership.on_value_change(show_effect)
         show_effect()
         ui.timer(UPDATE_INTERVAL, show_effect)  # others may change other nodes while the dialog is open
     if await dialog:
-        await frame.run(actions.change_node, row["id"], _changes(row, intent.value, weight.value, tier.value))
+        await frame.run(
+            actions.change_node,
+            row["id"],
+            _changes(row, intent.value, weight.value, tier.value, ownership.value),
+        )
 
 
 async def ask_ban(frame: Frame) -> None:
@@ -191,15 +206,19 @@ def _dialog_buttons(dialog: ui.dialog, text: str, *, careful: bool = False) -> u
         return button(text, lambda: dialog.submit(True), main=not careful)
 
 
-def _changes(row: Mapping[str, Any], intent: Any, weight: Any, tier: Any) -> dict[str, object]:
+def _changes(
+    row: Mapping[str, Any], intent: Any, weight: Any, tier: Any, ownership: Any
+) -> dict[str, object]:
     """The fields that differ from the row; number inputs yield floats or None."""
     wanted = {"weight": weight, "tier": tier}
-    numbers: dict[str, object] = {
+    changes: dict[str, object] = {
         name: int(value) for name, value in wanted.items() if value not in {None, row[name]}
     }
+    if (ownership or None) != row["ownership"]:
+        changes["ownership"] = ownership or None
     if intent == row["intent"]:
-        return numbers
-    return {"intent": intent, **numbers}
+        return changes
+    return {"intent": intent, **changes}
 
 
 def _out_of_range(name: str, value: object, allowed: range) -> str:
@@ -230,6 +249,8 @@ def _effect(frame: Frame, row: Mapping[str, Any], changes: Mapping[str, object])
         sentences.append("It gets requests as soon as its probes succeed.")
     if "weight" in changes:
         sentences.append(f"Its share of requests goes from weight {row['weight']} to {changes['weight']}.")
+    if "ownership" in changes:
+        sentences.append("Its ownership decides how far it is trusted, and what it learns about clients.")
     if "tier" in changes:
         sentences.append(
             f"It moves from tier {row['tier']} to {changes['tier']}: backup tiers serve when lower ones cannot."

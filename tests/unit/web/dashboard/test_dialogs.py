@@ -11,16 +11,17 @@ from nodegate.common.model import Intent
 from nodegate.web.dashboard.dialogs import BAN_MINUTES, TIERS, WEIGHTS, _changes, _effect, _out_of_range
 from support.daemon.daemon_double import DaemonDouble, a_server, a_verdict, an_iri
 
-ROW = {"id": "a", "pool": "main", "intent": Intent.SERVE, "weight": 100, "tier": 1}
+ROW = {"id": "a", "pool": "main", "intent": Intent.SERVE, "weight": 100, "tier": 1, "ownership": None}
 
 
 @pytest.mark.parametrize(
     ("typed", "changes"),
     [
-        (("serve", 100.0, 1), {}),
-        (("drain", 100, 1), {"intent": "drain"}),
-        (("serve", 0.0, 2), {"weight": 0, "tier": 2}),
-        (("remove", None, None), {"intent": "remove"}),
+        (("serve", 100.0, 1, ""), {}),
+        (("drain", 100, 1, ""), {"intent": "drain"}),
+        (("serve", 0.0, 2, ""), {"weight": 0, "tier": 2}),
+        (("remove", None, None, ""), {"intent": "remove"}),
+        (("serve", 100, 1, "own"), {"ownership": "own"}),
     ],
 )
 def test_only_what_was_changed_is_written(typed: tuple[Any, ...], changes: dict[str, object]) -> None:

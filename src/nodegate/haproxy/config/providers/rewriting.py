@@ -60,7 +60,7 @@ class Upstream(IntEnum):
     PATH = 6
     SOCKET = 7  # the path for WebSockets
     STRIP = 8  # leading path segments to strip, which belong to the pool's other nodes, or WHOLE
-    EXTERNAL = 9  # 1: a third party's node, which must not learn the client's identity
+    EXTERNAL = 9  # 1: a provider's node, which must not learn the client's identity
     SOCKET_PORT = 10  # the port for WebSockets
     QUERY = 11
 

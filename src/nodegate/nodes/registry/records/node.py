@@ -76,6 +76,7 @@ FIELDS = tuple(name for name in _NODE_FIELDS if name in NodeDocument.model_field
 _NEWER_FIELDS: Mapping[str, object] = {
     "address": None,
     "tier": 1,
+    "ownership": None,
     "provider": None,
     "labels": {},
     "headers": {},
@@ -94,6 +95,8 @@ def document_of(node: Node) -> dict[str, Any]:
     document = {name: getattr(node, name) for name in FIELDS}
     document |= {name: dict(document[name]) for name in ("labels", "options", "headers")}
     document["intent"] = node.intent.value
+    if node.ownership is not None:
+        document["ownership"] = node.ownership.value
     if node.provider is not None:
         document["provider"] = _provider_document(node.provider)
     return {

@@ -8,7 +8,7 @@ from nicegui import ui
 
 from nodegate.common.addresses import local_host_port, split_host_port, url_host_port
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
-from nodegate.common.model import Failure, Intent, Node, Reading
+from nodegate.common.model import Failure, Intent, Node, Ownership, Reading
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import ProbeSettings, default_id
 from nodegate.context import GatewayContext
@@ -20,6 +20,7 @@ from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.registry.records.pools import endpoint_key, ids_by_endpoint
 from nodegate.web.api import intents
 from nodegate.web.dashboard.actions import ACTOR, APPLY_TIMEOUT, ActionResult, perform
+from nodegate.web.dashboard.dialogs import ownership_select
 from nodegate.web.dashboard.elements import ROOT, card, enable, link, note, tag
 from nodegate.web.dashboard.frame import Frame
 
@@ -60,6 +61,7 @@ class _Form:
         ):
             self._name = ui.input("Name").props("outlined dense autocomplete=off spellcheck=false")
             self._pool = ui.input("Pool").props("outlined dense autocomplete=off spellcheck=false")
+            self._ownership = ownership_select()
             tag("button", "Add").classes("main").props('type="submit"').style("justify-self: start")
         with ui.element("p"):
             link("All nodes", f"{ROOT}/nodes")
@@ -99,8 +101,11 @@ class _Form:
             return
         name = str(self._name.value or "")
         pool = str(self._pool.value or "")
+        if self._ownership.value:
+            found = replace(found, ownership=Ownership(self._ownership.value))
         if await self._frame.run(add_node, found, name=name, pool=pool):
             self._address.set_value("")
+            self._ownership.set_value("")
             self._show(None, f"{name or default_id(found.url)} is added. You can add another.")
 
 
@@ -163,6 +168,7 @@ async def add_node(context: GatewayContext, node: Node, *, name: str, pool: str)
         "pool": pool.strip(),
         "headers": dict(node.headers),
         "key": node.key,
+        "ownership": node.ownership,
     }
     stored = await intents.declare(
         context, fields | {key: value for key, value in given.items() if value}, by=ACTOR

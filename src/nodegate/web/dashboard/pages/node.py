@@ -11,7 +11,7 @@ from nicegui import ui
 
 from nodegate.common.model import Instant, Intent
 from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import named_chain
+from nodegate.core.views.formats import named_chain, ownership_text
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
 from nodegate.monitoring.history import HEIGHT, LATENCY, Point
@@ -159,6 +159,7 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Features": ", ".join(detail.features or ()) or "-",
         "Weight": f"{detail.weight} of 256",
         "Tier": str(detail.tier),
+        "Ownership": ownership_text(detail.ownership, detail.effective_ownership),
         "Labels": format_labels(detail.labels) or "-",
         "Key": detail.key or "-",
         "Probed address": detail.address or "-",
@@ -231,7 +232,7 @@ async def _methods(frame: Frame, node_id: str) -> None:
             button("Refresh", read)
 
 
-RECORD = "id url kind pool weight maxconn intent tls_verify tier provider labels options headers key source version"
+RECORD = "id url kind pool weight maxconn intent tls_verify tier ownership provider labels options headers key source version"
 
 
 def _record(detail: NodeDetail) -> str:

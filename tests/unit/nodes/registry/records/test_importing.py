@@ -99,6 +99,7 @@ def test_json_shows_every_field_and_letters_as_they_are() -> None:
         "options": {},
         "address": None,
         "tier": 1,
+        "ownership": None,
         "provider": None,
         "labels": {},
         "headers": {},

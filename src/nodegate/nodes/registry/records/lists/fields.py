@@ -10,7 +10,7 @@ from typing import NamedTuple
 from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed
-from nodegate.common.model import Intent
+from nodegate.common.model import Intent, Ownership
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
 from nodegate.common.settings.labels import parse_labels, pop_labels
 from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
@@ -154,6 +154,8 @@ def _fits(field: str, name: str, value: object, kinds: Container[str]) -> bool:
     text = "" if value is None else str(value)
     if field == "provider":  # other lists have a name here
         return isinstance(value, Mapping)
+    if field == "ownership":  # other lists have a team or a contract here
+        return text in tuple(Ownership)
     if not text or name == field:
         return bool(text)
     if field == "url":

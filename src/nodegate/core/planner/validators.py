@@ -1,0 +1,26 @@
+"""Which nodes may serve validators."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from nodegate.common.model import Node, NodeHealth, Ownership
+from nodegate.common.model.standby import may_serve, unused_backups
+from nodegate.common.model.validators import VALIDATORS_FEATURE
+
+
+def validator_nodes(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
+    """The nodes of a pool that get registrations and build blocks: the operator's own, and those that declare the
+    feature. An operator who has no own node in the pool has chosen the providers of the first tier.
+
+    A node of unknown ownership may be the operator's, and excluding it would cost proposals. It may also be a provider's,
+    so as a backup it learns nothing about the validators until it is needed."""
+    beacons = [node for node in pool if node.kind == "beacon" and not node.is_third_party]
+    own = [node for node in beacons if node.effective_ownership is Ownership.OWN]
+    ids = {node.id for node in own or (node for node in beacons if node.tier == 1)}
+    ids |= {node.id for node in pool if VALIDATORS_FEATURE in node.declared_features}
+    unknown = {node.id for node in beacons if node.effective_ownership is None}
+    ids |= unknown - {node.id for node in unused_backups(pool, health)}
+    if not any(may_serve(node, health.get(node.id)) for node in pool if node.id in ids):
+        ids |= unknown
+    return [node for node in pool if node.id in ids]
