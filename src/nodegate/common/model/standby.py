@@ -1,11 +1,17 @@
-"""Which nodes belong to a backup tier that is not in use."""
+"""Which nodes belong to a backup tier that is not in use, and how rarely the providers among them are checked."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from nodegate.common.model.health import NodeHealth, Standing, Status
 from nodegate.common.model.inventory import Intent, Node
+from nodegate.common.model.usage import Provider
+
+STANDBY_QUOTA = 6_100_000
+"""A provider on standby is checked as if it had at most this monthly quota: it gets a probe every 52 seconds.
+That is within the default `health.max_age`, so that it keeps its vote."""
 
 
 def may_serve(node: Node, health: NodeHealth | None) -> bool:
@@ -27,3 +33,17 @@ def unused_backups(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> li
     tiers = [node.tier for node in serving if node.id in health and health[node.id].status.is_healthy]
     last_tier = max(tiers, default=min(node.tier for node in serving))
     return [node for node in pool if node.tier > last_tier]
+
+
+def idle_providers(pool: Sequence[Node], health: Mapping[str, NodeHealth]) -> list[Node]:
+    """The nodes of a pool to which `with_standby_quota` applies now."""
+    if not any(node.tier > 1 and node.is_provider for node in pool):
+        return []
+    return [node for node in unused_backups(pool, health) if node.is_provider]
+
+
+def with_standby_quota(node: Node) -> Node:
+    """The node as probes and comparisons see it on standby. Clients' calls are never limited by this quota."""
+    limits = node.provider or Provider()
+    quota = min(limits.requests_per_month or STANDBY_QUOTA, STANDBY_QUOTA)
+    return replace(node, provider=replace(limits, requests_per_month=quota))

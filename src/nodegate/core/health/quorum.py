@@ -6,6 +6,7 @@ between the lowest and highest honest one. docs/concepts/health-checks.md explai
 
 Using the maximum would let one faulty node take out the whole pool, and using the mean would let it shift the height.
 Heights are not extrapolated to the present, because an extrapolated chain would continue when the real one halts.
+The vote of a rarely probed backup is, but only as far as another node has come.
 """
 
 from __future__ import annotations
@@ -109,6 +110,9 @@ CATCH_UP_HEIGHTS = 10
 MIN_BLOCK_TIME = Seconds(0.001)
 """Keeps arithmetic finite; no chain is faster."""
 
+OLD_VOTE_PROBES = 2
+"""Probe intervals after which a vote is older than those of regularly probed nodes."""
+
 FULL_QUORUM = 3
 """With three voters a majority shows which node is wrong; two only show that one of them is."""
 
@@ -179,7 +183,7 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     )
     if not chain.tied and not chain.pending:
         votes = {one.node_id: one for one in samples if _has_vote(one, quorum)}
-        quorum = replace(quorum, votes=votes)
+        quorum = replace(quorum, votes=_with_backups_advanced(votes, nodes, view, facts))
     quorum = replace(quorum, view=replace(quorum.view, voters=len(quorum.votes)))
     quorum = replace(quorum, leader=_leader(quorum, len(electors)))
     if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
@@ -191,6 +195,28 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     return replace(
         counted, criteria=view.criteria, view=replace(view, stood_at=stood_at, stall_after=stall_after)
     )
+
+
+def _with_backups_advanced(
+    votes: Mapping[str, Sample], nodes: Sequence[Node], view: PoolView, facts: ReconcileFacts
+) -> Mapping[str, Sample]:
+    """The old vote of a provider on standby would hold the pool's height back, and side with a lagging node. Instead it
+    supports the best of the operator's other nodes, as far as the block time explains that node's lead."""
+    backups = {node.id for node in nodes if node.tier > 1 and node.is_provider} & votes.keys()
+    if not backups or view.step is None:
+        return votes
+    others = [votes[node.id] for node in nodes if node.id in votes and not node.is_third_party]
+    best = max(others, key=lambda vote: vote.height, default=None)
+    if best is None:
+        return votes
+    advanced = dict(votes)
+    for name in backups:
+        vote = votes[name]
+        age = best.at - vote.at
+        if age > OLD_VOTE_PROBES * facts.settings.probe.interval and vote.tip == vote.height < best.height:
+            height = min(best.height, vote.height + math.ceil(age / view.step))
+            advanced[name] = vote._replace(height=height, tip=height)
+    return advanced
 
 
 def _has_vote(sample: Sample, quorum: Quorum) -> bool:

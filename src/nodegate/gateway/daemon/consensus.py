@@ -27,6 +27,7 @@ from nodegate.common.model import (
     PoolView,
     by_pool,
 )
+from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.ports import BlockReader
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.context import GatewayContext
@@ -97,6 +98,8 @@ class _Pool:
     nodes: Sequence[Node] = ()
     candidates: Sequence[Candidate] = ()
     is_probed: bool = False
+    idle_providers: Mapping[str, Node] = field(default_factory=dict)
+    """As declared, by id. In `nodes` they have the standby quota."""
 
 
 class ConsensusChecker:
@@ -169,8 +172,8 @@ class ConsensusChecker:
                 pool = self._restore(view, nodes)
             pool.view = view
             pool.unit = facts.criteria[name].unit
-            pool.nodes = nodes
-            pool.candidates = candidates_of(nodes, facts)
+            self._set_nodes(pool, nodes)
+            pool.candidates = candidates_of(pool.nodes, facts)
             serving = {node.id for node in nodes if node.intent is Intent.SERVE}
             if (
                 len(serving) == 1 and serving <= pool.state.disputes.ejected
@@ -192,6 +195,18 @@ class ConsensusChecker:
             for each in pool.candidates
         }
         return replace(facts, health=replace(facts.health, pools=views))
+
+    def _set_nodes(self, pool: _Pool, nodes: Sequence[Node]) -> None:
+        idle = {
+            node.id: node
+            for node in nodes
+            if (subject := self._subject(node.id)) and subject.is_idle_provider
+        }
+        for name, node in pool.idle_providers.items():
+            if name not in idle:
+                pool.capabilities = pool.capabilities.in_service(node)
+        pool.idle_providers = idle
+        pool.nodes = [with_standby_quota(node) if node.id in idle else node for node in nodes]
 
     async def run(self) -> None:
         """Run each pool's rounds and probes until cancelled. A slow pool does not delay the others."""
@@ -265,7 +280,9 @@ class ConsensusChecker:
             member, pool.candidates, pool.state.disputes.ejected, self._clock.now()
         )
         steps = 0
-        while steps < max_steps(node) and (target := logs.target) is not None:
+        # Standby does not cut a search short, whose result is needed at a failover. A longer pause pays for it.
+        step_limit = max_steps(pool.idle_providers.get(node.id, node))
+        while steps < step_limit and (target := logs.target) is not None:
             steps += 1
             found = await ask(
                 partial(

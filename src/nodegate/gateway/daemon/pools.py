@@ -16,6 +16,7 @@ from nodegate.common.model import (
     Standing,
     probe_interval,
 )
+from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
@@ -110,6 +111,10 @@ def observation_ages(
     for node in inventory.nodes:
         if node.id in in_cooldown:
             ages[node.id] = Seconds(inf)
-        elif node.provider is not None:
-            ages[node.id] = Seconds(max(settings.health.max_age, 3 * probe_interval(node.provider, interval)))
+            continue
+        limits = node.provider
+        if node.is_provider and node.tier > 1:  # also in service, or it would expire as it takes over
+            limits = with_standby_quota(node).provider
+        if limits is not None:
+            ages[node.id] = Seconds(max(settings.health.max_age, 3 * probe_interval(limits, interval)))
     return ages

@@ -24,8 +24,10 @@ from nodegate.common.model import (
     Snapshot,
     Source,
     Status,
+    by_pool,
 )
 from nodegate.common.model.call_stats import CallStats
+from nodegate.common.model.standby import idle_providers
 from nodegate.common.model.validators import NodeRegistrations
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
@@ -298,6 +300,7 @@ class Reconciler:
         self._crowding = update_overflow(self._crowding, facts)
         self._slowness = update_slowness(self._slowness, facts, running.votes)
         facts = assign_roles(facts, self._crowding, self._slowness)
+        self._pace_providers(facts)
         shared = assign_route_pools(facts.inventory, facts.health)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         nodes = () if known.awaits_cluster else shared.inventory.nodes
@@ -322,6 +325,12 @@ class Reconciler:
             refused=refused,
             haproxy_error=None,
         )
+
+    def _pace_providers(self, facts: ReconcileFacts) -> None:
+        """Check providers rarely while they are on standby."""
+        pools = by_pool(facts.inventory.nodes).values()
+        idle = [node for pool in pools for node in idle_providers(pool, facts.health.nodes)]
+        self.prober.set_idle_providers(node.id for node in idle)
 
     async def _running(self) -> Running:
         """HAProxy's current routing; if HAProxy has died, it is restarted first."""

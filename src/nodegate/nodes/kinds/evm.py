@@ -116,7 +116,7 @@ class Evm(KindAdapter):
         options = node.options
         metered = node.provider is not None
         learned = dict[str, Scalar]()
-        if CACHED_RESULTS in options:
+        if metered and CACHED_RESULTS in options:
             (response,) = yield (single(_BLOCK),)
             cached = json.loads(str(options[CACHED_RESULTS]))
             batched = False

@@ -172,6 +172,7 @@ class Schedule:
             # The grid resumes after the backoff, so that a recovered node falls back into step.
             entry.base = now + backoff
             return now + backoff * (1 - spread)
+        entry.base = min(entry.base, now + interval)  # the interval may have become shorter
         steps = max(1, math.floor((now - entry.base) / interval) + 1)
         if entry.base <= now:
             entry.base += steps * interval

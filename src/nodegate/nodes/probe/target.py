@@ -13,6 +13,7 @@ from nodegate.common.addresses import is_address, url_port
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Instant, Node, Scalar, Seconds, probe_interval
+from nodegate.common.model.standby import with_standby_quota
 from nodegate.common.model.usage import PROBES_PER_FULL_PROBE
 from nodegate.common.ports import Adapter
 from nodegate.common.settings import Settings
@@ -120,20 +121,26 @@ class Subject:
     adapter: Adapter | None
     target: Target
     fault: str | None
+    is_idle_provider: bool = False
     _learned: Mapping[str, Scalar] = field(default_factory=dict)
     _until: float = 0.0
 
+    @property
+    def checked_node(self) -> Node:
+        """The node with the limits that apply to its checks now."""
+        return with_standby_quota(self.node) if self.is_idle_provider else self.node
+
     def learn(self, options: Mapping[str, Scalar], now: Instant) -> None:
         if options:
-            interval = probe_interval(self.node.provider, Seconds(0.0))
+            interval = probe_interval(self.checked_node.provider, Seconds(0.0))
             self._learned = options
             self._until = now + max(LEARNED_OPTIONS_TTL, PROBES_PER_FULL_PROBE * interval)
 
     def with_learned_options(self, now: Instant) -> Node:
         """The node with its learned options; the record's own options take precedence."""
         if self._learned and now < self._until:
-            return replace(self.node, options={**self._learned, **self.node.options})
-        return self.node
+            return replace(self.checked_node, options={**self._learned, **self.node.options})
+        return self.checked_node
 
 
 def subject_of(node: Node, upstreams: Mapping[str, Upstream]) -> Subject:

@@ -90,6 +90,7 @@ class Prober:
         self.may_skip: Callable[[Node, Instant], bool] = lambda node, now: False
         self.record_own: Callable[[Node, Observation], None] = lambda node, observation: None
         self._throttled: frozenset[str] = frozenset()
+        self._idle_providers: frozenset[str] = frozenset()
 
     @property
     def observations(self) -> Mapping[str, Observation]:
@@ -116,11 +117,7 @@ class Prober:
         before = self._subjects
         forgotten = set()
         self._subjects = {node.id: self._subject_for(node) for node in inventory.nodes}
-        self._schedule.intervals = {
-            node.id: probe_interval(node.provider, Seconds(self._settings.interval))
-            for node in inventory.nodes
-            if node.provider is not None
-        }
+        self._update_intervals()
         self._schedule.update(self._subjects, now)
         for node_id, subject in before.items():
             if (current := self._subjects.get(node_id)) is None:
@@ -136,6 +133,27 @@ class Prober:
             self._exchanger.keep({subject.target.host for subject in self._subjects.values()})
         self._wake.set()
         return frozenset(forgotten)
+
+    def _update_intervals(self) -> None:
+        intervals = {}
+        for node_id, subject in self._subjects.items():
+            subject.is_idle_provider = node_id in self._idle_providers
+            if (limits := subject.checked_node.provider) is not None:
+                intervals[node_id] = probe_interval(limits, Seconds(self._settings.interval))
+        self._schedule.intervals = intervals
+
+    def set_idle_providers(self, node_ids: Iterable[str]) -> None:
+        """Probe these nodes rarely. One that is no longer among them is probed at once, unless that saved nothing:
+        then its own quota is too small for a probe at each failover."""
+        idle = frozenset(node_ids)
+        if idle == self._idle_providers:
+            return
+        before = self._schedule.intervals
+        self._idle_providers = idle
+        self._update_intervals()
+        for node_id, interval in before.items():
+            if self._schedule.intervals.get(node_id, 0.0) < interval:
+                self.probe_soon(node_id)
 
     def _subject_for(self, node: Node) -> Subject:
         """The present subject, with what it has learned, unless the node has changed."""

@@ -322,3 +322,13 @@ def test_a_very_large_fleet_is_probed_less_often(count: int, interval: float) ->
     schedule = Schedule(ProbeSettings(), max_interval=Seconds(15.0))
     schedule.update([f"n{number}" for number in range(count)], Instant(0.0))
     assert schedule.interval == interval
+
+
+def test_a_provider_that_leaves_standby_returns_to_the_usual_interval_at_once() -> None:
+    schedule = Schedule(ProbeSettings(jitter=0))
+    schedule.update(["a"], T0)
+    schedule.intervals = {"a": Seconds(60)}
+    assert len(simulate(schedule, until=20)["a"]) == 3
+    schedule.intervals = {}
+    schedule.soon("a", at(20))
+    assert simulate(schedule, begin=20, until=25)["a"] == pytest.approx([20, 22, 24])

@@ -96,6 +96,12 @@ class Capabilities:
     def without(self, node_ids: Collection[str]) -> Capabilities:
         return Capabilities(nodes={name: each for name, each in self.nodes.items() if name not in node_ids})
 
+    def in_service(self, node: Node) -> Capabilities:
+        """After `node` has left standby, it is due at once unless its calls are still metered."""
+        if node.id not in self.nodes or metered_interval(node) is not None:
+            return self
+        return Capabilities(nodes={**self.nodes, node.id: replace(self.nodes[node.id], due_at=-inf)})
+
     def due(
         self, candidates: Sequence[Candidate], in_flight: Collection[str], now: Instant
     ) -> list[Candidate]:

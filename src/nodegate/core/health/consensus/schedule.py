@@ -77,7 +77,9 @@ class Schedule:
         return RESERVED_ROUNDS + 1 - max(0.0, self._spent_until(node, interval, now) - now) / interval
 
     def _spent_until(self, node: Node, interval: float, now: Instant) -> float:
-        return self.spent_until.get(node.id, now + max(0.0, (RESERVED_ROUNDS + 1) * interval - MAX_ADVANCE))
+        refill = (RESERVED_ROUNDS + 1) * interval
+        until = self.spent_until.get(node.id, now + max(0.0, refill - MAX_ADVANCE))
+        return min(until, now + refill)  # the interval is shorter after a provider has left standby
 
     def after(self, nodes: Sequence[Node], checked: Collection[str], now: Instant) -> Schedule:
         """The schedule of the pool's `nodes` after a round with those that were `checked`."""
