@@ -65,8 +65,9 @@ def test_all_methods_that_take_a_tracer_have_the_same_rules() -> None:
         ({"tracer": "muxTracer", "tracerConfig": {"4byteTracerLegacy": {}, "noopTracerLegacy": {}, "stateGasTracer": {}}}, ""),
         ({"reexec": 4096}, ""),
         ({"reexec": None}, ""),
-        ({"reexec": 4097}, "arg-value"),
-        ({"reexec": 10_000_000}, "arg-value"),
+        ({"reexec": 4097}, ""),
+        ({"reexec": 10_000_000}, ""),
+        ({"reexec": -1}, "arg-value"),
         ({"Reexec": 10_000_000}, "arg-case"),
     ],
 )  # fmt: skip
