@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -11,12 +12,17 @@ from pathlib import Path
 
 from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument
+from nodegate.common.systemfile.text import UnusableFile, read_text
 
 FOLDER = "kinds"
 """The folder beside nodegate.toml."""
 FOLDER_VARIABLE = "NODEGATE_KINDS"
 
 _BUILT_IN_FOLDER = Path(__file__).parents[1] / "nodes" / "kinds"
+
+_PROBE_KEY = re.compile(r"""^[ \t]*(?:\[[ \t]*["']?probe\b|["']?probe["']?[ \t]*[.=])""", re.MULTILINE)
+_CONFIG_TABLES = frozenset({"gateway", "nodes", "pools", "registry", "sources"})
+"""They identify a nodegate.toml, which may have a table `probe` too."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -44,7 +50,23 @@ def kind_paths(folder: Path | None) -> dict[str, Path]:
             paths = sorted(folder.glob("[!.]*.toml"))
     except OSError:
         return {}
-    return {path.stem: path for path in paths}
+    return {path.stem: path for path in paths if _is_kind_file(path)}
+
+
+def _is_kind_file(path: Path) -> bool:
+    """True if it has a table `probe`, even with errors. A folder of this name may also hold policies and other files."""
+    try:
+        data = load(path).data
+    except BadDocument:
+        try:
+            return _PROBE_KEY.search(read_text(path)) is not None
+        except UnusableFile:
+            return not path.is_dir()  # it may replace a shipped kind's policy, so it must be reported
+    if "probe" in data and _CONFIG_TABLES.isdisjoint(data):
+        return True
+    # A misspelt table must not silently put the shipped kind of that name back in use.
+    tables = (table for name, table in data.items() if name != "methods" and isinstance(table, dict))
+    return any(isinstance(table.get("height"), dict) for table in tables)
 
 
 def read_kind_files(folder: Path | None) -> KindFiles:
