@@ -264,6 +264,7 @@ class KeyRecord(BaseModel):
             address_per_1m=settings.address_per_1m or 0,
             units_per_day=settings.units_per_day or 0,
             units_per_month=settings.units_per_month or 0,
+            has_plan=int(settings.plan is not None),
         )
 
 

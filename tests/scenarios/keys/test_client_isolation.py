@@ -95,6 +95,7 @@ async def rig() -> AsyncIterator[Rig]:
             applied = await gateway.cli("policy", "apply", str(gateway.home / "other.toml"))
             assert applied.code == 0, applied.err
             await gateway.until_serving("one", "two")
+            await gateway.api("POST", "/api/v1/plans", {"name": "paid"})
             rig = Rig(gateway, session)
             await until(rig.is_ready, what="both pools serve under their policies")
             yield rig
@@ -105,7 +106,7 @@ async def rig() -> AsyncIterator[Rig]:
 
 async def test_of_fifty_keys_at_one_address_only_the_one_that_floods_is_refused(rig: Rig) -> None:
     office = "192.0.2.1"
-    flooder = await add_key(rig.gateway, "flooder", per_1m=20)
+    flooder = await add_key(rig.gateway, "flooder", plan="paid", per_1m=20)
     others = [await add_key(rig.gateway, f"customer{number}") for number in range(49)]
     flood, *during = await asyncio.gather(
         rig.repeat(200, flooder, office), *(rig.repeat(2, url, office) for url in others)
@@ -174,17 +175,27 @@ async def test_a_request_that_exceeds_the_whole_limit_is_free_and_invites_no_ret
     assert await rig.send(url, "192.0.2.8") == ""
 
 
-async def test_filters_count_for_their_key_and_for_each_address_of_a_public_key(rig: Rig) -> None:
-    first = await add_key(rig.gateway, "first")
+async def test_filters_count_for_each_address_of_a_key_unless_it_is_one_customers(rig: Rig) -> None:
+    first = await add_key(rig.gateway, "first", plan="paid")
     second = await add_key(rig.gateway, "second")
-    public = await add_key(rig.gateway, "page", origins=[PAGE])
+    public = await add_key(rig.gateway, "page", plan="paid", origins=[PAGE])
     await until(lambda: rig.opens_filter(rig.gateway.url, "192.0.2.9"), what="the relay follows the chain")
     addresses = ("192.0.2.10", "192.0.2.10", "192.0.2.10", "192.0.2.11")
-    for url, expected in ((first, False), (second, False), (public, True)):
+    for url, expected in ((first, False), (second, True), (public, True)):
         assert [await rig.opens_filter(url, each) for each in addresses] == [True, True, False, expected]
     rows = (await rig.gateway.api("GET", "/api/v1/clients?top=1000&by=open"))["clients"]
     filters = {row["key"]: row["open"]["filters"] for row in rows if row["key"] and row["open"]["filters"]}
-    assert filters == {"first": 2, "second": 2, "page": 3}
+    assert filters == {"first": 2, "second": 3, "page": 3}
+
+
+async def test_one_user_of_a_key_without_a_plan_is_banned_alone(rig: Rig) -> None:
+    url = await add_key(rig.gateway, "app")
+    assert "banned" in await rig.repeat(3 * BAN_AFTER, url, "192.0.2.14", BROKEN)
+    assert await rig.send(url, "192.0.2.14") == "banned"
+    assert await rig.send(url, "192.0.2.15") == ""
+    assert await rig.send(rig.gateway.url, "192.0.2.14") == ""
+    assert (await rig.gateway.api("DELETE", "/api/v1/bans/key:app"))["lifted"] == ["key:app/192.0.2.14"]
+    assert await rig.send(url, "192.0.2.14") == ""
 
 
 async def test_one_user_of_a_public_key_is_limited_and_banned_alone(rig: Rig) -> None:

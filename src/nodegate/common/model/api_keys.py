@@ -41,6 +41,7 @@ class EnforcedKey(NamedTuple):
     address_per_1m: int = 0
     units_per_day: int = 0
     units_per_month: int = 0
+    has_plan: int = 0
 
 
 class CallTotals(NamedTuple):

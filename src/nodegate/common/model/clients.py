@@ -1,7 +1,6 @@
 """How clients are named. The guard decides who the client of a request is (`haproxy/guard/accounts.zig`).
 
-A client id is an address (for IPv6, the first one of its /64), `key:NAME`, or `key:NAME/ADDRESS` for one user of a
-public key.
+A client id is an address (for IPv6, the first one of its /64), `key:NAME`, or `key:NAME/ADDRESS` for one user of a key.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@
 //! The *client id* is what is banned, and what holds subscriptions, streams and the relay's memory:
 //!
 //!     ADDRESS             without a valid key, or from a trusted network
-//!     key:NAME            with a key
-//!     key:NAME/ADDRESS    with a public key (`Key.isPublic`)
+//!     key:NAME            with a key that has a plan and is not public (`Key.isOneClient`)
+//!     key:NAME/ADDRESS    with any other key, which may have many users
 
 const std = @import("std");
 const clients = @import("client.zig");
@@ -60,13 +60,19 @@ pub fn publicKey(decision: []const u8) ?*const Key {
     return if (key.isPublic()) key else null;
 }
 
+fn isOneClient(holder: []const u8) bool {
+    const stored = table.current() orelse return false;
+    const key = stored.by_name.get(holder[key_prefix.len..]) orelse return false;
+    return key.isOneClient();
+}
+
 threadlocal var id_buffer: [contract.max_client_id_bytes]u8 = undefined;
 
 /// The client id, which is valid until this thread's next call.
 pub fn clientId(decision: []const u8) []const u8 {
     const holder = holderOf(decision);
     if (holder.len == 0) return withNetwork("", "", decision);
-    if (!isKey(holder) or publicKey(decision) == null) return holder;
+    if (!isKey(holder) or isOneClient(holder)) return holder;
     return withNetwork(holder, "/", decision);
 }
 
@@ -74,7 +80,7 @@ pub fn clientId(decision: []const u8) []const u8 {
 pub fn keyClientId(decision: []const u8) []const u8 {
     const holder = holderOf(decision);
     if (!isKey(holder)) return "";
-    if (publicKey(decision) == null) return holder;
+    if (isOneClient(holder)) return holder;
     return withNetwork(holder, "/", decision);
 }
 

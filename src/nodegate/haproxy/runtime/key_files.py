@@ -141,6 +141,7 @@ def _line(key: EnforcedKey, others: CallTotals) -> str:
         others.month_units * bool(key.units_per_month),
         key.address_per_10s,
         key.address_per_1m,
+        key.has_plan,
     )
     return "\t".join(map(str, columns)) + "\n"
 

@@ -186,12 +186,17 @@ async def ban(context: Context, response: Response, new: NewBan) -> BanRow:
 
 @router.delete("/bans/{client:path}", summary="Lift a ban", responses=_responses(404, 422, 503))
 async def unban(context: Context, client: str) -> BansLifted:
-    """Unban a client immediately: an address, `key:NAME`, or `key:NAME/ADDRESS`."""
+    """Unban a client immediately: an address, `key:NAME/ADDRESS`, or `key:NAME` with all its users."""
     client = _parsed(client_id, client)
-    if not await context.bans.unban(client):
+    users = []
+    if is_key_client(client):
+        bans = (await context.firewall.tables()).bans
+        users = [ban.client for ban in bans if ban.client.startswith(f"{client}/")]
+    lifted = [each for each in (client, *users) if await context.bans.unban(each)]
+    if not lifted:
         raise NotFound(f"{client} is not banned; `nodegate clients` lists the bans")
     log_intent(f"{client} is no longer banned", client=client)
-    return BansLifted(lifted=(client,))
+    return BansLifted(lifted=tuple(lifted))
 
 
 @router.delete("/bans", summary="Lift all bans", responses=_responses(503))

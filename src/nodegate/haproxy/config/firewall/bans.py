@@ -73,8 +73,8 @@ def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
 def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:
     """Count a refusal as a strike, and ban a client that has too many. Must follow `key_lines`.
 
-    An account's strikes are those of an address. For a key they are only statistics: it may have several accounts, and a
-    public key has many clients."""
+    An account's strikes are those of an address. For a key they are only statistics: it may have several accounts, and
+    many clients."""
     # Requests during a ban do not extend it.
     is_strike = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
     yield words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *is_strike)

@@ -15,6 +15,7 @@ pub const Key = struct {
     quorum: i64 = 1,
     revoked: i64 = 0,
     expires: i64 = 0,
+    has_plan: i64 = 0,
     /// When the secret that was replaced by rotation stops working.
     previous_expires: i64 = 0,
 
@@ -45,6 +46,11 @@ pub const Key = struct {
     /// True for a key that is published, as in a web page, and so has many users who must not harm each other.
     pub fn isPublic(self: *const Key) bool {
         return self.origins.len > 0 or self.hasAddressLimit();
+    }
+
+    /// True for a customer's key, whose addresses share one ban and one limit of subscriptions.
+    pub fn isOneClient(self: *const Key) bool {
+        return self.has_plan != 0 and !self.isPublic();
     }
 
     fn allowsPool(self: *const Key, pool: []const u8) bool {

@@ -25,11 +25,12 @@ const columns = .{
     "hashes",           "pools",              "methods",
     "origins",          "other_calls_of_day", "other_calls_of_month",
 };
-/// Further columns, which a file of release 0.4.0 lacks.
+/// Further columns, which the files of earlier releases lack.
 const optional_columns = .{
     "units_per_day",      "units_per_month",
     "other_units_of_day", "other_units_of_month",
     "address_per_10s",    "address_per_1m",
+    "has_plan",
 };
 
 pub const Table = struct {
