@@ -291,12 +291,19 @@ def main() -> None:
 
 def _hide_secrets(arguments: Sequence[str]) -> None:
     """Remove secrets from the process list, before anything slow runs."""
-    if any("/" in word[1:] or word.startswith(("--token", "--key", "--header")) for word in arguments):
+    if any(
+        "/" in word[1:] or _may_have_login(word) or word.startswith(("--token", "--key", "--header"))
+        for word in arguments
+    ):
         from nodegate.common.redaction import shown_arguments
         from nodegate.common.systemfile.arguments import replace_arguments
 
         if (shown := shown_arguments(arguments)) != list(arguments):
             replace_arguments(arguments, shown)
+
+
+def _may_have_login(argument: str) -> bool:
+    return "@" in argument.partition(":")[2]
 
 
 def _placeholder() -> None:
@@ -320,6 +327,11 @@ def _root(
 def _usage(error: typer.TyperException) -> int:
     context = getattr(error, "ctx", None)
     text = error.format_message().strip()
+    for argument in sys.argv[1:]:  # a misplaced URL is repeated in the message
+        if _may_have_login(argument):
+            from nodegate.common.redaction import shown_url
+
+            text = text.replace(argument, shown_url(argument))
     if options := getattr(error, "possibilities", None):
         text = f"{error.message}{did_you_mean(getattr(error, 'option_name', ''), options)}"
     if text:

@@ -20,7 +20,7 @@ from nodegate.cli.common.output import note
 from nodegate.cli.status import status
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.errors import Conflict, Unavailable
-from nodegate.common.redaction import without_secrets
+from nodegate.common.redaction import shown_url
 from nodegate.gateway.daemon.state import SERVICE_STATE, StateDir, default_state_dir
 from nodegate.monitoring.telemetry.logs import configure_logging
 from nodegate.web.api.listen import bind_listener
@@ -89,7 +89,7 @@ def up(
     from nodegate.gateway.daemon.config_source import ConfigSource
     from nodegate.gateway.wiring import run
 
-    if any(without_secrets(text) != text for text in node or []):
+    if any(shown_url(text) != text for text in node or []):
         note(
             "a key in --node was briefly visible in the list of processes, which all users of this machine can read. Keep it in "
             'a file instead: in nodegate.toml, set url = "https://HOST/{key}" and key = "file:/etc/nodegate/keys/NAME"'

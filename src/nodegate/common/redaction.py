@@ -25,6 +25,9 @@ ENV_KEY_PREFIX = "env:"
 _SECRET_OPTIONS = frozenset({"--token", "--key", "--header"})
 """Options of nodegate's commands whose value may be a secret."""
 
+_BEFORE_LOGIN = re.compile(r"[^:@]*:/{1,2}")
+_BEFORE_CUT_PASSWORD = re.compile(r"[^:/?\[\s]*:(?![0-9]{0,5}(?:[/?#\s]|$))")
+
 MIN_KEY_CHARS = 8
 """Minimum length of a key detected in a URL."""
 _WORD = re.compile(r"[A-Za-z0-9_-]{16,}|(?<=/)[A-Za-z0-9_-]{8,}")
@@ -65,7 +68,7 @@ _ARGUMENT = re.compile(
 
 SECRET_PATTERNS: Mapping[str, Pattern[str]] = {
     "private key": re.compile(r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----[\s\S]*?(?:-----END [A-Z0-9 ]*PRIVATE KEY(?: BLOCK)?-----|\Z)"),
-    "URL credentials": re.compile(r"(?<=://)(?P<secret>[^\s/@\"'<>]+)(?=@)"),
+    "URL credentials": re.compile(r"(?<=://)(?P<secret>[^\s/:\"\[]*:(?![0-9]+(?:[/?,:;'][^\s@]*)?\s)(?:\\.|[^\n\"\\]){0,256}|[^\s/\"'<>]+)(?=@)"),
     "webhook": re.compile(r"(?i)https?://(?:hooks\.slack\.com/(?:services|workflows)/|discord(?:app)?\.com/api/webhooks/|api\.telegram\.org/bot|[\w.-]*webhook\.office\.com/)(?P<secret>[^\s\"'<>]+)"),
     "URL of a service": re.compile(r"(?i)\b(?!(?:n?https?|wss?|tcp|udp|unix|file|ftp|dns|consuls?|git\+\w+|qemu[+\w]*)://)[a-z0-9]+://(?P<secret>[^\s\"'<>]+)"),
     "authorization": re.compile(r"(?i)\b(?:Bearer|Basic)\s+(?P<secret>[A-Za-z0-9+/_.~=-]{8,})"),
@@ -95,8 +98,26 @@ def looks_secret(word: str) -> bool:
     return rare >= 3 and 2 * rare > len(pairs)
 
 
+def without_login(address: str) -> str:
+    """One address as it was typed, without user name and password. These may contain any character, so they end at the
+    last `@`. A port that is no number is taken for a password whose end was cut off, as by a comment or a comma."""
+    scheme = found[0] if (found := _BEFORE_LOGIN.match(address)) else ""
+    login, _, rest = address.removeprefix(scheme).rpartition("@")
+    if "=" in login.partition("?")[2]:  # the rest may belong to a query, and hold a key
+        return f"{scheme}…"
+    if scheme and (user := _BEFORE_CUT_PASSWORD.match(rest)):
+        return f"{scheme}{user[0]}…"
+    return scheme + rest
+
+
+def shown_url(address: str) -> str:
+    """One address as it was typed, valid or not, without its login and keys."""
+    return without_secrets(without_login(address))
+
+
 def without_secrets(text: str) -> str:
-    text = re.sub(r"(?<=://)[^/@\s'\"]*@", "", text)
+    """Free text without keys, and without the logins of its URLs."""
+    text = re.sub(r"://\S*@\S*", lambda url: without_login(url[0]), text)
     text = re.sub(r"(?<=\S)\?[^\s'\"]+=[^\s'\"]*", "?…", text)
     return _WORD.sub(lambda word: "…" if looks_secret(word[0]) else word[0], text)
 
@@ -115,9 +136,9 @@ def _shown(before: str, argument: str) -> str:
             return argument
         return "…"
     # A URL may lack its scheme; a leading slash or dot marks a file path.
-    if "/" not in argument or argument.startswith(("/", ".", "~")):
+    if not re.search("/|:.*@", argument) or argument.startswith(("/", ".", "~")):
         return argument
-    return without_secrets(argument)
+    return shown_url(argument)
 
 
 def subprocess_environ(environ: Mapping[str, str], keys: Iterable[str | None] = ()) -> dict[str, str]:

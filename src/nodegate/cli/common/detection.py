@@ -12,7 +12,7 @@ from urllib.parse import quote
 from nodegate.cli.common.output import note
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Failure, Node, Reading, Scalar, Secret
-from nodegate.common.redaction import without_secrets
+from nodegate.common.redaction import shown_url
 from nodegate.common.settings import ProbeSettings
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.suggestions import suggest_url
@@ -50,7 +50,7 @@ def with_kinds(nodes: Sequence[str]) -> list[NamedNode]:
         scheme, separator, _ = text.partition("://")
         if "=" in scheme or (separator and scheme.lower() not in {"http", "https"} and not suggest_url(text)):
             return NamedNode(text)  # has a kind, or is invalid, which the parser reports later
-        shown = without_secrets(text)
+        shown = shown_url(text)
         found, reading = await find_node(text, f"--node {shown}", unasked=f"--node iri={shown}")
         return NamedNode(f"{found.kind}={_with_key(found)}", reading.chain)
 
@@ -72,7 +72,7 @@ def mixed_chains_text(chains: Mapping[str, str]) -> str:
     for text, chain in chains.items():
         kind, _, url = text.partition("=")
         names = adapter_of(kind).criteria.chain_names
-        parts.append(f"{without_secrets(url)} is on {format_chain(chain, names)}")
+        parts.append(f"{shown_url(url)} is on {format_chain(chain, names)}")
     return f"the nodes are on different chains, and a pool serves only one: {', '.join(parts)}"
 
 
@@ -87,7 +87,7 @@ def with_kinds_in(text: str, file: str) -> str:
         async with limit:
             try:
                 url = words[0].strip("\"',;")
-                found, _ = await find_node(url, file, line=number, unasked=f"iri {without_secrets(url)}")
+                found, _ = await find_node(url, file, line=number, unasked=f"iri {shown_url(url)}")
             except BadDocument as error:
                 return error
         return f"{found.kind} {_with_key(found)}"

@@ -14,7 +14,7 @@ from nodegate.common.documents import Document, faults_of, load
 from nodegate.common.errors import BadDocument
 from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Node
-from nodegate.common.redaction import without_secrets
+from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NodeSettings, Settings, load_settings
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.nodes.kinds import adapters
@@ -78,7 +78,7 @@ def _validate(model: type[M], data: dict[str, Any], origin: str) -> M:
 
 
 def _source(url: str) -> dict[str, object]:
-    origin = f"--source {without_secrets(url)}"
+    origin = f"--source {shown_url(url)}"
     data = {"sources": [{"url": url}]}
     make_sources(_validate(Settings, data, origin), Document(file=origin, data={}, lines={}))
     return {"url": url}
@@ -88,7 +88,7 @@ def _node(text: str) -> NodeSettings:
     kind, equals, url = text.partition("=")
     if not equals or "://" in kind:
         raise _bad_node(text, "write KIND=URL, such as iri=http://192.0.2.1:14265")
-    node = _validate(NodeSettings, {"kind": kind, "url": url}, f"--node {without_secrets(text)}")
+    node = _validate(NodeSettings, {"kind": kind, "url": url}, f"--node {shown_url(text)}")
     if node.kind not in (known := adapters()):
         raise _bad_node(text, unknown_kind_message(kind, known))
     return node
@@ -100,11 +100,11 @@ def _reject_duplicates(settings: Settings, texts: Sequence[str], declared: Seque
     for text, node in zip(texts, declared, strict=True):
         if node.node_id in taken:
             raise _bad_node(text, f"its id {node.node_id!r} is taken by {taken[node.node_id]}")
-        taken[node.node_id] = f"--node {without_secrets(text)}"
+        taken[node.node_id] = f"--node {shown_url(text)}"
 
 
 def _bad_node(text: str, message: str) -> BadDocument:
-    return BadDocument.at(f"--node {without_secrets(text)}", message)
+    return BadDocument.at(f"--node {shown_url(text)}", message)
 
 
 def _assign_pools(

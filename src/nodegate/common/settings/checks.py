@@ -8,18 +8,30 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal, get_args
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from pydantic.fields import FieldInfo
 
 from nodegate.common.addresses import bracketed
 from nodegate.common.kind_names import installed_name
-from nodegate.common.redaction import without_secrets
+from nodegate.common.redaction import shown_url, without_login
 from nodegate.common.suggestions import suggest_address, suggest_url
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 Scalar = str | int | float | bool
+
+_ENCODING_HINT = (
+    "in a password, percent-encode special characters, such as %2F for /, %3F for ? and %23 for #"
+)
+_AT_IN_QUERY = re.compile(
+    r"""(?:[^/?\#]*@)?                              # login
+        (?:[\w.-]+|\[[\w:.]+\])(?::[0-9]{0,5})?     # host and port
+        (?:/[^?\#@]*\?|\?[^@=]*=)[^\#]*             # a query after a path, or with `@` only in values
+        | [\w.-]+\?[^\#]*                           # or any query after a bare host
+    """,
+    re.VERBOSE,
+)
 
 
 class Section(BaseModel):
@@ -38,7 +50,7 @@ def checked_name(text: str) -> str:
     """A node's or pool's name: it appears in HAProxy's configuration, in URLs and in metric labels."""
     if NAME.fullmatch(text) is None:
         raise ValueError(
-            f"use 1 to 63 letters, digits, '.', '_' or '-', starting with a letter or digit, not {text[:80]!r}"
+            f"use 1 to 63 letters, digits, '.', '_' or '-', starting with a letter or digit, not {without_login(text)[:80]!r}"
         )
     return text
 
@@ -65,6 +77,8 @@ def checked_host_or_ip(text: str) -> str:
 def checked_address(text: str, usual: str = "") -> str:
     """`HOST:PORT` with an IPv4 address, a name, or an IPv6 address in brackets; `*` is all addresses. If a part is
     missing, the error suggests the one from `usual`."""
+    if "@" in text:
+        raise ValueError(f"{shown_url(text)!r} is not HOST:PORT: it must have no user name or password")
     host, colon, port = text.rpartition(":")
     if not colon or not host or not re.fullmatch(r"[0-9]{1,5}", port) or not 0 < int(port) < 65536:
         message = f"{text!r} is not HOST:PORT with a port from 1 to 65535"
@@ -83,22 +97,45 @@ def checked_address(text: str, usual: str = "") -> str:
     return text
 
 
+def has_unencoded_login(url: str) -> bool:
+    """True if a `/`, `?` or `#` in its login would make a parser take a part of the password for the host or path."""
+    address = re.sub(r"^[\w+]+:/{1,2}", "", url)
+    return re.search(r"[/?#].*@", address, re.DOTALL) is not None and not _AT_IN_QUERY.fullmatch(address)
+
+
+def check_login(url: str) -> None:
+    """Raises ValueError. It must precede any splitting of the URL, whose parts can no longer be redacted."""
+    if has_unencoded_login(url):
+        raise ValueError(
+            f"{shown_url(url)!r} has a user name or password that is not valid in a URL; {_ENCODING_HINT}"
+        )
+
+
+def split_url(url: str) -> SplitResult:
+    """Like `urlsplit`, with a valid port. Raises ValueError, which repeats no part of a password."""
+    try:
+        parts = urlsplit(url)
+        _ = parts.port
+    except ValueError:
+        hint = f"; {_ENCODING_HINT}" if without_login(url) != url else ""
+        raise ValueError(f"{shown_url(url)!r} is not a URL: its host or port is not valid{hint}") from None
+    return parts
+
+
 def checked_url(text: str) -> str:
     """An absolute http or https URL without credentials, query or fragment. Scheme and host are
     lower-cased, and a trailing slash is removed. IOTA EVM's WebSocket URL becomes its API URL."""
-    shown = without_secrets(text)
-    try:
-        parts = urlsplit(text)
-        port = parts.port
-    except ValueError as error:
-        raise ValueError(f"{shown!r} is not a URL: {without_secrets(str(error))}") from error
+    check_login(text)
+    shown = shown_url(text)
+    parts = split_url(text)
+    port = parts.port
     if parts.scheme not in {"http", "https"} or not parts.hostname or port == 0:
         suggestion = suggest_url(text)
         if not suggestion and re.fullmatch(r"[\w.-]+:[0-9]{2,5}(/\S*)?", text):
             suggestion = f"http://{text}"
         hint = ""
         if suggestion:
-            hint = f"; did you mean {without_secrets(suggestion)!r}?"
+            hint = f"; did you mean {shown_url(suggestion)!r}?"
         raise ValueError(f"{shown!r} is not a URL such as http://192.0.2.1:14265{hint}")
     if not re.fullmatch(r"[^?#@\"'\\\s]*", text) or not text.isascii() or not text.isprintable():
         raise ValueError(
@@ -120,10 +157,11 @@ def checked_url(text: str) -> str:
 
 def checked_node_url(text: str) -> str:
     """Like `checked_url`, but with an optional query, in which some providers expect the key and the network."""
+    check_login(text)
     base, _, query = text.partition("?")
     if not re.fullmatch(r"[A-Za-z0-9._~!$&()*+,;=:@%/{}-]*", query):
         raise ValueError(
-            f"the query of {without_secrets(base)!r} has a character that must be percent-encoded"
+            f"the query of {shown_url(text).partition('?')[0]!r} has a character that must be percent-encoded"
         )
     if query:
         return f"{checked_url(base)}?{query}"

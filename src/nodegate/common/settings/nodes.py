@@ -25,7 +25,15 @@ from pydantic import (
 from nodegate.common.addresses import url_host_port
 from nodegate.common.model import Ownership
 from nodegate.common.redaction import ENV_KEY_PREFIX, looks_secret
-from nodegate.common.settings.checks import Kind, Name, NodeUrl, Scalar, Section, checked_node_url
+from nodegate.common.settings.checks import (
+    Kind,
+    Name,
+    NodeUrl,
+    Scalar,
+    Section,
+    checked_node_url,
+    has_unencoded_login,
+)
 from nodegate.common.settings.labels import Labels
 
 KEY = "{key}"
@@ -59,7 +67,7 @@ def extract_key(fields: Any) -> Any:
         return fields
     url = fields["url"]
     headers = fields.get("headers") or {}
-    if KEY in url or not isinstance(headers, Mapping):
+    if KEY in url or not isinstance(headers, Mapping) or has_unencoded_login(url):
         return fields
     try:
         parts = urlsplit(url)

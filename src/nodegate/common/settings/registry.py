@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, SecretStr, model_validator
 
 from nodegate.common.model import Ownership
+from nodegate.common.redaction import shown_url
 from nodegate.common.settings.checks import Kind, Name, Scalar, Section, checked_address
 
 SQLITE = "sqlite"
@@ -29,6 +30,8 @@ def _checked_registry_url(text: str) -> str:
     """`sqlite`, kubernetes://NAMESPACE/NAME, gateways://HOST:PORT, or Consul's address as consul://HOST:PORT, 8500 where no port is given (TLS: 8501)."""
     if text == SQLITE or _KUBERNETES_URL.fullmatch(text):
         return text
+    if "@" in text:
+        raise ValueError("the URL must not contain a user name or token; use token_file")
     if text.lower().startswith(f"{KUBERNETES}:"):
         raise ValueError(
             f"{text!r}: write kubernetes://NAMESPACE or kubernetes://NAMESPACE/NAME, each of at most 63 lower-case "
@@ -38,8 +41,6 @@ def _checked_registry_url(text: str) -> str:
     has_more_than_address = parts.path.strip("/") or parts.query or parts.fragment
     if parts.scheme not in {*SCHEMES, GATEWAYS} or not parts.netloc or has_more_than_address:
         raise ValueError(f'{text!r} is neither "sqlite" nor an address such as consul://127.0.0.1:8500')
-    if "@" in parts.netloc:
-        raise ValueError("the URL must not contain a user name or token; use token_file")
     if parts.scheme == GATEWAYS:
         default_port = "14269"
     elif SCHEMES[parts.scheme] == "http":
@@ -57,6 +58,8 @@ def _as_list(value: object) -> object:
     """Accept a string as a list: one address, or several separated by commas, as in a variable."""
     if not isinstance(value, str):
         return value
+    if "@" in value:  # a comma may be part of a password, whose pieces errors would repeat
+        return [value]
     return [part.strip() for part in value.split(",") if part.strip()]
 
 
@@ -189,7 +192,9 @@ class RegistrySettings(Section):
 def _checked_source(text: str) -> str:
     scheme, mark, location = text.strip().partition("://")
     if not mark or not scheme or not location:
-        raise ValueError(f"{text!r} is not a URL such as file:///etc/nodegate/nodes.csv or dns://NAME:PORT")
+        raise ValueError(
+            f"{shown_url(text)!r} is not a URL such as file:///etc/nodegate/nodes.csv or dns://NAME:PORT"
+        )
     return f"{scheme.lower()}://{location}"
 
 

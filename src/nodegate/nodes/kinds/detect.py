@@ -11,8 +11,8 @@ from nodegate.common.errors import Malformed
 from nodegate.common.kind_names import package_of
 from nodegate.common.model import Failure, FailureKind, Node, Reading, Scalar, Secret
 from nodegate.common.ports import Adapter
-from nodegate.common.redaction import without_secrets
-from nodegate.common.settings.checks import checked_node_url
+from nodegate.common.redaction import shown_url
+from nodegate.common.settings.checks import checked_node_url, has_unencoded_login
 from nodegate.common.settings.nodes import extract_key, options_without_key
 from nodegate.common.suggestions import suggest_url
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
@@ -41,9 +41,13 @@ def candidates(
     kind is left."""
     if suggestion := suggest_url(typed.strip()):
         raise ValueError(
-            f"{without_secrets(typed)!r} is not a valid address; did you mean {without_secrets(suggestion)!r}?"
+            f"{shown_url(typed)!r} is not a valid address; did you mean {shown_url(suggestion)!r}?"
         )
     given = typed_node(typed)
+    if "@" in given.url.partition("?")[0] or has_unencoded_login(given.url):
+        raise ValueError(
+            f"{shown_url(typed)!r}: a URL with a login is http://USER:PASSWORD@HOST, with special characters percent-encoded"
+        )
     address, mark, query = given.url.partition("?")
     schemes, host, path = _split_address(address)
     ports: dict[int | None, list[str]] = {None: sorted(adapters() if kinds is None else kinds, key=_rank)}

@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
-from urllib.parse import urlsplit
 
 from nodegate.common.addresses import host_port, is_address, split_host_port
 from nodegate.common.errors import Unavailable
+from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
+from nodegate.common.settings.checks import split_url
 from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.sources.workload import make_node_id
 
@@ -37,7 +38,7 @@ class DnsSource:
     options: tuple[str, ...] = ("tls",)
 
     def __init__(self, settings: SourceSettings) -> None:
-        url = urlsplit(settings.url)
+        url = split_url(settings.url)
         tls = settings.options.get("tls", False)
         if not isinstance(tls, bool):
             raise ValueError("`tls` must be true or false")
@@ -49,8 +50,8 @@ class DnsSource:
         self._check(settings)
 
     def _check(self, settings: SourceSettings) -> None:
-        if not self._host or self._port is None:  # urlsplit itself raises ValueError for an invalid port
-            raise ValueError(f"write dns://NAME:PORT, not {settings.url}")
+        if not self._host or self._port is None:
+            raise ValueError(f"write dns://NAME:PORT, not {without_login(settings.url)}")
 
     async def lists(self) -> AsyncGenerator[Sequence[Mapping[str, object]], None]:
         """Yield the nodes seen in the last minute. Raises Unavailable if the name does not resolve."""
@@ -90,7 +91,9 @@ class SrvSource(DnsSource):
 
     def _check(self, settings: SourceSettings) -> None:
         if not self._host or self._port is not None:
-            raise ValueError(f"write dns+srv://NAME, not {settings.url}: the records have the ports")
+            raise ValueError(
+                f"write dns+srv://NAME, not {without_login(settings.url)}: the records have the ports"
+            )
         server = settings.options.get("server", "")
         host, _, port = str(server).rpartition(":")
         if server and not (is_address(host.strip("[]")) and port.isdecimal()):

@@ -9,12 +9,13 @@ import socket
 from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import urlsplit
 
 import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
+from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
+from nodegate.common.settings.checks import split_url
 from nodegate.nodes.consul.client import describe_error
 from nodegate.nodes.sources.workload import LABEL_PREFIX, Port, checked_port, node_at, own_labels
 
@@ -46,10 +47,12 @@ class DockerSource:
     reuses_addresses = True
 
     def __init__(self, settings: SourceSettings) -> None:
-        url = urlsplit(settings.url)
+        url = split_url(settings.url)
         self._socket = url.path if not url.netloc else ""
         if not self._socket and (not url.hostname or url.port is None or url.path.strip("/")):
-            raise ValueError(f"write docker:///run/docker.sock or docker://HOST:PORT, not {settings.url}")
+            raise ValueError(
+                f"write docker:///run/docker.sock or docker://HOST:PORT, not {without_login(settings.url)}"
+            )
         strings = {name: settings.options.get(name, "") for name in ("select", "network")}
         if invalid := [name for name, value in strings.items() if not isinstance(value, str)]:
             raise ValueError(f"`{invalid[0]}` must be a string")

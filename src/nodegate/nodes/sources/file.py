@@ -9,6 +9,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
 from nodegate.common.systemfile.text import UnusableFile, read_text
 from nodegate.nodes.registry.records.lists.read import read_list
@@ -26,7 +27,7 @@ class FileSource:
     def __init__(self, settings: SourceSettings) -> None:
         host, slash, path = settings.url.partition("://")[2].partition("/")
         if host not in {"", "localhost"} or not path:
-            raise ValueError(f"write file:///PATH with an absolute path, not {settings.url}")
+            raise ValueError(f"write file:///PATH with an absolute path, not {without_login(settings.url)}")
         self._path = Path(slash + unquote(path))
         self._settings = settings
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from nodegate.common.errors import BadDocument, NodegateError
 from nodegate.common.model import Instant, Intent, Node, Source, SourceState, Status
 from nodegate.common.ports import Clock, NodeSource
-from nodegate.common.redaction import without_secrets
+from nodegate.common.redaction import shown_url, without_secrets
 from nodegate.common.settings import SourceSettings
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.nodes.probe.detect import kind_of
@@ -93,7 +93,7 @@ def update_list(
     parsed: dict[str, tuple[Mapping[str, object], Node]] = {}
     for each in found:
         name = str(each.get("id") or each.get("url"))
-        file = f"{before.name}: node {name}"
+        file = f"{before.name}: node {name if each.get('id') else shown_url(name)}"
         fields = {**defaults, **each, **_overrides(settings)}
         fields.setdefault("kind", kinds.get(str(fields["pool"])))
         try:

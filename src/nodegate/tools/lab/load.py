@@ -18,11 +18,12 @@ from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Any, Final, Self
-from urllib.parse import urlsplit
 
 from nodegate.common.addresses import url_port
 from nodegate.common.errors import Malformed, Refused, Unsafe
 from nodegate.common.model import Seconds
+from nodegate.common.redaction import shown_url
+from nodegate.common.settings.checks import split_url
 from nodegate.tools.lab.http1 import Response, read_response
 
 NODE_HEADER: Final = "x-nodegate-node"
@@ -336,9 +337,12 @@ def target_of(
     url: str, schemes: Collection[str] = ("http", "https"), tls: ssl.SSLContext | None = None
 ) -> Target:
     """Parse a target URL. Raises Unsafe off the loopback, Refused for an invalid URL or scheme."""
-    parts = urlsplit(url)
+    try:
+        parts = split_url(url)
+    except ValueError as error:
+        raise Refused(str(error)) from error
     if parts.scheme not in schemes or not parts.hostname:
-        raise Refused(f"{url!r} is not a URL such as http://127.0.0.1:14267")
+        raise Refused(f"{shown_url(url)!r} is not a URL such as http://127.0.0.1:14267")
     query = ""
     if parts.query:
         query = f"?{parts.query}"

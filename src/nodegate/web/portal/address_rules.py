@@ -48,6 +48,8 @@ def url_of(text: str, *, kind: str, path: str = "") -> str:
         raise ValueError("enter the address of your node, such as node.example.org:14265")
     if len(typed) > MAX_ADDRESS_CHARS:
         raise ValueError(f"a node's address has at most {MAX_ADDRESS_CHARS} characters")
+    if "@" in typed:
+        raise ValueError("a node's address must have no user name or password")
     if "://" not in typed:
         typed = f"http://{_with_port(typed, kind)}"
     scheme, _, rest = typed.partition("://")

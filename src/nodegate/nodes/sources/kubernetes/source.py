@@ -10,6 +10,7 @@ from contextlib import aclosing, contextmanager
 from typing import Any
 
 from nodegate.common.errors import Malformed
+from nodegate.common.redaction import without_login
 from nodegate.common.settings import SourceSettings
 from nodegate.nodes.kubernetes import Api, connect
 from nodegate.nodes.sources.kubernetes.slices import nodes_of
@@ -34,7 +35,7 @@ class KubernetesSource:
     def __init__(self, settings: SourceSettings) -> None:
         namespace = settings.url.partition("://")[2].rstrip("/")
         if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", namespace):
-            raise ValueError(f"write kubernetes://NAMESPACE, not {settings.url}")
+            raise ValueError(f"write kubernetes://NAMESPACE, not {without_login(settings.url)}")
         strings = {name: settings.options.get(name, "") for name in ("select", "kubeconfig", "context")}
         if invalid := [name for name, value in strings.items() if not isinstance(value, str)]:
             raise ValueError(f"`{invalid[0]}` must be a string")

@@ -9,7 +9,7 @@ from nicegui import ui
 from nodegate.common.addresses import local_host_port, split_host_port, url_host_port
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
 from nodegate.common.model import Failure, Intent, Node, Ownership, Reading
-from nodegate.common.redaction import without_secrets
+from nodegate.common.redaction import shown_url
 from nodegate.common.settings import ProbeSettings, default_id
 from nodegate.context import GatewayContext
 from nodegate.core.health import assess
@@ -128,7 +128,7 @@ async def probe_address(context: GatewayContext, typed: str, *, tls_verify: bool
     node, observation = await detect(nodes, ProbeSettings(timeout=PROBE_TIMEOUT), context.clock)
     reading = observation.outcome
     if isinstance(reading, Failure):
-        raise Unavailable(f"{without_secrets(address)}: {reading.text}")
+        raise Unavailable(f"{shown_url(address)}: {reading.text}")
     if url_host_port(node.url) in {
         split_host_port(local_host_port(own)) for own in context.settings.gateway.client_addresses
     }:

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from decimal import Decimal
 
+from nodegate.common.redaction import without_login
 from nodegate.nodes.registry.records.lists.fields import normalise_name
 
 _MARKS = frozenset("x✓✔☑✅")
@@ -68,7 +69,7 @@ def _boolean(text: str, *, marks: bool) -> bool:
             f"{text!r} is ambiguous, since nodes with an empty cell serve too: write true or false"
         )
     if word not in _TRUE and word not in _FALSE:
-        raise ValueError(f"write true or false, not {text[:80]!r}")
+        raise ValueError(f"write true or false, not {without_login(text)[:80]!r}")
     return word in _TRUE
 
 
@@ -87,7 +88,7 @@ def _readings(text: str) -> dict[str, Decimal]:
 def _count(text: str) -> int:
     readings = {point: int(value) for point, value in _readings(text).items() if value == int(value)}
     if not readings:
-        raise ValueError(f"write a whole number, not {text[:80]!r}")
+        raise ValueError(f"write a whole number, not {without_login(text)[:80]!r}")
     # Programs write 100.000 for a hundred, but nobody writes a hundred requests as 100,000.
     if len(set(readings.values())) > 1 and "." in text:
         raise _ambiguous(text, readings)
@@ -100,7 +101,9 @@ def _price(text: str) -> tuple[str, str]:
     before, amount, after = match.groups() if match else ("", text, "")
     readings = _readings(amount)
     if not readings or (before and after):
-        raise ValueError(f"write the price of 1,000,000 calls as a number such as 12.5, not {text[:80]!r}")
+        raise ValueError(
+            f"write the price of 1,000,000 calls as a number such as 12.5, not {without_login(text)[:80]!r}"
+        )
     if len(set(readings.values())) > 1 and "," in amount:
         raise _ambiguous(text, readings)
     return str(next(iter(readings.values()))), before or after

@@ -11,6 +11,7 @@ from pydantic import ValidationError
 
 from nodegate.common.addresses import bracketed
 from nodegate.common.model import Intent, Ownership
+from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NAME, ProviderSettings, provider_value
 from nodegate.common.settings.labels import parse_labels, pop_labels
 from nodegate.common.settings.nodes import KEY, WEBSOCKET_URL
@@ -92,7 +93,7 @@ def split_by_url(entry: Mapping[str, object] | str) -> tuple[list[Mapping[str, o
         if re.match(r"https?://[^${}]+$", url, re.IGNORECASE):
             nodes.append({**common, **fields})
         else:
-            unusable.append(url)
+            unusable.append(shown_url(url))
     return nodes, unusable
 
 

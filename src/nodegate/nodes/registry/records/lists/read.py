@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict
 from nodegate.common.documents import Document, KeyPath, parse, validate
 from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.model import Node
+from nodegate.common.redaction import shown_url
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.registry.records.lists.cells import parse_cells
 from nodegate.nodes.registry.records.lists.fields import Entry, Listing, fields_of, split_by_url, url_of
@@ -71,7 +72,7 @@ def _read_plain(text: str, file: str) -> Listing:
         if len(words) > 2 or (len(words) == 1 and "://" not in url):
             raise BadDocument.at(
                 file,
-                f"write KIND URL, such as `iri http://192.0.2.1:14265`, not {line.strip()!r}",
+                f"write KIND URL, such as `iri http://192.0.2.1:14265`, not {shown_url(line.strip())!r}",
                 line=number,
             )
         if len(words) == 2:
