@@ -73,6 +73,7 @@ def build(root: Path, machine: str, folder: Path) -> Path:
                 "-fstrip",
                 "-lc",
                 "-fallow-shlib-undefined",
+                *("-z", "nodelete"),  # HAProxy may still call `access_log.c` after closing Lua
                 "-target",
                 f"{machine}-linux-gnu.{GLIBC}",
                 "-mcpu=baseline",
@@ -82,7 +83,7 @@ def build(root: Path, machine: str, folder: Path) -> Path:
                 "--global-cache-dir",
                 cache,
                 str(root / SOURCES / "guard.zig"),
-                str(root / SOURCES / "shim.c"),
+                *map(str, sorted((root / SOURCES).glob("*.c"))),
             ],
             check=True,
         )

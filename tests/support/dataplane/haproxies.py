@@ -14,7 +14,9 @@ from support.packages.debianpackages import unpacked
 VERSIONS = {"wheel": "2.8", "debian-13": "3.0"}
 
 
-ON_BOTH = frozenset({"test_failover.py", "test_reload.py", "test_second_tries.py", "test_tls.py"})
+ON_BOTH = frozenset(
+    {"test_access_log.py", "test_failover.py", "test_reload.py", "test_second_tries.py", "test_tls.py"}
+)
 """Scenario files that run on each of `VERSIONS`. `pytest --haproxy NAME` runs any test on one of them."""
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -57,13 +56,7 @@ class PolicyRig(Rig):
         super().__init__({"pools": {"main": {"kind": kind}}, "gateway": dict(gateway or {})})
 
     async def __aenter__(self) -> Self:
-        """One thread for HAProxy: of two that write the access log at once it drops a line, now and then."""
-        processors = os.sched_getaffinity(0)
-        os.sched_setaffinity(0, {min(processors)})
-        try:
-            await super().__aenter__()
-        finally:
-            os.sched_setaffinity(0, processors)
+        await super().__aenter__()
         if self.kind in {"evm", "rebased"}:
             await self._service.enter_async_context(running_relay(self.state))
         return self

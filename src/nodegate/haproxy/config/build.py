@@ -11,7 +11,7 @@ from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
 from nodegate.haproxy.config.firewall import cache, history, program, sharing
 from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
-from nodegate.haproxy.config.frontend import acme, health, listeners, registration
+from nodegate.haproxy.config.frontend import acme, health, listeners, log_format, registration
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, words
 from nodegate.haproxy.config.pools import other_lanes
@@ -113,6 +113,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         *program.BEFORE_LUA,
         # Always loaded, so that the first node with a key needs no reload.
         words("lua-load-per-thread", gateway.paths.directory / key_mask.file_name()),
+        *log_format.process_lines(gateway),
         *program.process_lines(gateway),
     ]
     if gateway.grpc:  # overrides the value set for policies

@@ -43,6 +43,14 @@ fn luaSetenv(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, setenv(name, value, 1) == 0);
 }
 
+extern fn guard_log_target(descriptor: c_int) ?[*:0]const u8;
+
+/// log_target(DESCRIPTOR): see `access_log.c`.
+fn luaLogTarget(lua: *Lua) callconv(.c) c_int {
+    const target = guard_log_target(@intCast(api.toInteger(lua, 1))) orelse return 0;
+    return api.pushString(lua, std.mem.span(target));
+}
+
 /// limit(DECISION, CONCURRENT, UNITS_10S, UNITS_1M): the limit that the request would exceed, if any.
 fn luaLimit(lua: *Lua) callconv(.c) c_int {
     const used: decisions.Usage = .{
@@ -101,6 +109,7 @@ export fn luaopen_guard(lua: *Lua) c_int {
         .{ "queue_delay", luaQueueDelay },
         .{ "register", luaRegister },
         .{ "setenv", luaSetenv },
+        .{ "log_target", luaLogTarget },
         .{ "panics", luaPanics },
     };
     inline for (own) |each| api.addFunction(lua, each[0], each[1]);

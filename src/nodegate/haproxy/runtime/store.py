@@ -10,6 +10,7 @@ from nodegate.common.errors import Unavailable
 from nodegate.common.model.runtime_maps import SECRETS
 from nodegate.common.systemfile.private import read_private, write_private
 from nodegate.haproxy.config.firewall import program
+from nodegate.haproxy.config.frontend import log_format
 from nodegate.haproxy.config.language.syntax import insert_servers, split_servers
 from nodegate.haproxy.config.providers import key_mask
 from nodegate.haproxy.config.rendering import parse_node_map
@@ -42,6 +43,7 @@ class Store:
         self._put_map(SECRETS, _entries(read_text(self.paths.map_file(SECRETS))))
         write_text(self.paths.directory / program.file_name(), program.source())
         write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
+        write_text(self.paths.directory / log_format.file_name(), log_format.source())
         if not (copy := self.paths.directory / program.library_name()).exists():
             write_private(copy, library.content())
         if access.has_program(self._users):

@@ -7,15 +7,22 @@ reached is -1.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import cache
+from hashlib import sha256
+from importlib import resources
 
 from nodegate.haproxy.config.backend.unvalidated import UNKNOWN_CALL, call_fields
+from nodegate.haproxy.config.firewall.program import library_name
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import from_guard, set_var, unless_found
-from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.contract.variables import Var
 
 DESCRIPTOR = 3
 """The file descriptor that HAProxy inherits. It survives reloads, because the master re-executes itself."""
+
+_TARGET_VARIABLE = "NODEGATE_LOG_TARGET"
+_TARGET = Expanded(f"${{{_TARGET_VARIABLE}-fd@{DESCRIPTOR}}}")
 
 MAX_LINE_BYTES = 4000
 """Writes of up to a pipe's page (4096 bytes) are atomic. Each logged byte of a body adds at most six more."""
@@ -80,6 +87,29 @@ _FORGED_PROXY_HEADER = {
 _BODY = f"var({Var.BODY}),json(utf8s)"
 
 
+def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """The `global` lines that choose the log's target. HAProxy's own target for a descriptor is only the fallback, because
+    it drops a line when two threads write at once."""
+    if not gateway.settings.gateway.access_log:
+        return ()
+    directory = gateway.paths.directory
+    return (
+        words("unsetenv", _TARGET_VARIABLE),  # the master keeps its environment across reloads
+        words("lua-load", directory / file_name(), directory / library_name(), DESCRIPTOR),
+    )
+
+
+@cache
+def source() -> str:
+    return (resources.files("nodegate.haproxy.guard") / "access_log.lua").read_text(encoding="utf-8")
+
+
+@cache
+def file_name() -> str:
+    """The name of the Lua file beside the configuration. Its digest makes an upgrade reload HAProxy."""
+    return f"log-{sha256(source().encode()).hexdigest()[:12]}.lua"
+
+
 def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """The log's format and target, and the rules that save values before they change: the arrival time (also compared with
     bans), the original path, and the start of the body. Calls `returned` by the relay may have come through a WebSocket."""
@@ -110,9 +140,7 @@ def log_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
             "if",
             *unless_found(Var.DECISION),
         )
-    yield words(
-        "log", f"fd@{DESCRIPTOR}", "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info"
-    )
+    yield words("log", _TARGET, "len", MAX_LINE_BYTES + 6 * bodies, "format", "raw", "local0", "info")
     yield words("log-format", _line(fields))
     error_fields = dict(NO_REQUEST)
     if options.proxy_protocol:

@@ -28,7 +28,7 @@ def text(lines: Iterable[Words]) -> str:
 def test_a_gateway_without_policies_has_none_of_their_rules() -> None:
     without = to_text(build(gateway(GuardedPools(policies={"iri": IRI}))))
     for word in (
-        "guard-",
+        "guard.map",
         ",lua.",
         "txn.decision",
         "txn.rule",

@@ -1,0 +1,14 @@
+-- Sets ${NODEGATE_LOG_TARGET} to a log target that drops no lines: see access_log.c.
+--
+-- Loaded with `lua-load access_log.lua LIBRARY DESCRIPTOR`, also by gateways without a policy.
+
+local LIBRARY, DESCRIPTOR = ...
+
+local open = package.loadlib(LIBRARY, "luaopen_guard")
+local guard = open and open()
+local target = guard and guard.log_target(DESCRIPTOR)
+if target then
+  guard.setenv("NODEGATE_LOG_TARGET", target)
+else
+  io.stderr:write("nodegate: the access log may lose lines with this build of HAProxy\n")
+end

@@ -1,0 +1,63 @@
+"""Every request has one line in the access log, however HAProxy's threads are scheduled."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from nodegate.haproxy.runtime import logpipe
+from support import TEST_TIMEOUT, until
+from support.dataplane.dataplane_support import Rig, call, server
+
+CLIENTS = 8
+REQUESTS = 15
+
+
+async def send_requests(rig: Rig, path: str, count: int) -> None:
+    async with rig.client() as client:
+        for _ in range(count):
+            await client.send("GET", path)
+
+
+async def test_no_line_is_lost_while_another_thread_is_held_up_in_its_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A small, blocking pipe holds threads up where preemption does only now and then."""
+    new_pipe = logpipe._new_pipe
+    write_ends = []
+
+    def shared_pipe(path: Path) -> tuple[int, int]:
+        reader, lines = new_pipe(path)
+        write_ends.append(os.dup(lines))
+        return reader, lines
+
+    monkeypatch.setattr(logpipe, "_new_pipe", shared_pipe)
+    monkeypatch.setattr(logpipe, "PIPE_BYTES", 4096)
+    async with Rig() as rig:
+        with os.fdopen(write_ends[0], "wb") as pipe:
+            assert await rig.reload() == ()
+            await send_requests(rig, "/first", 1)
+            await until(rig.lines, what="the first request is logged")
+            assert not os.get_blocking(pipe.fileno()), "a full pipe would stop HAProxy"
+            os.set_blocking(pipe.fileno(), True)
+        await asyncio.gather(*(send_requests(rig, "/more", REQUESTS) for _ in range(CLIENTS)))
+        await rig.driver.stop(grace=TEST_TIMEOUT)
+        assert Counter(line["path"] for line in rig.lines()) == {"/first": 1, "/more": CLIENTS * REQUESTS}
+
+
+async def test_a_replaced_worker_logs_its_last_requests() -> None:
+    async with Rig() as rig, rig.client() as client:
+        node = await rig.node("one")
+        await rig.add(server(node))
+        node.gate.clear()
+        pending = asyncio.create_task(client.send("POST", "/slow", call("getNodeInfo")))
+        await until(lambda: node.requests, what="the request reaches the node")
+        assert await rig.reload() == ()
+        node.gate.set()
+        assert (await pending).status == 200
+        (line,) = await until(rig.lines, what="the request is logged")
+        assert line["path"] == "/slow"
