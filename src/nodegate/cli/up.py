@@ -7,7 +7,9 @@ import logging
 import os
 import shlex
 import signal
+import sys
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -114,12 +116,39 @@ def up(
         reloadable = ConfigSource(file, read)
     configure_logging(as_json=log_json, level=logging.DEBUG if verbose else logging.INFO)
     directory = state or default_state_dir(os.environ)
+    restart_command = []
+    if reloadable or not file:
+        arguments: dict[str, Sequence[object]] = {
+            "--config": [file],
+            "--node": nodes,  # with their kinds, because they may be down at the restart
+            "--source": source or [],
+            "--listen": listen or [],
+            "--admin": [admin],
+            "--state": [directory.absolute()],
+        }
+        restart_command = _up_command(arguments, {"--log-json": log_json, "--verbose": verbose})
     try:
-        run(settings, directory, announce=lambda lines: note("\n".join(lines)), source=reloadable)
+        run(
+            settings,
+            directory,
+            announce=lambda lines: note("\n".join(lines)),
+            source=reloadable,
+            restart_command=restart_command,
+        )
     except Conflict as error:
         if options := _second_gateway_options(settings, directory):
             raise Conflict(f"{error}\nto run a second gateway, add: {options}") from error
         raise
+
+
+def _up_command(options: Mapping[str, Sequence[object]], flags: Mapping[str, bool]) -> list[str]:
+    """The command line of `nodegate up`, without the options whose value is None."""
+    command = [sys.executable, "-P", "-m", "nodegate", "up"]  # -P: import nothing from the working directory
+    for option, values in options.items():
+        for value in values:
+            if value is not None:
+                command += [option, str(value)]
+    return [*command, *(flag for flag, is_set in flags.items() if is_set)]
 
 
 def haproxy(config: ConfigFile = None, state: State = None) -> None:

@@ -55,7 +55,8 @@ async def two_gateways(registry: str | None) -> AsyncIterator[list[Gateway]]:
             toml = f'{QUICK}kind = "evm"\n\n[cluster]\n{cluster}' + (
                 registry or f"\n[registry]\nurl = {seeds}\n"
             )
-            gateway = Gateway(toml=toml, start=False)
+            toml += "\n[gateway]\nwatchdog_timeout = 3600\n"  # a stopped daemon stays stopped
+            gateway = Gateway(toml=toml, strict=True, start=False)
             (gateway.home / "secret").write_text("shared by all\n")
             gateways.append(await stack.enter_async_context(gateway))
         await asyncio.gather(*(gateway.start() for gateway in gateways))

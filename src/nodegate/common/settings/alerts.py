@@ -45,6 +45,7 @@ SIGNALS: Mapping[str, str] = {
 
 ALERT_EVENTS = (
     "node-added", "node-removed", "intent", "refused", "registry-fault", "haproxy-restarted", "relay-restarted",
+    "daemon-hung",
     "banned", "unbanned", "block-refused",
     "change-at-risk", "change-lost",
     "key-changed", "policy-applied", "policy-fault", "certificate-refused", "storage-fault", "task-restarted", "started", "stopped", "scaled",

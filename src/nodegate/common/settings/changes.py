@@ -10,7 +10,7 @@ from typing import Any
 from nodegate.common.settings.sections import Settings
 
 RESTART_KEYS = (
-    "gateway.admin", "gateway.haproxy", "gateway.start_haproxy", "registry", "cluster",
+    "gateway.admin", "gateway.haproxy", "gateway.start_haproxy", "gateway.watchdog_timeout", "registry", "cluster",
     "dashboard.enabled", "dashboard.trusted_proxies", "dashboard.session_idle", "dashboard.session_max",
 )  # fmt: skip
 """The keys and tables that a reload does not apply: the gateway's identity, and the parts that keep running during it."""

@@ -224,6 +224,9 @@ class GatewaySettings(Section):
     start_haproxy: bool = True
     """Start HAProxy if it is not running. Set it to false if a service manager runs `nodegate haproxy` as [a
     separate service](guides/install.md#run-as-a-systemd-service)."""
+    watchdog_timeout: float = Field(60.0, ge=5, le=86_400)
+    """Seconds for which the daemon may [hang](troubleshooting.md#the-daemon-hangs) before it restarts itself. Raise it
+    before you attach a debugger."""
     client_timeout: float = Field(30.0, gt=0, le=3600)
     """Seconds that a client may stay silent in the middle of a request. The default is long enough for slow mobile
     networks, and short enough to limit Slowloris attacks."""

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import os
 import signal
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -27,9 +28,16 @@ STOP_TIMEOUT = 40.0
 """Seconds that `shut_down` waits for a graceful exit."""
 
 
-def run(settings: Settings, state: Path, *, announce: Announce, source: ConfigSource | None = None) -> None:
+def run(
+    settings: Settings,
+    state: Path,
+    *,
+    announce: Announce,
+    source: ConfigSource | None = None,
+    restart_command: Sequence[str] = (),
+) -> None:
     """Run the daemon until a signal ends it: SIGINT stops HAProxy too, SIGTERM leaves it serving. SIGHUP reloads
-    `source`. `announce` gets the lines to print for the operator.
+    `source`. `announce` gets the lines to print for the operator. `restart_command` replaces the process if it hangs.
 
     Raises NodegateError when it cannot start; nothing is left half-started then."""
     directory = StateDir(state)
@@ -40,13 +48,17 @@ def run(settings: Settings, state: Path, *, announce: Announce, source: ConfigSo
         config_path = "" if source is None else f"{source.path.absolute()}\n"
         with suppress(Unavailable):  # a full disk must not prevent a start
             write_private(directory.config, config_path)
-        runner.run(_serve(settings, directory, announce, source))
+        runner.run(_serve(settings, directory, announce, source, restart_command))
 
 
 async def _serve(
-    settings: Settings, directory: StateDir, announce: Announce, source: ConfigSource | None
+    settings: Settings,
+    directory: StateDir,
+    announce: Announce,
+    source: ConfigSource | None,
+    restart_command: Sequence[str],
 ) -> None:
-    await Supervisor(settings, directory, source).serve(announce)
+    await Supervisor(settings, directory, source).serve(announce, restart_command)
 
 
 async def shut_down(state: Path) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import fields, replace
 from functools import partial
@@ -26,6 +26,7 @@ from nodegate.context import Reloader
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.gateway.daemon.config_source import ConfigSource, LoadedConfig, haproxy_files
 from nodegate.gateway.daemon.state import StateDir
+from nodegate.gateway.daemon.watchdog import Watchdog
 from nodegate.gateway.wiring.daemon import Announce, Daemon
 from nodegate.gateway.wiring.jobs import Run, banner, run_all
 from nodegate.haproxy.runtime.alive import until
@@ -72,9 +73,12 @@ class Supervisor(Reloader):
         self._reloading = asyncio.Lock()
         self._reloaded_by = AUTOMATIC  # the switch runs in another task than `reload`
         self._last_error = ""
+        self._rollback_attempts = 0
+        self._ending = asyncio.Event()
 
-    async def serve(self, announce: Announce) -> None:
-        """Run until SIGINT or SIGTERM. Raises Conflict if an address is in use, and any error from starting HAProxy."""
+    async def serve(self, announce: Announce, restart_command: Sequence[str] = ()) -> None:
+        """Run until SIGINT or SIGTERM. `restart_command` replaces this process if it hangs. Raises Conflict if an address is
+        in use, and any error from starting HAProxy."""
         settings = self._daemon.settings
         address = self._daemon.settings.gateway.admin
         async with AsyncExitStack() as stack:
@@ -97,7 +101,7 @@ class Supervisor(Reloader):
                     mounts = dashboard.mounts
                 app = self._gated(create_app(self._context, mounts=mounts))
                 api: Run = lambda: serve(app, listener, ws_max_size=MAX_MESSAGE_BYTES)  # noqa: E731
-                await self._run({"admin API": api, "reload": self._reload_on_hangup})
+                await self._run({"admin API": api, "reload": self._reload_on_hangup}, restart_command)
             except asyncio.CancelledError:  # Ctrl-C before the jobs run: HAProxy is already serving
                 pass
             await self._daemon.shut_down(self._ended_by or signal.SIGINT, announce)
@@ -164,10 +168,11 @@ class Supervisor(Reloader):
 
     # Running
 
-    async def _run(self, own_jobs: dict[str, Run]) -> None:
+    async def _run(self, own_jobs: dict[str, Run], restart_command: Sequence[str]) -> None:
         """Run the daemon's jobs until a signal ends the process, and replace the daemon at each reload."""
         stop = asyncio.Event()
         own = asyncio.create_task(run_all(own_jobs, stop, restarted=self._restarted))
+        watchdog = asyncio.create_task(self._run_watchdog(restart_command))
         try:
             with (
                 _handling(signal.SIGINT, lambda: self._end(signal.SIGINT)),
@@ -187,10 +192,28 @@ class Supervisor(Reloader):
                             result.set_exception(error)
         finally:
             stop.set()
+            self._ending.set()
             await own
+            await watchdog
+
+    async def _run_watchdog(self, restart_command: Sequence[str]) -> None:
+        """It ends before the other jobs, so that a daemon that hangs while it stops does not start again."""
+        watchdog = Watchdog(
+            timeout=self._daemon.settings.gateway.watchdog_timeout,
+            command=restart_command,
+            # A restart during a rollback would read the configuration that has just failed.
+            progress=lambda: (self._context.snapshot().at, self._rollback_attempts),
+            report=self._report_hang,
+        )
+        await run_all({"watchdog": watchdog.run}, self._ending, restarted=self._restarted)
+
+    def _report_hang(self, text: str) -> None:
+        log.warning("%s", text)
+        self._context.alerting.emit(event(self._context.clock.now(), Kind.DAEMON_HUNG, "gateway", text))
 
     def _end(self, number: signal.Signals) -> None:
         self._ended_by = self._ended_by or number
+        self._ending.set()
         self._interrupt.set()
 
     def _restarted(self, task: str) -> None:
@@ -300,6 +323,7 @@ class Supervisor(Reloader):
     async def _roll_back(self, old: Daemon) -> None:
         """Start a daemon with the old settings, however long that takes. HAProxy serves meanwhile."""
         while self._ended_by is None:
+            self._rollback_attempts += 1
             try:
                 await self._succeed(old, old.settings)
             except NodegateError as error:

@@ -57,6 +57,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="haproxy-lost", on=("haproxy-lost",), hold=Seconds(5.0), severity=_CRITICAL,
          mutes=("haproxy-restarted",)),
     Rule(name="haproxy-restarted", on=("haproxy-restarted",), clear=Seconds(300.0)),
+    Rule(name="daemon-hung", on=("daemon-hung",), clear=Seconds(300.0)),
     Rule(name="relay-restarted", on=("relay-restarted",), clear=Seconds(300.0)),
     Rule(name="cache-mismatch", on=("cache-mismatch",), clear=Seconds(600.0)),
     Rule(name="connections", on=("connections",), above=0.9, hold=Seconds(10.0), severity=_CRITICAL),

@@ -44,6 +44,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "haproxy-lost": Remedy("Check nodegate's log: client requests may be failing.", "nodegate status"),
     "haproxy-restarted": Remedy("See nodegate's log for the reason.", _EVENTS),
     "cache-mismatch": Remedy("Find the node that is wrong, drain it, and run `nodegate cache purge --node ID`.", _EVENTS),
+    "daemon-hung": Remedy("See the daemon's log, and whether the disk or the memory was overloaded.", _EVENTS),
     "relay-restarted": Remedy("See haproxy/subscriptions.log.1 in the state directory, and whether memory ran out.", _EVENTS),
     "connections": Remedy("Check which clients hold them, or raise gateway.maxconn.", "nodegate clients"),
     "certificate-days": Remedy("Renew it (nodegate certificate get); a changed file is reloaded at once.", "nodegate status"),

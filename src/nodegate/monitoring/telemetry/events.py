@@ -117,6 +117,8 @@ class Kind(StrEnum):
     """HAProxy was restarted, which resets its counters."""
     RELAY_RESTARTED = "relay-restarted", _W
     """The relay crashed or hung, and was replaced."""
+    DAEMON_HUNG = "daemon-hung", _W
+    """The daemon was stopped or [hung](troubleshooting.md#the-daemon-hangs), and did not update the routing."""
     BANNED = "banned", _I, "ban"
     """A client was banned by the policy, by an operator, or [by a node](guides/remote-firewall.md)."""
     UNBANNED = "unbanned", _I, "ban"

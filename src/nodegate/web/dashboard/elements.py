@@ -31,6 +31,7 @@ SIGNAL_PAGES = {
     "policy-faults": "/policy",
     "registered": "/registrations",
     "haproxy-restarted": "/events",
+    "daemon-hung": "/events",
     "relay-restarted": "/events",
     "cache-mismatch": "/events",
     "connections": "/clients?by=open",

@@ -1,0 +1,45 @@
+"""Python bindings for the daemon's watchdog timer, which `watchdog.c` describes. A process can run only one."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from collections.abc import Iterable, Mapping, Sequence
+
+from nodegate.common.errors import Unavailable
+from nodegate.haproxy.guard.library import load
+
+PERIODS = 4
+"""The timer expires this often within its timeout. Each time, it resumes the process if that is stopped."""
+
+
+class WatchdogTimer:
+    """Replaces this process with `command`, unless `reset` is called within `timeout` seconds. An empty command replaces
+    nothing."""
+
+    def __init__(self, timeout: float, command: Sequence[str], environ: Mapping[str, str]) -> None:
+        self._period = timeout / PERIODS
+        self._command = _c_strings(command)
+        self._environ = _c_strings(f"{name}={value}" for name, value in environ.items())
+
+    def start(self) -> None:
+        """Raises Unavailable."""
+        start = load().watchdog_start
+        start.restype = ctypes.c_bool
+        if not start(ctypes.c_long(round(1000 * self._period)), PERIODS, self._command, self._environ):
+            raise Unavailable("the watchdog's timer cannot be created")
+
+    def reset(self) -> float:
+        """Returns the seconds since the last reset, rounded down to whole periods."""
+        return int(load().watchdog_reset()) * self._period
+
+    def restart_process(self) -> None:
+        load().watchdog_restart()
+
+    def stop(self) -> None:
+        load().watchdog_stop()
+
+
+def _c_strings(texts: Iterable[str]) -> ctypes.Array[ctypes.c_char_p]:
+    items = [*map(os.fsencode, texts), None]
+    return (ctypes.c_char_p * len(items))(*items)
