@@ -44,7 +44,8 @@ class Store:
         write_text(self.paths.directory / program.file_name(), program.source())
         write_text(self.paths.directory / key_mask.file_name(), key_mask.source())
         write_text(self.paths.directory / log_format.file_name(), log_format.source())
-        if not (copy := self.paths.directory / program.library_name()).exists():
+        copy = self.paths.directory / program.library_name()
+        if not _has_content(copy, library.content()):
             write_private(copy, library.content())
         if access.has_program(self._users):
             write_text(self.paths.directory / access.program_name(self._users), access.program(self._users))
@@ -127,6 +128,13 @@ class Store:
             capped = {key: min(value, left[key], key=int) for key, value in entries.items() if key in left}
             entries = {**entries, **capped}
         write_text(self.paths.map_file(name), "".join(f"{line}\n" for line in wire.map_lines(entries)))
+
+
+def _has_content(path: Path, content: bytes) -> bool:
+    try:
+        return path.read_bytes() == content
+    except OSError:
+        return False
 
 
 def _entries(text: str | None) -> dict[str, str]:
