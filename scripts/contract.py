@@ -10,7 +10,7 @@ from pathlib import Path
 
 from nodegate.common.model import clients
 from nodegate.core.policy.reasons import REFUSED_UNITS
-from nodegate.haproxy.contract import backfills, decision, headers, limits
+from nodegate.haproxy.contract import decision, headers, limits
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Part, Route, Rules
 from nodegate.haproxy.contract.variables import Var
 
@@ -47,10 +47,6 @@ def zig() -> str:
         f'pub const key_client_prefix = "{clients.KEY_CLIENT_PREFIX}";',
         f'pub const all_policies = "{clients.ALL_POLICIES}";',
         f"pub const max_client_id_bytes = {clients.MAX_CLIENT_ID_BYTES};",
-        f"pub const max_buffered_body_bytes = {limits.MAX_BUFFERED_BODY_BYTES};",
-        f"pub const max_report_bytes = {backfills.MAX_REPORT_BYTES:_};",
-        f"pub const max_lease_origins = {backfills.MAX_LEASE_ORIGINS};",
-        f'pub const lease_format = "{backfills.LEASE_FORMAT}";',
     ]
     sections = [
         f"//! {NOTICE}",

@@ -55,7 +55,6 @@ def _library() -> ctypes.CDLL:
         "cache_announce": (None, (_Text, ctypes.c_uint64, _Text, _Text, now)),
         "cache_set_trust": (None, (_Text, ctypes.c_uint64, _Text, now)),
         "cache_read": (ctypes.c_size_t, (ctypes.c_uint64, now, out, ctypes.c_size_t)),
-        "backfill_key": (ctypes.c_size_t, (policy, _Text, ctypes.c_int64, out)),
         "routing_update": (ctypes.c_bool, (_Text, _Text, now)),
         "cache_purge": (ctypes.c_size_t, (_Text, _Text, out, ctypes.c_size_t)),
     }
@@ -105,12 +104,6 @@ class ResponseCache:
         self.pool = f"pool{next(_POOLS)}"
         self._policy = _library().guard_load(_text(self.pool), _text(texts))
         assert self._policy
-
-    def persistent_key(self, body: bytes, cacheable: int) -> str | None:
-        """The key of a call in the persistent cache, whose newest block is `cacheable`."""
-        out = ctypes.create_string_buffer(100)
-        length = _library().backfill_key(self._policy, _text(body), cacheable, out)
-        return out.raw[:length].decode() or None
 
     def see(
         self,

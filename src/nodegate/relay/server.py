@@ -19,7 +19,6 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
-    BACKFILL,
     CLIENT,
     CLIENT_NETWORK,
     CONNECTION,
@@ -134,8 +133,6 @@ class Server:
             await self._dispatcher.handle(request)
         elif _is_recheck(request):
             await request.respond(HTTPStatus.NO_CONTENT, {})
-        elif BACKFILL in request.headers:
-            await self._dispatcher.backfills.handle(request)
         elif LOG_INDEX in request.headers:
             await self._log_index(request)
         elif request.method == "POST":

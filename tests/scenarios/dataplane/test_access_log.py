@@ -13,6 +13,8 @@ from nodegate.haproxy.runtime import logpipe
 from support import TEST_TIMEOUT, until
 from support.dataplane.dataplane_support import Rig, call, server
 
+pytestmark = pytest.mark.scenario
+
 CLIENTS = 8
 REQUESTS = 15
 

@@ -114,3 +114,12 @@ async def test_a_large_miss_does_not_take_the_fill_route_of_the_head_cache() -> 
         for number in range(FINALIZED - 4, FINALIZED):
             assert (await rig.post(rpc("eth_getBlockByHash", hash_of(number), True))).status == 200
         assert await returned(rig) == 4
+
+
+async def test_a_finalized_call_that_fails_without_the_relay_is_not_billed() -> None:
+    async with CacheRig(BEHIND + KEY) as rig:
+        await rig.chain_node()
+        await rig.stop_relay()
+        await rig.nodes[0].stop()
+        response = await rig.post(rpc("eth_call", {"to": TOKEN}, "0x1"), X_Api_Key="acme")
+        assert (response.status, billed(rig)) == (503, 0)

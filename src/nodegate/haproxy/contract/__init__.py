@@ -6,5 +6,4 @@
 - `paths`: the sockets and files
 - `errors`: the gateway's own error responses
 - `limits`: sizes, prices and timeouts
-- `backfills`: the reports and leases by which the guard serves the persistent cache
 """

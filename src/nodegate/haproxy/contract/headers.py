@@ -134,6 +134,3 @@ UNFINALIZED = "x-nodegate-unfinalized"
 
 UNITS = "x-nodegate-units"
 """To the relay: the client's cost units in the last 10 s, which determine its place in the queues."""
-
-BACKFILL = "x-nodegate-backfill"
-"""To the relay, from the guard: the pool that this report is about (`backfills`)."""

@@ -213,5 +213,4 @@ local Header = {
   HITS = "x-nodegate-hits",
   UNFINALIZED = "x-nodegate-unfinalized",
   UNITS = "x-nodegate-units",
-  BACKFILL = "x-nodegate-backfill",
 }

@@ -12,10 +12,6 @@ pub const over_limit_rule = "cost-over-limit";
 pub const key_client_prefix = "key:";
 pub const all_policies = "*";
 pub const max_client_id_bytes = 112;
-pub const max_buffered_body_bytes = 8192;
-pub const max_report_bytes = 1_048_576;
-pub const max_lease_origins = 256;
-pub const lease_format = "lease 1";
 
 pub const Outcome = enum(u16) {
     allowed = 'o' | 'k' << 8,

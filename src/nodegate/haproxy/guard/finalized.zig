@@ -20,9 +20,11 @@ const min_hash_bytes = blocks.min_hash_bytes;
 const hex_hash_bytes = 66;
 
 /// True if the JSON-RPC call may be about a cacheable block.
-pub inline fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
-    if (method.persist == null or self.heights.cacheable < 0) return false;
-    const value = try blockOf(self, method, params) orelse return false;
+pub fn isCall(self: *Validator, method: *const Method, params: ?*const Value) json.Error!bool {
+    const path = method.persist orelse return false;
+    if (self.heights.cacheable < 0) return false;
+    const by_hash = try blocks.hashInsteadOfRange(self, method, params);
+    const value = by_hash orelse try blocks.blockAt(self, path, params) orelse return false;
     for (method.persist_if) |condition| if (!try holds(self, condition, params)) return false;
     const decimal = self.policy.decimal;
     if (blocks.heightOf(self, value)) |number| {
@@ -32,12 +34,6 @@ pub inline fn isCall(self: *Validator, method: *const Method, params: ?*const Va
     if (value.kind != .string) return false;
     if (!decimal) return isBlock(self, value.text);
     return value.text.len >= min_hash_bytes and mayBeFinal(self, value.text);
-}
-
-/// The argument that names the block of a call with `persist`.
-pub inline fn blockOf(self: *Validator, method: *const Method, params: ?*const Value) json.Error!?*const Value {
-    const by_hash = try blocks.hashInsteadOfRange(self, method, params);
-    return by_hash orelse try blocks.blockAt(self, method.persist, params);
 }
 
 fn holds(self: *Validator, condition: Condition, params: ?*const Value) json.Error!bool {

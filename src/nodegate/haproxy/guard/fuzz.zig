@@ -10,7 +10,6 @@ const gzip = @import("fuzz/gzip.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const support = @import("fuzz/support.zig");
-const Calls = @import("backfill/calls.zig").Calls;
 const Validator = @import("validator.zig").Validator;
 const allocator = std.heap.page_allocator;
 const assert = @import("assertions.zig").assert;
@@ -60,7 +59,6 @@ export fn LLVMFuzzerTestOneInput(data: [*]const u8, size: usize) c_int {
         .body => {
             validator.validateBody(input);
             assert(validator.out.used > 0);
-            deriveKeys(policy, input);
         },
         .calls => batches.calls(&validator, .{ .body = input }),
         .request => validateRequest(&validator, input),
@@ -69,11 +67,6 @@ export fn LLVMFuzzerTestOneInput(data: [*]const u8, size: usize) c_int {
         .gzip => gzip.run(input),
     }
     return 0;
-}
-
-fn deriveKeys(policy: *const policies.Policy, body: []const u8) void {
-    var calls = Calls.of(policy, &support.scratch, "", support.head, body) catch return;
-    for (0..calls.count) |_| _ = calls.next() catch return;
 }
 
 /// `input` is `METHOD TARGET`, a newline, headers, an empty line, and the body.

@@ -6,7 +6,6 @@
 const std = @import("std");
 const accounts = @import("accounts.zig");
 const address_limits = @import("keys/address_limits.zig");
-const backfills = @import("backfill/binding.zig");
 const block_routing = @import("block_routing.zig");
 const cache_binding = @import("cache/binding.zig");
 const failover = @import("failover/binding.zig");
@@ -113,18 +112,7 @@ export fn luaopen_guard(lua: *Lua) c_int {
         .{ "panics", luaPanics },
     };
     inline for (own) |each| api.addFunction(lua, each[0], each[1]);
-    const modules = .{
-        api_keys,
-        failover,
-        lookups,
-        pools,
-        block_routing,
-        monotonic,
-        cache_binding,
-        shared,
-        log_index,
-        backfills,
-    };
+    const modules = .{ api_keys, failover, lookups, pools, block_routing, monotonic, cache_binding, shared, log_index };
     inline for (modules) |module| {
         inline for (module.functions) |each| api.addFunction(lua, each[0], each[1]);
     }
@@ -307,7 +295,6 @@ fn register() void {
     block_routing.register() catch return;
     monotonic.register() catch return;
     latency.register() catch return;
-    backfills.register() catch return;
     native = true;
 }
 

@@ -85,8 +85,7 @@ def key_of(*parts: str) -> str:
 
 
 def entry_key(block: int | str, method: str, request: str) -> str:
-    """Keys sort by block, so that a backfill reads and writes adjacent pages of the index instead of one for each call.
-    The guard derives the same keys (`haproxy/guard/backfill/calls.zig`)."""
+    """Keys sort by block, so that a backfill reads and writes adjacent pages of the index instead of one for each call."""
     if isinstance(block, int):
         return f"{block:08x}{key_of(method, request)}"
     return block[-8:].lower() + key_of(method, request)

@@ -1,7 +1,7 @@
 """The format of a stored value. Its checksum also covers the key, to detect mix-ups.
 
 A short value is stored as `_PLAIN`, a CRC-32 of key and value, and the value. Any other is a Zstandard frame of key and
-value, with a checksum. The guard decodes both (`haproxy/guard/backfill/values.zig`)."""
+value, with a checksum."""
 
 from __future__ import annotations
 

@@ -5,6 +5,7 @@ segments that overlap a range are found by one scan."""
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ _FIELDS = {"fromBlock", "toBlock", "address", "topics"}
 
 _LOGS = msgspec.json.Decoder(list[Item])
 _RAW_LOGS = msgspec.json.Decoder(list[Raw])
+
+_SEGMENT_KEY = re.compile(r"(?P<first>[0-9a-f]{14})(?P<last>[0-9a-f]{14})$")
 
 
 class Span(NamedTuple):
@@ -88,7 +91,8 @@ def _alternatives(value: Any) -> str:
 
 def plan(query: LogQuery, keys: Iterable[str]) -> list[Step]:
     """Cover the query's span with the fewest of the segments that have these `keys`, and with gaps."""
-    segments = sorted((Span(int(key[-28:-14], 16), int(key[-14:], 16)) for key in keys), reverse=True)
+    matches = filter(None, map(_SEGMENT_KEY.search, keys))  # a key may be damaged
+    segments = sorted((Span(int(each["first"], 16), int(each["last"], 16)) for each in matches), reverse=True)
     steps = []
     (position, last) = query.span
     while position <= last:

@@ -1,6 +1,6 @@
-"""The embedded backend: one SQLite file in WAL mode. A damaged or deleted file is replaced by an empty one.
+"""The embedded backend: one SQLite file. A damaged or deleted file is replaced by an empty one.
 
-The guard reads the file too (`haproxy/guard/backfill/database.zig`)."""
+It has a rollback journal. WAL mode maps a file into memory, and truncating that file would kill every process that uses it."""
 
 # ruff: noqa: S608 -- only placeholders are formatted into statements
 
@@ -19,7 +19,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
 
+import msgspec
+
 from nodegate.common.errors import Unavailable
+from nodegate.common.systemfile.sqlite import code_of
 from nodegate.relay.cache.backend import Counts, Origin, Selection, Size, Stored, Usage
 from nodegate.relay.cache.state import prepare_directory
 
@@ -30,14 +33,14 @@ MIN_RESERVE_BYTES = 256 * 2**20
 MAX_RESERVE_BYTES = 5 * 2**30
 """The cache leaves a tenth of the file system free, within these bounds."""
 
-MAX_LOG_BYTES = 8 * 2**20
-"""The size to which the write-ahead log is truncated."""
+JOURNAL_BYTES = 8 * 2**20
+"""The free space that the journal of a deletion needs."""
 
 LOCK_TIMEOUT = 2.0
-"""Seconds to wait for another writer."""
+"""Seconds to wait for a lock."""
 
 ROWS_PER_TRANSACTION = 1000
-"""Bulk deletions hold the write lock only briefly, and keep the write-ahead log small."""
+"""Bulk deletions hold the write lock only briefly, and keep the journal small."""
 
 MAX_EVICTIONS = 5000
 """Entries that are evicted at a time: enough small ones to make room for a group of large ones."""
@@ -62,7 +65,6 @@ _PROGRESS_INSTRUCTIONS = 200
 # The column `identity` also holds the anchor, after a space, so that release 0.4.0 can still write to the file.
 _SCHEMA = """
 PRAGMA auto_vacuum = INCREMENTAL;
-PRAGMA journal_mode = WAL;
 BEGIN IMMEDIATE;
 CREATE TABLE IF NOT EXISTS entries (
     id INTEGER PRIMARY KEY, key TEXT UNIQUE, used_at REAL, size INTEGER,
@@ -97,6 +99,22 @@ DELETE FROM entries WHERE id IN (
 _ENTRY_BYTES = 300
 """What an entry's row and index entries take, besides its value and request."""
 
+_GARBAGE_ERRORS = (msgspec.ValidationError, UnicodeDecodeError, OverflowError)
+"""What garbage in a row raises. SQLite checks only the structure of its pages."""
+
+_ERRORS = (sqlite3.Error, OSError, UnicodeEncodeError, MemoryError, *_GARBAGE_ERRORS)
+
+_DAMAGE_CODES = {
+    sqlite3.SQLITE_CORRUPT,
+    sqlite3.SQLITE_NOTADB,
+    sqlite3.SQLITE_CONSTRAINT,
+    sqlite3.SQLITE_MISMATCH,
+    sqlite3.SQLITE_ERROR,  # the statements are constant, so the schema is wrong
+    sqlite3.SQLITE_READONLY,  # the header names an unknown version
+}
+
+_EntryRow = tuple[int, str, str, str, str, float, str]
+
 _T = TypeVar("_T")
 
 
@@ -118,11 +136,13 @@ class SqliteBackend:
         self._nowait_lock = threading.Lock()
         self._nowait_deadline = 0.0
         self._slow_until = 0.0
+        self._threads_in_wal_mode: set[int] = set()
 
     def get(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None]:
         with self._connection() as db:
             found = self._timed_read(db, keys, max_bytes)
-            self._connect_nowait()
+            if threading.get_ident() not in self._threads_in_wal_mode:
+                self._connect_nowait()
             return found
 
     def get_nowait(self, keys: Sequence[str], max_bytes: int) -> list[Stored | None] | None:
@@ -136,11 +156,8 @@ class SqliteBackend:
         try:
             if inode == self._inode():
                 return self._timed_read(db, keys, max_bytes)
-        except (sqlite3.Error, OSError, TypeError, UnicodeError) as error:
-            if getattr(error, "sqlite_errorcode", 0) & 0xFF in {
-                sqlite3.SQLITE_BUSY,
-                sqlite3.SQLITE_INTERRUPT,
-            }:
+        except _ERRORS as error:
+            if code_of(error) in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_INTERRUPT}:
                 return None
         self._close_nowait()  # `get` finds out what is wrong
         return None
@@ -148,7 +165,8 @@ class SqliteBackend:
     def keys_between(self, low: str, high: str, limit: int) -> list[str]:
         with self._connection() as db:
             query = "SELECT key FROM entries WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
-            return [key for (key,) in db.execute(query, (low, high, limit))]
+            rows = _typed_rows(db.execute(query, (low, high, limit)), tuple[str])
+            return [key for (key,) in rows]
 
     def put(self, entries: Sequence[tuple[str, Origin, bytes]]) -> None:
         with self._transaction() as db:
@@ -176,7 +194,9 @@ class SqliteBackend:
         query = "SELECT id, pool, identity, method, node, stored_at, request FROM entries WHERE id > ? ORDER BY id LIMIT ?"
         while True:
             with self._connection() as db:
-                rows = db.execute(query, (last, ROWS_PER_TRANSACTION)).fetchall()
+                rows = _typed_rows(db.execute(query, (last, ROWS_PER_TRANSACTION)), _EntryRow)
+                if rows and rows[-1][0] <= last:  # this loop would never end
+                    raise sqlite3.OperationalError("the entries are out of order")
             if not rows:
                 return deleted
             last = rows[-1][0]
@@ -187,10 +207,12 @@ class SqliteBackend:
 
     def usage(self) -> Usage:
         with self._connection() as db:
-            sizes = db.execute("SELECT pool, method, entries, bytes FROM sizes WHERE entries > 0")
+            query = "SELECT pool, method, entries, bytes FROM sizes WHERE entries > 0"
+            sizes = _typed_rows(db.execute(query), tuple[str, str, int, int])
+            counts = _typed_rows(db.execute("SELECT * FROM counts"), tuple[str, int, int])
             return Usage(
                 sizes={(pool, method): Size(*size) for pool, method, *size in sizes},
-                counts={pool: Counts(*counts) for pool, *counts in db.execute("SELECT * FROM counts")},
+                counts={pool: Counts(hits, misses) for pool, hits, misses in counts},
                 limit=self._limit(),
             )
 
@@ -205,7 +227,7 @@ class SqliteBackend:
             with self._transaction() as db:
                 _evict(db, limit)
             with self._connection() as db:
-                db.executescript("PRAGMA incremental_vacuum(1000); PRAGMA wal_checkpoint(TRUNCATE);")
+                db.executescript("PRAGMA incremental_vacuum(1000);")
                 if _pragma(db, "page_count") >= pages:
                     return
 
@@ -249,9 +271,6 @@ class SqliteBackend:
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         with self._connection() as db, db:
-            if self._log_bytes() > MAX_LOG_BYTES:
-                # The automatic checkpoint follows a commit at once, so busy readers can keep it from ever completing.
-                db.execute("PRAGMA wal_checkpoint(RESTART)").fetchall()
             db.execute("BEGIN IMMEDIATE")
             yield db
 
@@ -259,44 +278,50 @@ class SqliteBackend:
     def _connection(self) -> Iterator[sqlite3.Connection]:
         thread = threading.get_ident()
         try:
-            if thread not in self._connections or self._connections[thread][1] != self._inode():
+            if not self._is_current(thread):
                 self._connect(thread)
             yield self._connections[thread][0]
-        except (sqlite3.Error, OSError, TypeError, UnicodeError) as error:  # the last two: garbage in a row
-            code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            if code in {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CONSTRAINT}:
+        except _ERRORS as error:
+            # Deleting rows needs space, too, and the gateway needs it more.
+            is_full = code_of(error) == sqlite3.SQLITE_FULL and not self._has_room()
+            if (is_full or _is_damage(error)) and self._is_current(thread):
                 self._discard()
-            elif code == sqlite3.SQLITE_FULL and not self._has_room():
-                self._discard()  # deleting rows needs space, too, and the gateway needs it more
             self._disconnect(thread)
             raise Unavailable(f"{self._path}: {error}") from error
+        finally:
+            if thread in self._threads_in_wal_mode:
+                self._disconnect(thread)  # or this connection would keep the file in that mode
+
+    def _is_current(self, thread: int) -> bool:
+        """Whether the thread is connected to the file that the path names now."""
+        with suppress(OSError):
+            return thread in self._connections and self._connections[thread][1] == self._inode()
+        return False
 
     def _connect(self, thread: int) -> None:
         self._disconnect(thread)
         prepare_directory(self._path.parent)
         if self._inode() is None:
-            self._discard()  # the log of a deleted database must not be applied to the new one
+            self._discard()  # the journal of a deleted database must not be applied to the new one
         db = sqlite3.connect(self._path, LOCK_TIMEOUT, isolation_level=None, check_same_thread=False)
         self._connections[thread] = db, self._inode() or 0
+        if not _leave_wal_mode(db):
+            self._threads_in_wal_mode.add(thread)
+        # Readers wait for a commit, so it must not wait for the disk. A power failure may cost the cache.
+        db.execute("PRAGMA synchronous = OFF")
         if not _pragma(db, "user_version"):
             db.executescript(_SCHEMA)
-        # A power failure may lose the latest entries, but does not damage the file.
-        db.executescript(f"PRAGMA synchronous = NORMAL; PRAGMA journal_size_limit = {MAX_LOG_BYTES};")
         db.execute("PRAGMA secure_delete = OFF")  # some builds overwrite whatever is deleted
 
     def _disconnect(self, thread: int) -> None:
+        self._threads_in_wal_mode.discard(thread)
         if thread in self._connections:
             self._connections.pop(thread)[0].close()
 
     def _has_room(self) -> bool:
         with suppress(OSError):
-            return shutil.disk_usage(self._path).free > MAX_LOG_BYTES
+            return shutil.disk_usage(self._path).free > JOURNAL_BYTES
         return False
-
-    def _log_bytes(self) -> int:
-        with suppress(FileNotFoundError):
-            return os.stat(f"{self._name}-wal").st_size
-        return 0
 
     def _inode(self) -> int | None:
         try:
@@ -306,9 +331,34 @@ class SqliteBackend:
 
     def _discard(self) -> None:
         """Delete the files. Other connections notice that by the inode."""
-        for suffix in ("-wal", "-shm", ""):
+        for suffix in ("-journal", "-wal", "-shm", ""):
             with suppress(OSError):
                 self._path.with_name(FILE_NAME + suffix).unlink()
+
+
+def _leave_wal_mode(db: sqlite3.Connection) -> bool:
+    """Convert a file of release 0.5.0 or earlier. False while another connection has it open, as during an upgrade."""
+    if db.execute("PRAGMA journal_mode").fetchall() != [("wal",)]:
+        return True
+    try:
+        return db.execute("PRAGMA journal_mode = DELETE").fetchall() == [("delete",)]
+    except sqlite3.OperationalError as error:
+        if code_of(error) != sqlite3.SQLITE_BUSY:
+            raise
+        return False
+
+
+def _is_damage(error: Exception) -> bool:
+    """Whether the file's content has caused `error`, as opposed to a lock, the disk or a client's request."""
+    if code := code_of(error):
+        return code in _DAMAGE_CODES
+    # Python raises an OperationalError without a code for text that is not UTF-8.
+    return isinstance(error, (sqlite3.OperationalError, *_GARBAGE_ERRORS))
+
+
+def _typed_rows(cursor: sqlite3.Cursor, row_type: type[_T]) -> list[_T]:
+    """Raises ValidationError for a row of another type."""
+    return [msgspec.convert(row, row_type) for row in cursor.fetchall()]
 
 
 def _blocks_read() -> int:
@@ -349,15 +399,17 @@ def _read(db: sqlite3.Connection, keys: Sequence[str], max_bytes: int) -> list[S
 def _select(db: sqlite3.Connection, keys: Sequence[str], max_size: int) -> dict[str, Stored]:
     """Entries over `max_size` lack their value."""
     rows = db.execute(_select_statement(len(keys)), (max_size, *keys))
-    return {key: Stored(node, str(chain).partition(" ")[2], value) for key, node, chain, value in rows}
+    return {key: Stored(str(node), str(chain).partition(" ")[2], value) for key, node, chain, value in rows}
 
 
 @cache
 def _select_statement(keys: int) -> str:
-    """`key IN (…)` would first build a temporary index. CROSS JOIN keeps the keys in the outer loop."""
+    """`key IN (…)` would first build a temporary index. CROSS JOIN keeps the keys in the outer loop. The casts turn a
+    damaged row into a value that fails its checksum."""
     return (
         "SELECT key, node, identity, "
-        "CASE WHEN size <= ? THEN coalesce((SELECT value FROM blobs WHERE blobs.id = entries.id), x'') END "
+        "CASE WHEN CAST(size AS INTEGER) > ? THEN NULL "
+        "ELSE coalesce((SELECT CAST(value AS BLOB) FROM blobs WHERE blobs.id = entries.id), x'') END "
         f"FROM (VALUES {','.join([_row(1)] * keys)}) CROSS JOIN entries ON key = column1"
     )
 
@@ -388,13 +440,13 @@ def _columns(origin: Origin) -> tuple[str | float, ...]:
 
 def _origin(columns: Sequence[Any]) -> Origin:
     pool, chain, method, node, stored_at, request = columns
-    identity, _, anchor = str(chain).partition(" ")
+    identity, _, anchor = chain.partition(" ")
     return Origin(
         pool=pool,
         identity=identity,
         anchor=anchor,
         method=method,
-        node=str(node),
+        node=node,
         stored_at=stored_at,
         request=request,
     )

@@ -137,24 +137,18 @@ class StateFile:
     """The file in the cache's `directory`. Its modification time is the daemon's heartbeat."""
 
     def __init__(self, directory: Path) -> None:
-        self.path = directory / "state-2.json"
-        self._name = str(self.path)
+        self._path = directory / "state-2.json"
+        self._name = str(self._path)
         self._state: CacheState | None = None
         self._text = b""
         self._version = (0, 0)
-
-    @property
-    def version(self) -> str:
-        """`INODE:MTIME_NS` of the file that `read` has last decoded."""
-        inode, modified = self._version
-        return f"{inode}:{modified}"
 
     def read(self, max_age: float = MAX_AGE) -> CacheState | None:
         """None if the file is missing, damaged or older than `max_age` seconds. A heartbeat keeps the same object."""
         try:
             status = os.stat(self._name)
             if (version := (status.st_ino, status.st_mtime_ns)) != self._version:
-                if (text := self.path.read_bytes()) != self._text:
+                if (text := self._path.read_bytes()) != self._text:
                     self._state = msgspec.json.decode(text, type=CacheState)
                     self._text = text
                 self._version = version
@@ -168,16 +162,16 @@ class StateFile:
         """Publish `state`. Needs no disk space if it is unchanged. Raises OSError, after withdrawing the old state."""
         try:
             if self.read() == state:
-                self.path.touch()
+                self._path.touch()
                 return
-            prepare_directory(self.path.parent)
-            draft = self.path.with_suffix(".new")
+            prepare_directory(self._path.parent)
+            draft = self._path.with_suffix(".new")
             draft.touch(mode=0o600)  # the URL may contain a password
             draft.write_bytes(msgspec.json.encode(state))
-            draft.replace(self.path)
+            draft.replace(self._path)
         except OSError:
             self.withdraw()
             raise
 
     def withdraw(self) -> None:
-        self.path.unlink(missing_ok=True)
+        self._path.unlink(missing_ok=True)

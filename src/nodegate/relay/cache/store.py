@@ -11,14 +11,13 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from nodegate.haproxy.contract.backfills import Lease
 from nodegate.relay.cache.anchors import Anchors
 from nodegate.relay.cache.backend import MAX_REQUEST_CHARS, Backend, Origin
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
 from nodegate.relay.cache.coverage import Coverage
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.reader import Reader
-from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend
+from nodegate.relay.cache.sqlite import SqliteBackend
 from nodegate.relay.cache.state import CacheState, Location, PoolState, StateFile
 from nodegate.relay.cache.writer import Writer
 
@@ -74,22 +73,6 @@ class Store:
         if pool is None or now < pool._reader.retry_at:
             return None
         return pool
-
-    def lease(self, cache: PoolCache) -> Lease | None:
-        """Allows the guard to serve what the relay has found servable in the current state, for which `pool` has just
-        returned `cache`. None where the guard cannot: it reads only the local file, and knows one envelope."""
-        state = cache.state
-        if cache is not self._pools.get(cache.name) or cache.settings.location.url or state.jsonrpc_1:
-            return None
-        return Lease(
-            state_file=self._file.path,
-            state_version=self._file.version,
-            database=self._directory / FILE_NAME,
-            key_prefix=cache._prefix,
-            # The guard cannot coalesce misses, and a repeated call to a provider may cost money.
-            allows_misses=not any(source.is_provider for source in state.sources.values()),
-            origins=list(cache._sources),
-        )
 
     async def close(self) -> None:
         for backend, reader, writer in self._opened.values():
@@ -218,10 +201,6 @@ class PoolCache:
 
     async def remove(self, entry: Compressed) -> None:
         await self._writer.remove(entry.key)
-
-    def mark_used(self, keys: Sequence[str]) -> None:
-        """For entries that were served without `get`."""
-        self._writer.mark_used([self._prefix + key for key in keys])
 
     def count(self, *, hits: int = 0, misses: int = 0) -> None:
         self._writer.count(self.name, hits, misses)

@@ -83,7 +83,7 @@ class CacheAccess(Struct):
         """The result that is about to be served from the call's entry, which may be rechecked. None if it is damaged."""
         value = entry.decompress()
         if value is not None and self.rechecks.is_due(self.cache):
-            self.recheck(call, entry, value)
+            self._recheck(call, entry, value)
         return value
 
     def hits(self, calls: Sequence[CacheableCall], entries: Sequence[Compressed]) -> bytes | None:
@@ -93,10 +93,10 @@ class CacheAccess(Struct):
             return None
         if self.rechecks.is_due(self.cache, len(calls)):
             index = random.randrange(len(calls))
-            self.recheck(calls[index], entries[index], values[index])
+            self._recheck(calls[index], entries[index], values[index])
         return b",".join(map(self.hit, calls, values))
 
-    def recheck(self, call: CacheableCall, entry: Compressed, value: Buffer) -> None:
+    def _recheck(self, call: CacheableCall, entry: Compressed, value: Buffer) -> None:
         log_query = logs.parse_query(call)
         span = log_query.span if log_query else span_of(call.block)
         self.rechecks.start(self.cache, Query(method=call.method, params=call.params), span, entry, value)

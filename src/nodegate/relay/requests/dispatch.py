@@ -60,7 +60,6 @@ class Dispatcher:
         ranges = BlockRanges()
         finality = FinalityTags()
         self._finalized = FinalizedRequests(paths, self._validator, ranges)
-        self.backfills = self._finalized.backfills
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
         self._broadcasts = Broadcasts(paths.reads_socket)
         self._rest_broadcasts = RestBroadcasts(gateway)

@@ -30,7 +30,6 @@ from nodegate.relay.cache.store import Entry, Store
 from nodegate.relay.cache.witnesses import Candidate
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Call, result_response
-from nodegate.relay.requests.backfills import Backfills
 from nodegate.relay.requests.block_ranges import BlockRanges, RangeSender
 from nodegate.relay.requests.bodies import HttpResponse, read_ahead
 from nodegate.relay.requests.cache_access import CacheAccess, for_nodes, mark_as_miss, source_of, span_of
@@ -61,7 +60,6 @@ class FinalizedRequests:
         self._envelopes = Envelopes()
         self._validator = validator
         self._ranges = ranges
-        self.backfills = Backfills(self._store, self._pool_access)
 
     async def close(self) -> None:
         for part in (self._admission, self._rechecks, self._anchors, self._nodes, self._store):
@@ -80,17 +78,12 @@ class FinalizedRequests:
         """None if the request has to bypass the cache."""
         if _must_bypass(sender.request):
             return None
-        access = self._pool_access(sender.pool)
-        if access is not None:
-            # The guard may have seen a rewind before the cache.
-            access.finalized = min(access.finalized, heights_of(sender.request).cacheable or 0)
-        return access
-
-    def _pool_access(self, pool: str) -> CacheAccess | None:
-        cache = self._store.pool(pool)
+        cache = self._store.pool(sender.pool)
         if cache is None:
             return None
-        return CacheAccess(cache, cache.finalized, self._admission, self._rechecks, self._envelopes)
+        # The guard may have seen a rewind before the cache.
+        finalized = min(cache.finalized, heights_of(sender.request).cacheable or 0)
+        return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes)
 
     # Single calls
 

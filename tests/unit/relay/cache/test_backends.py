@@ -6,7 +6,6 @@ import os
 import random
 import shutil
 import signal
-import sqlite3
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -127,7 +126,7 @@ def test_the_size_is_bounded_and_the_least_recently_used_entries_go(opened: Open
     kept = keys(backend)
     assert kept == ["000", *map(str, range(401 - len(kept), 400))]
     assert 1.8 * MIB < backend.usage().sizes["main", "m"].bytes <= 2 * MIB
-    assert sum(file.stat().st_size for file in tmp_path.glob("cache/*")) < 2.1 * MIB + sqlite.MAX_LOG_BYTES
+    assert sum(file.stat().st_size for file in tmp_path.glob("cache/*")) < 2.1 * MIB
     smaller = opened(MIB)
     smaller.shrink()
     assert 0.8 * MIB < smaller.usage().sizes["main", "m"].bytes <= MIB
@@ -174,25 +173,6 @@ def test_the_cache_gives_space_back_when_others_fill_the_disk(
         backend.shrink()
         assert MIB < file.stat().st_size < 2.1 * MIB
     assert (tmp_path / "CACHEDIR.TAG").read_text().startswith("Signature: 8a477f597d28d172789f06886806bc55")
-
-
-def test_the_write_ahead_log_is_bounded_although_a_read_overlaps_each_commit(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def begin_read(max_bytes: int, *_: int) -> int:  # runs within each write
-        reader.execute("BEGIN")
-        reader.execute("SELECT count(*) FROM entries").fetchall()
-        return max_bytes
-
-    monkeypatch.setattr(sqlite, "size_limit", begin_read)
-    with (
-        closing(SqliteBackend(tmp_path, 100 * MIB)) as backend,
-        closing(sqlite3.connect(tmp_path / FILE_NAME)) as reader,
-    ):
-        for number in range(30):
-            backend.put([entry(str(number), os.urandom(MIB))])
-            reader.commit()
-        assert (tmp_path / f"{FILE_NAME}-wal").stat().st_size < sqlite.MAX_LOG_BYTES + 2 * MIB
 
 
 @pytest.mark.parametrize("damage", ["garbage", "half", "pages", "deleted", "directory"])

@@ -103,7 +103,7 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
     tenth = cond(f"sc_http_req_cnt({TRACK_SHORT}),mod({HITS_PER_UNIT})", "eq", 0)
     delivered = if_state(*_DELIVERIES)
     charged = (*tenth, "or", *delivered, *cond(_lookup_field(3), "gt", LARGE_HIT_BYTES))
-    respond = return_hit_line()
+    respond = _return_hit_line()
     lines = [set_var(Var.VERDICT, "str(served)")]
     if gateway.settings.gateway.access_log:
         lines.append(
@@ -114,13 +114,13 @@ def _hit_backend(gateway: GatewaySpec) -> Backend:
         (*respond, "unless", *tenth, "or", *delivered),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", 1, "if", *charged),
         words("http-request", f"sc-add-gpc(0,{TRACK_LONG})", 1, "if", *charged),
-        deliver_line(),
+        _deliver_line(),
         respond,
     )
     return Backend(name=BACKEND, lines=tuple(lines))
 
 
-def return_hit_line() -> Words:
+def _return_hit_line() -> Words:
     """Send a hit whose body is in the variable."""
     return words(
         "http-request",
@@ -137,7 +137,7 @@ def return_hit_line() -> Words:
     )
 
 
-def deliver_line() -> Words:
+def _deliver_line() -> Words:
     """Send a hit by the applet, if it needs that."""
     return words("http-request", "use-service", "lua.nodegate_cache_deliver", "if", *if_state(*_DELIVERIES))
 

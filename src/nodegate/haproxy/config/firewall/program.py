@@ -29,7 +29,6 @@ PARTS = (
     ("nodegate.haproxy.guard", "guard.lua"),
     ("nodegate.haproxy.guard", "keys/binding.lua"),
     ("nodegate.haproxy.guard", "cache/binding.lua"),
-    ("nodegate.haproxy.guard", "backfill/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
     ("nodegate.haproxy.guard", "block_routing.lua"),
     ("nodegate.haproxy.guard", "monotonic.lua"),

@@ -15,15 +15,13 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
     from_guard,
-    guard_flag,
     if_found,
     if_route,
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.relay import backfills
 from nodegate.haproxy.config.relay.handover import charge_hit_lines, stopping_lines, unbilled_error_line
-from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Route, Rules, internal_call_line
+from nodegate.haproxy.contract.decision import Outcome, Part, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
 from nodegate.haproxy.contract.variables import Var
@@ -72,7 +70,7 @@ def hit_lines() -> tuple[Words, ...]:
     hit = cond(f"res.hdr({HITS})", "-m", "found")
     return (
         words("http-response", f"set-var({Var.DECISION})", f"res.fhdr({HITS}),b64dec", "if", *hit),
-        *charge_hit_lines("http-response", *hit),
+        *charge_hit_lines(*hit),
         words(
             "http-response", "lua.nodegate_unfinalized", "if", *cond(f"res.hdr({UNFINALIZED})", "-m", "found")
         ),
@@ -108,8 +106,9 @@ def with_fallback(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) 
 
     That retry also covers a connection that the relay closes while it is idle, so connections are reused. A REST
     policy's are not: its broadcasts come here too, and may be too large for a retry."""
+    direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
     replaced = [words("timeout", "connect"), words("server-template", "service")]
-    is_direct = cond("srv_name", "-m", "beg", _FALLBACK, backfills.SERVER)
+    is_direct = cond("srv_name", "-m", "beg", _FALLBACK)
     reuse: tuple[Words, ...] = ()
     if not policy.is_rest:
         replaced += [words("http-reuse", "never"), words("option", "http-server-close")]
@@ -122,32 +121,14 @@ def with_fallback(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) 
         words("timeout", "connect", "100ms"),  # also the pause before a retry
         # A large broadcast may leave no room for these headers. It then fails only if the relay does.
         words("http-request", "strict-mode", "off"),
-        *_decision_lines(),
+        words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *is_direct),
         unbilled_error_line(*is_direct),
         words("server-template", "service", 1, f"unix@{gateway.paths.ready_socket}"),
         words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
     )
-    if not policy.is_rest:
-        lines = (*backfills.hit_lines(), *backfills.miss_lines(), *lines, *backfills.server_lines(gateway))
     return Backend(name=BACKEND + policy.name, lines=lines)
-
-
-def _decision_lines() -> tuple[Words, ...]:
-    """Attach the decision, with an outcome that leads to a node. It skips the optional rules if the request needs none."""
-    is_plain = cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.NONE)
-    in_other_lane = cond(guard_flag(DecisionField.OTHER_LANE), "-m", "str", 1)
-    conditions = {
-        Outcome.EXTRA_RULES: ("!", *is_plain),
-        Outcome.OTHER_LANE: (*is_plain, *in_other_lane),
-        Outcome.ALLOWED: (*is_plain, "!", *in_other_lane),
-    }
-    lines = []
-    for outcome, condition in conditions.items():
-        decision = f"%[var({Var.DECISION}),regsub(^..,{outcome}),base64]"
-        lines.append(words("http-request", "add-header", DECISION, decision, "if", *condition))
-    return tuple(lines)
 
 
 def evidence_frontend(gateway: GatewaySpec) -> Frontend:

@@ -83,13 +83,15 @@ def peer_line() -> Words:
     return set_var(Var.PEER, f"var({Var.SESS_CLIENT})", *unless_found(Var.PEER))
 
 
-def charge_hit_lines(rule_set: str, *when: str) -> tuple[Words, ...]:
+def charge_hit_lines(*when: str) -> tuple[Words, ...]:
     """Charge and count a hit of the persistent cache, which takes no second trip, by the current decision."""
     return (
-        words(rule_set, f"sc-add-gpc(0,{TRACK_SHORT})", from_guard(Part.COST), "if", *when),
-        words(rule_set, f"sc-add-gpc(0,{TRACK_LONG})", from_guard(Part.COST), "if", *when),
-        words(rule_set, f"track-sc{TRACK_METHOD}", from_guard(Part.KEY), "table", METHODS, "if", *when),
-        words(rule_set, f"sc-inc-gpc(0,{TRACK_METHOD})", "if", *when),
+        words("http-response", f"sc-add-gpc(0,{TRACK_SHORT})", from_guard(Part.COST), "if", *when),
+        words("http-response", f"sc-add-gpc(0,{TRACK_LONG})", from_guard(Part.COST), "if", *when),
+        words(
+            "http-response", f"track-sc{TRACK_METHOD}", from_guard(Part.KEY), "table", METHODS, "if", *when
+        ),
+        words("http-response", f"sc-inc-gpc(0,{TRACK_METHOD})", "if", *when),
     )
 
 

@@ -49,7 +49,8 @@ pub const Deliveries = struct {
 
     /// Begin to deliver `pieces`, and return the delivery's id.
     pub fn begin(self: *Deliveries, allocator: Allocator, pieces: []const Piece, compressed: bool, now: i64) !u64 {
-        if (self.heldBytes(allocator, now) > max_held_bytes or self.open.count() >= max_deliveries) return error.Full;
+        if (now - self.swept_at >= sweep_interval_ms) self.sweep(allocator, now);
+        if (self.held_bytes > max_held_bytes or self.open.count() >= max_deliveries) return error.Full;
         var delivery: Delivery = .{ .trailer = if (compressed) .{} else null, .read_at = now };
         errdefer self.release(allocator, &delivery);
         var copied: std.ArrayList(u8) = .empty;
@@ -66,12 +67,6 @@ pub const Deliveries = struct {
         self.last_id += 1;
         try self.open.put(allocator, self.last_id, delivery);
         return self.last_id;
-    }
-
-    /// `held_bytes` without the deliveries that have expired.
-    pub fn heldBytes(self: *Deliveries, allocator: Allocator, now: i64) usize {
-        if (now - self.swept_at >= sweep_interval_ms) self.sweep(allocator, now);
-        return self.held_bytes;
     }
 
     fn hold(self: *Deliveries, delivery: *Delivery, blob: *Blob) void {

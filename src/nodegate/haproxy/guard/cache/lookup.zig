@@ -41,7 +41,7 @@ const max_request_bytes = 8 * 1024;
 /// The largest cacheable response, uncompressed. HAProxy's thread is busy while it parses or compresses one.
 pub const max_response_bytes = 8 << 20;
 /// The largest hit that a rule sends. Rules copy byte by byte, so beyond this an applet is cheaper.
-pub const max_inline_bytes = 8 * 1024;
+const max_inline_bytes = 8 * 1024;
 /// Space in HAProxy's buffer for a response's headers.
 const header_bytes = 1024;
 pub const max_output_bytes = 32 * 1024;
