@@ -604,3 +604,23 @@ async def test_a_block_that_only_a_dead_node_has_named_keeps_its_hash() -> None:
         result = (await pool.send(*NONCE)).json.get("result")
         has_floor_expired = time.monotonic() - seen_before > 4.9
         assert result != "6a" or has_floor_expired
+
+
+async def test_a_cached_block_from_before_a_clients_last_read_does_not_let_it_get_older_hits() -> None:
+    async with two_nodes() as pool:
+        pool.other.branch = "b"
+        await pool.reorganise(pool.own, "b")
+        by_hash = ("eth_getBlockByHash", pool.own.hash(5), False)
+
+        async def block_is_hit() -> bool:
+            return (await pool.send(*by_hash)).headers.get("x-cache") == "hit"
+
+        await until(block_is_hit, what="the block is cached")
+        await pool.cache_call()
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6b"
+        # Only a probe names block 6, so the cache's head stays at 5.
+        await asyncio.sleep(2 * CLOCK_MARGIN)
+        await pool.probe()
+        await pool.read(*by_hash)
+        assert await pool.read(*CALL) == "6b"

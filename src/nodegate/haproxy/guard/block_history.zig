@@ -53,6 +53,8 @@ pub const Evidence = enum {
 
 /// The node has had `block` at least `since` then. It was still the head at `head_at`, which is 0 if that is unknown.
 const Record = struct { block: Block, since: Stamp, head_at: Stamp };
+/// `block` was the node's head `at` that time. The node has had it at least `since` then.
+const Head = struct { block: Block, at: Stamp, since: Stamp };
 const max_records = 8;
 const no_ceiling = std.math.maxInt(u64);
 
@@ -143,14 +145,14 @@ pub const History = struct {
 
     /// The first head that was observed after `at`, and when: the node had no newer block until then. `with_hash`: a
     /// number alone does not count, since it hides a reorg at the same height.
-    pub fn headAfter(self: *const History, at: Stamp, with_hash: bool) ?struct { block: Block, at: Stamp } {
+    pub fn headAfter(self: *const History, at: Stamp, with_hash: bool) ?Head {
         var first: ?*const Record = null;
         for (self.records()) |*record| {
             if (record.head_at <= at or (with_hash and record.block.hash == 0)) continue;
             if (first == null or record.head_at < first.?.head_at) first = record;
         }
         const found = first orelse return null;
-        return .{ .block = found.block, .at = found.head_at };
+        return .{ .block = found.block, .at = found.head_at, .since = found.since };
     }
 
     /// The highest block on record, regardless of the ceiling.

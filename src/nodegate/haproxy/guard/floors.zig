@@ -129,7 +129,13 @@ pub const Floor = struct {
         const node = pool.byId(read.node) orelse return pool.height != null;
         if (node.history.headAfter(read.ended, node.has_hashes)) |head| {
             verify(head.at > read.ended); // an earlier head would not bound the read
-            self.advanceToHead(pool, read, head.block, head.at);
+            // The new floor allows all later requests at its node. But a cached read can be older than the present
+            // floor, and so can those after it. Then only the requests since the node has had this head are safe.
+            var closed = read;
+            if (!self.allows(pool, .{ .node = read.node, .started = read.ended +| 1 }, null, now)) {
+                closed.ended = @max(read.ended, head.since);
+            }
+            self.advanceToHead(pool, closed, head.block, head.at);
             return true;
         }
         if (now >= node.no_head_until) return false;
