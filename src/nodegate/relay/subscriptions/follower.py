@@ -39,6 +39,9 @@ JUMP_CONFIRMATIONS = 5
 """Consecutive responses, from one node after another, needed to accept a head far from all known blocks. By then a
 node that fakes its height has been detected, and one that lags a little is not the only source."""
 
+MAX_TRACED_DEPTH = 64
+"""How many blocks before the known ones the start of a reorg is searched for."""
+
 MAX_VOTERS = 5
 VOTE_TIMEOUT = 2.0
 """The nodes that vote on a reorg, and the seconds to wait for the slowest."""
@@ -166,18 +169,21 @@ class Follower:
                 return False
             while isinstance(change := self.chain.offer(head), str):
                 await self._fetch_ancestor(change, number)
+            heads = change.added
+            if change.has_gap and change.removed:
+                heads = (*await self._start_of_branch(change.removed[-1], heads[0], number), *heads)
             if (top := self.chain.head) and head.hash == top.hash:
                 # A notified client may request the block at once.
                 await announce_block(
                     self._path,
                     self.reads.pool,
                     height=top.number,
-                    hashes="".join(each.hashes for each in change.added[::-1]) or hash_prefix(top.hash),
+                    hashes="".join(each.hashes for each in heads[::-1]) or hash_prefix(top.hash),
                     clients=self.feed.notified_clients,
                     server=self.reads.source_of(top.hash),
                     is_reorg=bool(change.removed),
                 )
-            for block in change.added:
+            for block in heads:
                 self.reads.best = number
                 self.feed.publish_head(block)
             if change.has_gap or len(self._due) + len(change.removed) + len(change.added) > 2 * MAX_BLOCKS:
@@ -187,11 +193,33 @@ class Follower:
             self._logs_due.set()
             return bool(change.added)
 
+    async def _start_of_branch(self, old: Block, new: Block, number: int) -> list[Block]:
+        """The ancestors of `new` that `old` does not share, oldest first, as far as nodes still have both branches.
+
+        A chain that has just started, as after a restart, lacks the block at which even a short reorg begins."""
+        ancestors: list[Block] = []
+        lowest = old.number - MAX_TRACED_DEPTH
+        with suppress(Malformed, Unavailable):
+            for _ in range(2 * MAX_TRACED_DEPTH):
+                if old.parent in (new.parent, new.hash) or new.number <= lowest:
+                    break
+                if old.number > new.number:
+                    old = await self._fetch_block(old.parent, number)
+                else:
+                    new = await self._fetch_block(new.parent, number)
+                    ancestors.append(new)
+        # Where heights are skipped, the last step may have reached the common ancestor itself.
+        return [block for block in reversed(ancestors) if block.hash != old.parent]
+
     async def _fetch_ancestor(self, block_hash: str, number: int) -> Block:
+        block = await self._fetch_block(block_hash, number)
+        self.chain.add_ancestor(block)
+        return block
+
+    async def _fetch_block(self, block_hash: str, number: int) -> Block:
         _, result = await self.reads.call("eth_getBlockByHash", [block_hash, False], number)
         if (block := parse_block(result)).hash != block_hash:
             raise Malformed(f"a node returned block {block.hash} instead of {block_hash}")
-        self.chain.add_ancestor(block)
         return block
 
     async def _is_lagging(self, head: Block) -> bool:

@@ -257,3 +257,39 @@ async def test_subscribers_follow_the_majority(
     monkeypatch.setattr(follower.reads, "survey", survey)
     monkeypatch.setattr(follower.reads, "call", call)
     assert await follower._offer(parse_block(block(*offered)), 1) is published
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "forgotten", "published"),
+    [
+        ("a1 a2 a3 a4", "a1 b2 b3 b4 b5", "", "b2 b3 b4 b5"),
+        ("a1 a2 a4", "a1 b4 b5", "", "b4 b5"),
+        ("a1 a4", "a1 b2 b4 b5", "", "b2 b4 b5"),
+        ("a1 a2 a3 a4", "a1 b2 b3 b4 b5", "a3", "b3 b4 b5"),
+    ],
+)
+async def test_a_reorg_that_begins_before_the_first_known_block_is_published_from_its_start(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch, old: str, new: str, forgotten: str, published: str
+) -> None:
+    blocks = {
+        name: {"hash": name, "parentHash": parent, "number": name[1:]}
+        for branch in (old, new)
+        for parent, name in pairwise(["a0", *branch.split()])
+    }
+
+    async def survey(*_: object, **__: object) -> list[object]:
+        return [blocks["b4"]]
+
+    async def call(method: str, params: list[Any], number: int) -> tuple[int, object]:
+        if params[0] == forgotten:
+            raise Unavailable("no node")
+        return number, blocks[params[0]]
+
+    monkeypatch.setattr(follower.reads, "survey", survey)
+    monkeypatch.setattr(follower.reads, "call", call)
+    await follower._offer(parse_block(blocks["a4"]), 1)
+    heads = wish(follower, "newHeads")
+    logs = wish(follower, "logs")
+    await follower._offer(parse_block(blocks["b5"]), 1)
+    assert changes(heads) == published.split()
+    assert logs.lost  # the old branch's logs cannot be removed
