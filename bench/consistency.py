@@ -9,8 +9,6 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from itertools import product
 
-import uvloop
-
 from bench.environment import use_tests
 from bench.figures import Figure, Grid, Outcome
 from bench.options import Options
@@ -21,8 +19,7 @@ use_tests()
 
 from consistency import runner  # noqa: E402
 from consistency.__main__ import TARGETS, WORKLOADS  # noqa: E402
-from consistency.history import Guarantee  # noqa: E402
-from consistency.report import count_violations, format_seed, format_summary  # noqa: E402
+from consistency.report import count_findings, format_seed, format_summary  # noqa: E402
 
 COLUMNS = {"haproxy": "plain HAProxy", "nginx": "nginx", "nodegate": "nodegate"}
 """Titles by the checker's name of each target."""
@@ -57,7 +54,7 @@ def _run_case(kind: str, seed: int, target: str, operations: int) -> runner.Resu
         target=pkgutil.resolve_name(TARGETS[target]),
         operations=operations,
     )
-    return uvloop.run(runner.run_seed(seed, options))
+    return runner.run_in_new_loop(seed, options)
 
 
 def _outcome(by_kind: Mapping[str, Results], targets: Sequence[str]) -> Outcome:
@@ -88,16 +85,14 @@ def _outcome(by_kind: Mapping[str, Results], targets: Sequence[str]) -> Outcome:
 
 def _table(kinds: str, results: Results) -> Grid:
     columns = [_column(each) for each in results.values()]
-    names = (*Guarantee, "errors", "operations", "seeds")
-    rows = tuple((name, *(f"{column[name]:,}" for column in columns)) for name in names)
+    rows = tuple((name, *(f"{column[name]:,}" for column in columns)) for name in columns[0])
     titles = (COLUMNS[target] for target in results)
     return Grid(title=f"Violations by guarantee: {kinds}", columns=("", *titles), rows=rows)
 
 
 def _column(results: Sequence[runner.Result]) -> dict[str, int]:
     return {
-        **count_violations(results),
-        "errors": sum(result.errors.total() for result in results),
-        "operations": sum(result.operations for result in results),
-        "seeds": len(results),
+        **count_findings(results),
+        "Seeds": len(results),
+        "Seeds with too many errors": sum(result.has_too_many_errors for result in results),
     }

@@ -7,13 +7,10 @@ import os
 import pkgutil
 import sys
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
-import uvloop
-
 from consistency.report import format_counterexamples, format_seed, format_summary
-from consistency.runner import Options, Result, run_seed
+from consistency.runner import Options, run_seeds
 
 WORKLOADS = {
     "evm": "consistency.evm.workload:EvmWorkload",
@@ -44,7 +41,18 @@ def parse_seeds(text: str) -> list[int]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m consistency", description=__doc__)
     parser.add_argument("--kind", choices=WORKLOADS, default="evm")
-    parser.add_argument("--target", choices=TARGETS, default="nodegate")
+    targets = parser.add_mutually_exclusive_group()
+    targets.add_argument("--target", choices=TARGETS, default="nodegate")
+    targets.add_argument(
+        "--command",
+        help="starts any other proxy. It may contain {port} to listen on, the nodes' URLs {node1}, {node2}, ..., their "
+        "{address1}, ..., an empty {dir}, and {config:FILE} for a copy of FILE with all these filled in",
+    )
+    parser.add_argument("--path", default="", help="of that proxy's URL, such as /main/evm/1337")
+    parser.add_argument(
+        "--warm-up", type=float, default=5.0, help="seconds for that proxy to probe its nodes"
+    )
+    parser.add_argument("--http-only", action="store_true", help="for a proxy without WebSockets")
     parser.add_argument("--executable", help="another nodegate than this checkout's")
     parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-100 or 3,9")
     parser.add_argument("--operations", type=int, default=10_000, help="per seed")
@@ -56,16 +64,17 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _run(options: Options, seed: int) -> Result:
-    return uvloop.run(run_seed(seed, options))
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     parsed = parser.parse_args(arguments)
     target = pkgutil.resolve_name(TARGETS[parsed.target])
+    if parsed.command:
+        custom = pkgutil.resolve_name("consistency.proxies:CustomProxy")
+        target = partial(custom, command=parsed.command, path=parsed.path, warm_up=parsed.warm_up)
+    elif parsed.path:
+        parser.error("--path needs --command")
     if parsed.executable:
-        if parsed.target != "nodegate":
+        if parsed.command or parsed.target != "nodegate":
             parser.error("--executable needs --target nodegate")
         target = partial(target, executable=parsed.executable)
     options = Options(
@@ -75,16 +84,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         duration=parsed.duration,
         faults=None if parsed.faults is None else parsed.faults.replace(",", " ").split(),
         frequency=parsed.frequency,
+        is_http_only=parsed.http_only,
     )
     for name in [name for name in os.environ if name.startswith("NODEGATE_")]:
         del os.environ[name]  # the gateway must have its default settings
     results = []
-    with ProcessPoolExecutor(parsed.jobs) as processes:
-        for result in processes.map(partial(_run, options), parsed.seeds):
-            print(format_seed(result), flush=True)
-            if not result.passed and result.seed != parsed.seeds[-1]:  # a long run need not be waited for
-                print(format_counterexamples(result, parsed.examples), end="\n\n", flush=True)
-            results.append(result)
+    for result in run_seeds([(seed, options) for seed in parsed.seeds], parsed.jobs):
+        print(format_seed(result), flush=True)
+        if not result.passed and result.seed != parsed.seeds[-1]:  # a long run need not be waited for
+            print(format_counterexamples(result, parsed.examples), end="\n\n", flush=True)
+        results.append(result)
     print(format_summary(results, parsed.examples))
     return 0 if all(result.passed for result in results) else 1
 

@@ -12,9 +12,9 @@ import heapq
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from consistency.history import Ejection, Guarantee, Operation, Read, Violation
+from consistency.history import Ejection, Guarantee, Harm, Operation, Read, Violation
 from consistency.truth import FOREVER, Condition, NodeFault, Truth
 
 
@@ -35,6 +35,11 @@ class Limits:
 UNOBSERVED_SECONDS = 1.0
 """How long a gateway may take to see a node's new head."""
 
+RETURN_SECONDS = 5.0
+"""How long after the end of its fault a node counts as able to avoid an error."""
+
+_OUTDATED = "result lacks what a seen block has"
+
 NO_TIME_LIMITS = Limits(max_age=math.inf, ejection=math.inf, stream_delay=math.inf, detection=math.inf)
 
 
@@ -47,8 +52,8 @@ class _Seen:
 
 
 def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> Iterator[Violation]:
-    """Valid, Monotonic, Shared, Read your writes, and defects. For runs in which no node returns wrong data."""
-    operations = sorted((each for each in history if each.error is None), key=lambda each: each.invoked)
+    """All guarantees about single responses, and each `Harm`."""
+    operations = sorted(history, key=lambda each: each.invoked)
     by_client: dict[str, _Seen] = defaultdict(_Seen)
     by_anyone = _Seen()
     in_flight: list[tuple[float, int, int]] = []
@@ -62,8 +67,10 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
             if shown > by_anyone.version and not earlier.is_state:
                 by_anyone = _Seen(shown, earlier)
         own = by_client[operation.client]
-        if violation := _check_operation(operation, own, by_anyone, truth, limits):
-            yield violation
+        if operation.error is not None:
+            yield from _check_error(operation, own, truth)
+        elif violation := _check_operation(operation, own, by_anyone, truth, limits):
+            yield from _check_wrong_data(operation, violation, truth, limits)
         elif _is_lost_state(operation, truth):
             continue
         elif operation.names_block and (operation.block is not None or operation.height is not None):
@@ -74,7 +81,8 @@ def count_exempt(history: Sequence[Operation], truth: Truth, limits: Limits) -> 
     """How many further violations `check_reads` would find if failed nodes were no excuse."""
     strict = copy.copy(truth)
     strict.faults = []
-    return len(list(check_reads(history, strict, limits))) - len(list(check_reads(history, truth, limits)))
+    results = [each for each in history if each.error is None]
+    return len(list(check_reads(results, strict, limits))) - len(list(check_reads(results, truth, limits)))
 
 
 def _is_lost_state(operation: Operation, truth: Truth) -> bool:
@@ -91,7 +99,7 @@ def _is_lost_state(operation: Operation, truth: Truth) -> bool:
         and earliest_death <= fault.start <= operation.completed + UNOBSERVED_SECONDS
         and truth.heads[after[fault.node]].id == operation.block
         and before[fault.node] != after[fault.node]
-        for fault in truth.faults
+        for fault in truth.outages
     )
 
 
@@ -106,6 +114,20 @@ def _check_operation(
         return _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
     if operation.missing is not None:
         return _check_missing(operation, own, anyone, truth, limits)
+    return _check_block(operation, own, truth, limits) or _check_expiry(operation, own, truth, limits)
+
+
+def _check_expiry(operation: Operation, own: _Seen, truth: Truth, limits: Limits) -> Violation | None:
+    expiry = operation.expiry
+    lowest = max(own.version, truth.oldest_version(operation.invoked - limits.max_age))
+    if expiry is None or lowest <= expiry.version:
+        return None
+    return _violation(
+        expiry.defect.guarantee, _OUTDATED, truth, own.by, replace(operation, defect=expiry.defect)
+    )
+
+
+def _check_block(operation: Operation, own: _Seen, truth: Truth, limits: Limits) -> Violation | None:
     if operation.block is None and operation.height is None:
         return None
     newest = truth.newest_version(operation.completed)
@@ -173,7 +195,7 @@ def _is_held(operation: Operation, seen: _Seen, truth: Truth, limits: Limits) ->
     still returning to service."""
     assert operation.missing is not None
     shown = seen.by.invoked if seen.by is not None else 0.0
-    faults = [each for each in truth.faults if each.start <= operation.completed]
+    faults = [each for each in truth.outages if each.start <= operation.completed]
     failed = {each.node for each in faults if shown <= each.end}
     returning = {each.node for each in faults if shown <= each.end + limits.detection}
     holders = {
@@ -194,29 +216,50 @@ def _may_be_lost(operation: Operation, truth: Truth) -> bool:
     node, accepted = truth.writes[operation.missing_write]
     return any(
         fault.node == node and fault.start <= operation.completed and accepted <= fault.end
-        for fault in truth.faults
+        for fault in truth.outages
     )
 
 
-def check_contained(history: Iterable[Operation], truth: Truth, limits: Limits) -> Iterator[Violation]:
-    """Contained: a client gets wrong data about a block only if a node sent such data during that client's call.
+def _check_wrong_data(
+    operation: Operation, violation: Violation, truth: Truth, limits: Limits
+) -> Iterator[Violation]:
+    """A response that breaks a rule is the gateway's violation, unless a node has sent wrong data about its block.
 
-    The head cache shares one node's response about a recent block until the entry expires, which `max_age` allows for."""
-    for operation in history:
-        defect = operation.defect
-        if defect is None:
-            continue
-        block = truth.blocks.get(defect.block or "")
-        if block is None:
-            yield _violation(Guarantee.VALID, "wrong result", truth, operation)
-            continue
-        start = operation.invoked
-        if block.height > truth.finalized_height:
-            start -= limits.max_age
-        if not truth.has_wrong_response(block.id, start, operation.completed):
-            yield _violation(
-                Guarantee.CONTAINED, "wrong data that no node sent for this call", truth, operation
-            )
+    Contained: the node must have sent it during this call. The head cache shares one node's response about a recent
+    block until the entry expires, which `max_age` allows for."""
+    defect = operation.defect
+    if violation.rule == _OUTDATED and operation.expiry is not None:
+        defect = operation.expiry.defect
+    block = truth.blocks.get((defect.block if defect else operation.missing) or "")
+    if block is None or not truth.has_wrong_response(block.id, 0.0, operation.completed):
+        yield violation
+        return
+    is_direct = truth.has_wrong_response(block.id, operation.invoked, operation.completed)
+    may_be_cached = block.height > truth.finalized_height and truth.has_wrong_response(
+        block.id, operation.invoked - limits.max_age, operation.completed
+    )
+    if not is_direct and not may_be_cached:
+        yield _violation(Guarantee.CONTAINED, "wrong data that no node sent for this call", truth, operation)
+    own_nodes = truth.own_nodes(operation.client, operation.invoked)
+    # If the workload records no visits, a client's node is the one that served the call.
+    is_own = bool(own_nodes & truth.wrong_nodes) if own_nodes else is_direct
+    yield replace(violation, guarantee=Harm.WRONG_TO_OWN if is_own else Harm.WRONG_TO_OTHERS)
+
+
+def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Violation]:
+    """An error is avoidable if a node was in service throughout the call, had its data, and was not behind the client."""
+    assert operation.error is not None
+    nodes = {
+        node for node, version in truth.node_versions(operation.invoked).items() if version >= own.version
+    }
+    if operation.able_nodes is not None:
+        nodes &= operation.able_nodes
+    for fault in truth.outages:
+        if fault.start <= operation.completed and operation.invoked <= fault.end + RETURN_SECONDS:
+            nodes.discard(fault.node)
+    if nodes:
+        lines = (describe(operation, truth), f"{', '.join(sorted(nodes))} could have served it")
+        yield Violation(Harm.AVOIDABLE_ERROR, operation.error, lines)
 
 
 def check_ejections(
@@ -257,7 +300,9 @@ def _violation(guarantee: Guarantee, rule: str, truth: Truth, *operations: Opera
 
 def describe(operation: Operation, truth: Truth) -> str:
     """One line of a counterexample."""
-    if operation.defect is not None:
+    if operation.error is not None:
+        result = operation.error
+    elif operation.defect is not None:
         result = operation.defect.text
     elif operation.missing_write is not None:
         result = f"without {operation.writer or operation.client}'s write {operation.missing_write[:10]}"

@@ -16,6 +16,14 @@ class Guarantee(StrEnum):
     EJECTION = "Ejection needs proof"
 
 
+class Harm(StrEnum):
+    """What clients suffer although no guarantee rules it out."""
+
+    WRONG_TO_OWN = "Wrong responses to the wrong node's own clients"
+    WRONG_TO_OTHERS = "Wrong responses to other clients"
+    AVOIDABLE_ERROR = "Avoidable errors"
+
+
 class Read(Enum):
     """What a response says about the block that it reveals."""
 
@@ -37,6 +45,16 @@ class Defect:
     """The block whose data is wrong; see `Truth.record_wrong_response`."""
 
 
+@dataclass(frozen=True, slots=True)
+class Expiry:
+    """A result shows its age only by what it lacks, as an empty list of logs does."""
+
+    version: int
+    """The last version of the chain at which it is correct."""
+    defect: Defect
+    """What is wrong with it afterwards."""
+
+
 @dataclass(slots=True, kw_only=True)
 class Operation:
     """One call with its response, or one notification. The calls of a batch share their times."""
@@ -50,6 +68,8 @@ class Operation:
     """The transport and the cache status, for counterexamples."""
     error: str | None = None
     """Errors are counted, but violate no guarantee."""
+    able_nodes: frozenset[str] | None = None
+    """After an error, the nodes that had the data for this call. None: the workload cannot tell, so all count."""
     read: Read = Read.KNOWN
     block: str | None = None
     """The id of the block that the response reveals."""
@@ -66,6 +86,7 @@ class Operation:
     writer: str | None = None
     """The client that sent `missing_write`; None stands for this one."""
     defect: Defect | None = None
+    expiry: Expiry | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +101,7 @@ class Ejection:
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    guarantee: Guarantee
+    guarantee: Guarantee | Harm
     rule: str
     """A constant phrase, by which reports group the violations of a guarantee."""
     counterexample: tuple[str, ...]

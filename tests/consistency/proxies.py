@@ -1,7 +1,8 @@
-"""Plain HAProxy and nginx as targets, configured as an operator would. The configurations are in `bench/configs`."""
+"""Other proxies as targets. Plain HAProxy and nginx are configured as an operator would, in `bench/configs`."""
 
 from __future__ import annotations
 
+import asyncio
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -14,7 +15,7 @@ from bench.proxies import NGINX, PLAIN, Peer, Proxy
 
 from consistency.history import Ejection
 from consistency.targets import Target
-from consistency.workload import Pool
+from consistency.workload import Pool, Run
 
 _POST = "http-check send meth POST uri / hdr Content-Type application/json"
 HEALTH_CHECKS = {
@@ -28,6 +29,27 @@ HEALTH_CHECKS = {
     "iri": (f"""{_POST} hdr X-IOTA-API-Version 1 body '{{"command":"getNodeInfo"}}'""",),
 }
 """HAProxy's directives by kind: the node's own report of its health, where it has one."""
+
+
+class CustomProxy(Target):
+    """Any proxy, started by its command. Its ejections are unknown, and so are not checked."""
+
+    def __init__(self, run: Run, *, command: str, path: str, warm_up: float) -> None:
+        super().__init__(run)
+        self._peer = Peer(name="the proxy", command=command)
+        self._path = path.removeprefix("/")
+        self._warm_up = warm_up
+
+    @asynccontextmanager
+    async def serve(self, pool: Pool) -> AsyncIterator[str]:
+        placeholders = {}
+        for number, url in enumerate(pool.nodes.values(), start=1):
+            placeholders[f"{{node{number}}}"] = url
+            placeholders[f"{{address{number}}}"] = urlsplit(url).netloc
+        with scratch() as directory:
+            async with Proxy(self._peer, 0, directory, placeholders) as proxy:
+                await asyncio.sleep(self._warm_up)
+                yield f"{proxy.url}/{self._path}" if self._path else proxy.url
 
 
 class _PlainProxy(Target):

@@ -6,22 +6,35 @@ import textwrap
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
-from consistency.history import Guarantee, Violation
+from consistency.history import Guarantee, Harm, Violation
 from consistency.runner import Result
+
+ERRORS = "All errors"
+EXEMPT = "Responses exempt after a node's failure"
+OPERATIONS = "Operations"
 
 
 def format_seed(result: Result) -> str:
     """One line about a seed."""
+    counts = count_findings([result])
     line = (
         f"seed {result.seed}: {result.operations:,} operations, {result.cache_hits:,} cache hits, "
-        f"{result.errors.total():,} errors, {len(result.ejections)} ejections, {len(result.violations):,} violations"
+        f"{result.errors.total():,} errors ({counts[Harm.AVOIDABLE_ERROR]:,} avoidable), "
+        f"{counts[Harm.WRONG_TO_OWN] + counts[Harm.WRONG_TO_OTHERS]:,} wrong responses, "
+        f"{len(result.ejections)} ejections, {len(result.violations):,} violations"
     )
     return f"{line}; TOO MANY ERRORS" if result.has_too_many_errors else line
 
 
-def count_violations(results: Sequence[Result]) -> dict[Guarantee, int]:
-    counts = Counter(violation.guarantee for result in results for violation in result.violations)
-    return {guarantee: counts[guarantee] for guarantee in Guarantee}
+def count_findings(results: Sequence[Result]) -> dict[str, int]:
+    """The rows of the checker's table."""
+    counts = Counter(each.guarantee for result in results for each in (*result.violations, *result.harms))
+    return {
+        **{row: counts[row] for row in (*Guarantee, *Harm)},
+        ERRORS: sum(result.errors.total() for result in results),
+        EXEMPT: sum(result.exempt for result in results),
+        OPERATIONS: sum(result.operations for result in results),
+    }
 
 
 def format_counterexamples(result: Result, examples: int = 1) -> str:
@@ -35,9 +48,9 @@ def format_summary(results: Sequence[Result], examples: int = 1) -> str:
 
 
 def _counterexamples(results: Sequence[Result], examples: int) -> Iterator[str]:
-    by_rule: dict[tuple[Guarantee, str], dict[int, list[Violation]]] = defaultdict(dict)
+    by_rule: dict[tuple[Guarantee | Harm, str], dict[int, list[Violation]]] = defaultdict(dict)
     for result in results:
-        for violation in result.violations:
+        for violation in (*result.violations, *result.harms):
             by_rule[violation.guarantee, violation.rule].setdefault(result.seed, []).append(violation)
     shown_seeds = set()
     for (guarantee, rule), by_seed in sorted(by_rule.items()):
@@ -68,12 +81,10 @@ def _totals(results: Sequence[Result]) -> Iterator[str]:
     ejections = [ejection for result in results for ejection in result.ejections]
     yield ""
     yield f"{len(results):>11,}  seeds"
-    yield f"{sum(result.operations for result in results):>11,}  operations"
-    yield f"{errors.total():>11,}  errors"
-    for error, count in errors.most_common(5):
-        yield f"{'':>13}{count:,} x {error}"
     yield f"{sum(result.has_too_many_errors for result in results):>11,}  seeds with too many errors"
     yield f"{len(ejections):>11,}  ejections, {sum(each.for_wrong_data for each in ejections)} for wrong data"
-    yield f"{sum(result.exempt for result in results):>11,}  responses exempt after a node's failure"
-    for guarantee, count in count_violations(results).items():
-        yield f"{count:>11,}  violations of {guarantee}"
+    for row, count in count_findings(results).items():
+        title = f"violations of {row}" if isinstance(row, Guarantee) else row.lower()
+        yield f"{count:>11,}  {title}"
+        if row == ERRORS:
+            yield from (f"{'':>13}{times:,} x {error}" for error, times in errors.most_common(5))

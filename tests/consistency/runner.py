@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import multiprocessing
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 
-from consistency.checks import Limits, check_contained, check_ejections, check_reads, count_exempt
-from consistency.history import Ejection, Violation
+import uvloop
+
+from consistency.checks import UNOBSERVED_SECONDS, Limits, check_ejections, check_reads, count_exempt
+from consistency.history import Ejection, Harm, Violation
 from consistency.schedule import Episode, Fault, choose, draw
 from consistency.targets import Target
 from consistency.truth import Condition, NodeFault
@@ -35,6 +40,8 @@ class Options:
     """The names of the faults to inject; None: the seed chooses."""
     frequency: int = 1
     """See `schedule.draw`."""
+    is_http_only: bool = False
+    """No client opens a WebSocket."""
     limits: Limits = field(default_factory=Limits)
 
 
@@ -48,6 +55,8 @@ class Result:
     errors: Counter[str]
     ejections: Sequence[Ejection]
     violations: Sequence[Violation]
+    harms: Sequence[Violation] = ()
+    """Wrong responses and avoidable errors. They do not fail a seed."""
     exempt: int = 0
     """Responses that one node would not give, but that the guarantees allow after a node's failure."""
 
@@ -62,7 +71,7 @@ class Result:
 
 async def run_seed(seed: int, options: Options) -> Result:
     """Raises ValueError for an unknown fault."""
-    run = Run(seed, options.operations, options.duration)
+    run = Run(seed, options.operations, options.duration, is_http_only=options.is_http_only)
     workload = options.workload(run)
     target = options.target(run)
     of_target = list(target.faults())
@@ -90,14 +99,13 @@ async def run_seed(seed: int, options: Options) -> Result:
         ejections = await target.ejections()
 
     history = workload.history()
-    exempt = 0
-    if any(fault.wrong_data for fault in faults):
-        violations = list(check_contained(history, run.truth, options.limits))
-    else:
-        violations = [*check_reads(history, run.truth, options.limits), *workload.check(options.limits)]
-        exempt = count_exempt(history, run.truth, options.limits)
+    found: list[Violation] = []
     if ejections is not None:
-        violations += check_ejections(ejections, run.truth, options.limits, end=end)
+        found += check_ejections(ejections, run.truth, options.limits, end=end)
+        _record_ejected_suspects(run, ejections)
+    found += check_reads(history, run.truth, options.limits)
+    found += workload.check(options.limits)
+    found = [replace(each, seed=seed) for each in found]
     return Result(
         seed=seed,
         schedule=schedule,
@@ -105,9 +113,35 @@ async def run_seed(seed: int, options: Options) -> Result:
         cache_hits=sum(operation.via.endswith("hit") for operation in history),
         errors=Counter(operation.error for operation in history if operation.error is not None),
         ejections=ejections or (),
-        violations=[replace(violation, seed=seed) for violation in violations],
-        exempt=exempt,
+        violations=[each for each in found if not isinstance(each.guarantee, Harm)],
+        harms=[each for each in found if isinstance(each.guarantee, Harm)],
+        exempt=count_exempt(history, run.truth, options.limits),
     )
+
+
+def run_seeds(cases: Sequence[tuple[int, Options]], jobs: int) -> Iterator[Result]:
+    """Run each seed with its options in another process, `jobs` at a time."""
+    with ProcessPoolExecutor(jobs, mp_context=multiprocessing.get_context("spawn")) as processes:
+        yield from processes.map(run_in_new_loop, *zip(*cases, strict=True))
+
+
+def run_in_new_loop(seed: int, options: Options) -> Result:
+    # A full collection of the history would stop the simulated nodes for long enough to fail their probes.
+    gc.disable()
+    try:
+        return uvloop.run(run_seed(seed, options))
+    finally:
+        gc.enable()
+        gc.collect()
+
+
+def _record_ejected_suspects(run: Run, ejections: Sequence[Ejection]) -> None:
+    """A suspect may stay in service, so it excuses nothing until it is ejected."""
+    suspects = {fault.node for fault in run.truth.faults if fault.condition is Condition.SUSPECT}
+    for ejection in ejections:
+        if ejection.for_wrong_data and ejection.node in suspects:
+            start = ejection.at - UNOBSERVED_SECONDS
+            run.truth.faults.append(NodeFault(ejection.node, "ejected", Condition.UNAVAILABLE, start))
 
 
 async def _run_on_fork(

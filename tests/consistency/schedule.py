@@ -25,7 +25,7 @@ class Fault:
     episodes: int = 1
     """How often it occurs in a run."""
     wrong_data: bool = False
-    """Nodes return wrong data, so the run checks Contained instead of the first five guarantees."""
+    """Nodes return wrong data. A seed chooses at most one such fault."""
     excludes: tuple[str, ...] = ()
     """Faults that never occur in the same run."""
 

@@ -32,4 +32,4 @@ async def test_blocks_receipts_and_logs_through_the_gateway_are_those_of_a_real_
     )
     result = await run_seed(1, options)
     assert Guarantee.VALID not in {each.guarantee for each in result.violations}, format_summary([result])
-    assert result.operations > result.errors.total()
+    assert not result.has_too_many_errors, format_summary([result])

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from consistency.checks import Limits, check_contained, check_ejections, check_reads, count_exempt
-from consistency.history import Defect, Ejection, Guarantee, Operation, Read, Violation
+from consistency.checks import Limits, check_ejections, check_reads, count_exempt
+from consistency.history import Defect, Ejection, Guarantee, Harm, Operation, Read, Violation
 from consistency.truth import Condition, NodeFault, Truth
 
 LIMITS = Limits()
@@ -60,8 +60,16 @@ def test_a_defect_is_a_violation_of_its_guarantee(truth: Truth) -> None:
     assert broken(truth, call(4, defect=Defect(Guarantee.COMPLETE, "1 of 2 logs"))) == [Guarantee.COMPLETE]
 
 
-def test_an_error_violates_nothing(truth: Truth) -> None:
-    assert broken(truth, head(4, "3"), call(5, error="no node")) == []
+def test_an_error_is_avoidable_if_a_node_in_service_has_the_data_and_the_clients_block(truth: Truth) -> None:
+    seen = head(4, "3")
+    failed = call(5, error="no node")
+    assert broken(truth, seen, failed) == [Harm.AVOIDABLE_ERROR]
+    assert broken(truth, call(5, error="pruned", able_nodes=frozenset())) == []
+    truth.faults.append(NodeFault("fast", "dead", Condition.UNAVAILABLE, 4.5, 6))
+    assert broken(truth, seen, failed) == []
+    assert broken(truth, failed) == [Harm.AVOIDABLE_ERROR]
+    assert broken(truth, seen, call(7, error="no node")) == []
+    assert broken(truth, seen, call(12, error="no node")) == [Harm.AVOIDABLE_ERROR]
 
 
 @pytest.mark.parametrize("read", Read)
@@ -161,21 +169,21 @@ def test_a_counterexample_shows_both_calls_and_the_nodes(truth: Truth) -> None:
 @pytest.mark.parametrize(
     ("block", "at", "expected"),
     [
-        ("1", 4.95, []),
-        ("1", 6, [Guarantee.CONTAINED]),
-        ("3", 6, []),
-        ("3", 30, [Guarantee.CONTAINED]),
-        ("2", 4.95, [Guarantee.CONTAINED]),
+        ("1", 4.95, [Harm.WRONG_TO_OWN]),
+        ("1", 6, [Guarantee.CONTAINED, Harm.WRONG_TO_OTHERS]),
+        ("3", 6, [Harm.WRONG_TO_OTHERS]),
+        ("3", 30, [Guarantee.CONTAINED, Harm.WRONG_TO_OTHERS]),
+        ("2", 4.95, [Guarantee.VALID]),
     ],
 )
 def test_wrong_data_must_come_from_a_node_during_the_call_or_from_the_head_cache(
     truth: Truth, block: str, at: float, expected: list[Guarantee]
 ) -> None:
     truth.finalized_height = 1
-    truth.record_wrong_response("1", 5)
-    truth.record_wrong_response("3", 5)
+    truth.record_wrong_response("fast", "1", 5)
+    truth.record_wrong_response("fast", "3", 5)
     history = [call(at, defect=Defect(Guarantee.VALID, "wrong balance", block))]
-    assert guarantees(check_contained(history, truth, LIMITS)) == expected
+    assert broken(truth, *history) == expected
 
 
 def ejection_rules(truth: Truth, *ejections: Ejection) -> list[str]:
@@ -231,3 +239,30 @@ def test_another_clients_missing_write_violates_shared(truth: Truth) -> None:
 def test_a_block_that_the_response_does_not_name_binds_nobody(truth: Truth) -> None:
     assert broken(truth, head(4, "3", names_block=False), head(5, "2")) == []
     assert broken(truth, head(4, "3"), head(5, "2", names_block=False)) == [Guarantee.MONOTONIC]
+
+
+def test_a_cache_hit_must_not_be_older_than_state_that_was_read_after_a_reorg(truth: Truth) -> None:
+    truth.add_block("4", 4, "3'")
+    truth.move_node("fast", truth.announce("4", 10.1), 10.1)
+    history = (head(10.2, "4", is_state=True), head(10.4, "3'", via="http hit"))
+    assert broken(truth, *history) == [Guarantee.MONOTONIC]
+
+
+def test_wrong_responses_are_counted_by_whose_node_is_wrong(truth: Truth) -> None:
+    truth.record_wrong_response("fast", "3", 5)
+    for at, node in ((3, "fast"), (6, "slow"), (8, "slow")):
+        truth.record_visit("alice", node, at)
+        truth.record_visit("bob", "slow", at)
+    defect = Defect(Guarantee.VALID, "wrong balance", "3")
+    assert broken(truth, call(5, defect=defect)) == [Harm.WRONG_TO_OWN]
+    assert broken(truth, call(5, "bob", defect=defect)) == [Harm.WRONG_TO_OTHERS]
+    assert broken(truth, call(7, defect=defect)) == [Harm.WRONG_TO_OTHERS]
+
+
+def test_a_node_with_wrong_data_excuses_no_other_violation(truth: Truth) -> None:
+    truth.faults.append(NodeFault("fast", "log gap", Condition.SUSPECT, 0))
+    truth.record_wrong_response("fast", "2", 5)
+    truth.writes["transfer"] = ("fast", 4)
+    assert broken(truth, head(4, "3"), head(5, "2")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(4, "3"), call(5, "bob", missing="3")) == [Guarantee.SHARED]
+    assert broken(truth, call(5, missing_write="transfer")) == [Guarantee.READ_YOUR_WRITES]

@@ -59,6 +59,9 @@ class Truth:
         """The node that first accepted each write, and when."""
         self.finalized_height = -1
         """Blocks up to this height were final on all nodes when the run began."""
+        self.wrong_nodes: set[str] = set()
+        """Those that have sent wrong data."""
+        self._visits: dict[str, list[tuple[float, str]]] = defaultdict(list)
         self._canonical: dict[str, list[range]] = defaultdict(list)
         self._head_versions: dict[str | int, list[int]] = defaultdict(list)
         self._node_times: dict[str, list[float]] = defaultdict(list)
@@ -93,9 +96,25 @@ class Truth:
         self._node_times[node].append(at)
         self._node_versions[node].append(version)
 
-    def record_wrong_response(self, block: str, at: float) -> None:
+    def record_wrong_response(self, node: str, block: str, at: float) -> None:
         """A node has sent wrong or incomplete data about this block."""
         self._wrong_responses[block].append(at)
+        self.wrong_nodes.add(node)
+
+    def record_visit(self, client: str, node: str, at: float) -> None:
+        """An ordinary read of this client has reached this node."""
+        self._visits[client].append((at, node))
+
+    def own_nodes(self, client: str, at: float) -> set[str]:
+        """The nodes of the client's last visit before this time, and of its next one."""
+        visits = self._visits.get(client, [])
+        index = bisect_left(visits, (at, ""))
+        return {node for _, node in visits[max(0, index - 1) : index + 1]}
+
+    @property
+    def outages(self) -> list[NodeFault]:
+        """The faults during which a gateway cannot rely on a node."""
+        return [fault for fault in self.faults if fault.condition is not Condition.SUSPECT]
 
     def has_wrong_response(self, block: str, start: float, end: float) -> bool:
         times = self._wrong_responses.get(block, [])

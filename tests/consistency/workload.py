@@ -36,9 +36,16 @@ class Run:
     """The clock, the truth and the pace of one seed's run."""
 
     def __init__(
-        self, seed: int, operations: int, duration: float, clock: Callable[[], float] = time.monotonic
+        self,
+        seed: int,
+        operations: int,
+        duration: float,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        is_http_only: bool = False,
     ) -> None:
         self.seed = seed
+        self.is_http_only = is_http_only
         self.truth = Truth()
         self.operations = 0
         """How many the clients have begun."""
@@ -108,15 +115,18 @@ class Workload(ABC):
         """What the clients observed. Called once, after the run; the truth must be complete when it returns."""
 
     def check(self, limits: Limits) -> Iterable[Violation]:
-        """The kind's own checks, such as those of subscriptions. Called for runs without wrong data."""
+        """The kind's own checks, such as those of subscriptions."""
         return ()
 
 
 def client_session(number: int) -> aiohttp.ClientSession:
-    """The HTTP session of a client, counted from 0. It has its own loopback address, by which gateways tell clients apart."""
+    """The HTTP session of a client, counted from 0. It has its own loopback address, by which gateways tell clients apart.
+
+    Every second client accepts gzip."""
     address = f"127.0.{1 + number // 250}.{1 + number % 250}"
     return aiohttp.ClientSession(
         connector=aiohttp.TCPConnector(local_addr=(address, 0)),
         timeout=aiohttp.ClientTimeout(total=CALL_TIMEOUT),
+        headers={"Accept-Encoding": "identity" if number % 2 else "gzip"},
         cookie_jar=aiohttp.DummyCookieJar(),
     )

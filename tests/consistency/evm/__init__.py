@@ -2,6 +2,7 @@
 
 | Module | Purpose |
 |---|---|
+| `transactions` | accounts and signed transactions; pure |
 | `chain` | blocks, logs and state, and their JSON; pure |
 | `node` | one node's view of the chain, its RPC methods and its faults; pure |
 | `server` | a node's HTTP and WebSocket server |
@@ -11,4 +12,5 @@
 | `clients` | wallets, backends, indexers, subscribers and senders |
 | `interpret` | converts recorded calls to operations, and finds wrong results; pure |
 | `streams` | checks log subscriptions and filters; pure |
+| `heads` | checks `newHeads` subscriptions and block filters; pure |
 """

@@ -14,20 +14,24 @@ from functools import cache, cached_property
 from random import Random
 from typing import Any
 
-from Crypto.Hash import keccak
+from consistency.evm.transactions import ACCOUNTS, GAS_PRICE, Transaction, background_document, keccak256
 
 Json = dict[str, Any]
 
 ZERO_HASH = "0x" + "00" * 32
 CONTRACTS = tuple("0x" + digit * 40 for digit in "abc")
 EVENTS = tuple("0x" + digit * 64 for digit in "de")
-ACCOUNTS = tuple(f"0x{0xACC0 + number:040x}" for number in range(40))
 SYSTEM_CONTRACT = f"0x{0x1010:040x}"
 MINER = f"0x{0xFEE:040x}"
 
 FORK_HEIGHT = 100
 """The first block in which a fork differs from the chain of the same seed."""
 
+MAINNET_TRANSACTIONS = range(100, 350)
+"""Per block. On average it then has 17 kB, 190 kB with whole transactions, and 230 kB of receipts."""
+
+NO_UNCLES = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
+EMPTY_ROOT = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
 SATURATED_BLOOM = (1 << 2048) - 1
 _STATE_PREFIX = 58
 """Characters of the block's hash in a value of the state."""
@@ -37,13 +41,9 @@ def digest(*parts: object) -> str:
     return "0x" + hashlib.sha256(repr(parts).encode()).hexdigest()
 
 
-def keccak256(data: str) -> bytes:
-    return keccak.new(data=bytes.fromhex(data[2:]), digest_bits=256).digest()
-
-
 @cache
 def _bloom_bits(entry: str) -> int:
-    hashed = keccak256(entry)
+    hashed = keccak256(bytes.fromhex(entry[2:]))
     return sum({1 << (int.from_bytes(hashed[start : start + 2]) % 2048) for start in (0, 2, 4)})
 
 
@@ -65,26 +65,6 @@ def matches(log: Json, query: Json) -> bool:
     return all(not choices or value in choices for choices, value in zip(wanted, present, strict=False))
 
 
-@dataclass(frozen=True, slots=True)
-class Transaction:
-    """A transaction that a client sends. Its raw form is a type byte, the sender and the nonce."""
-
-    sender: str
-    nonce: int
-
-    @classmethod
-    def parse(cls, raw: str) -> Transaction:
-        return cls("0x" + raw[4:44], int(raw[44:], 16))
-
-    @property
-    def raw(self) -> str:
-        return f"0x02{self.sender[2:]}{self.nonce:016x}"
-
-    @property
-    def hash(self) -> str:
-        return "0x" + keccak256(self.raw).hex()
-
-
 class Block:
     def __init__(
         self, chain: Chain, parent: Block | None, number: int, timestamp: int, sent: Sequence[Transaction]
@@ -94,21 +74,31 @@ class Block:
         self.number = number
         self.timestamp = timestamp
         self.hash = digest(chain.seed, len(chain.by_hash), chain.is_fork and number >= FORK_HEIGHT)
-        self.sent = sent
         self.nonces: Mapping[str, int] = parent.nonces if parent else {}
         if sent:
             self.nonces = {**self.nonces, **{each.sender: each.nonce + 1 for each in sent}}
+        self.sent = {each.hash: each for each in sent}
         others = int(self.hash[-2:], 16) % 4 if parent else 0
-        self.transactions = [digest(self.hash, index) for index in range(others)]
-        self.transactions += [each.hash for each in sent]
+        self.with_logs = [*(digest(self.hash, index) for index in range(others)), *self.sent]
+        """The hashes of the first transactions. The others have no logs."""
         self.is_rogue = False
         """It belongs to the private fork of a faulty node."""
+
+    @cached_property
+    def transactions(self) -> list[str]:
+        """All hashes. Most old blocks are never read, so the rest are made and indexed only now."""
+        if self.parent is None or self._chain.has_small_blocks:
+            return self.with_logs
+        random = Random(self.hash)
+        others = ["0x" + random.randbytes(32).hex() for _ in range(random.choice(MAINNET_TRANSACTIONS))]
+        self._chain.index(self, others)
+        return self.with_logs + others
 
     @cached_property
     def logs(self) -> list[Json]:
         random = Random(self.hash)
         logs: list[Json] = []
-        for index in range(len(self.transactions)):
+        for index in range(len(self.with_logs)):
             for _ in range(random.randint(1, 2)):
                 topics = [random.choice(EVENTS), account_topic(random.choice(ACCOUNTS))]
                 logs.append(self._log(random.choice(CONTRACTS), topics, index, len(logs)))
@@ -120,14 +110,14 @@ class Block:
         return self._log(SYSTEM_CONTRACT, [digest("system")], len(self.transactions), len(self.logs))
 
     def _log(self, address: str, topics: list[str], transaction: int, index: int) -> Json:
-        is_system = transaction == len(self.transactions)
+        is_system = address == SYSTEM_CONTRACT
         return {
             "address": address,
             "topics": topics,
             "data": f"0x{index:064x}",
             "blockNumber": hex(self.number),
             "blockHash": self.hash,
-            "transactionHash": digest(self.hash, "system") if is_system else self.transactions[transaction],
+            "transactionHash": digest(self.hash, "system") if is_system else self.with_logs[transaction],
             "transactionIndex": hex(transaction),
             "logIndex": hex(index),
             "removed": False,
@@ -142,19 +132,33 @@ class Block:
             "timestamp": hex(self.timestamp),
             "miner": MINER,
             "stateRoot": digest(self.hash, "state"),
+            "transactionsRoot": digest(self.hash, "transactions") if self.transactions else EMPTY_ROOT,
+            "receiptsRoot": digest(self.hash, "receipts") if self.transactions else EMPTY_ROOT,
+            "sha3Uncles": NO_UNCLES,
+            "mixHash": ZERO_HASH,
+            "nonce": "0x0000000000000000",
+            "difficulty": "0x0",
+            "extraData": "0x",
+            "baseFeePerGas": "0x7",
             "gasLimit": hex(30_000_000),
             "gasUsed": hex(21_000 * len(self.transactions)),
             "logsBloom": self._format_bloom(self.logs),
         }
 
     def document(self, *, full: bool = False) -> Json:
-        if full:
-            indexes = range(len(self.transactions))
-            return {**self.header, "transactions": [self.transaction(index) for index in indexes]}
-        return {**self.header, "transactions": self.transactions}
+        transactions = self._full_transactions if full else self.transactions
+        return {**self.header, "transactions": transactions, "uncles": []}
 
     def transaction(self, index: int) -> Json:
-        return {"hash": self.transactions[index], **self._position(index)}
+        return self._full_transactions[index]
+
+    @cached_property
+    def _full_transactions(self) -> list[Json]:
+        documents = []
+        for index, name in enumerate(self.transactions):
+            pending = self.sent[name].document() if name in self.sent else background_document(name)
+            documents.append({**pending, **self._position(index)})
+        return documents
 
     @cached_property
     def receipts(self) -> list[Json]:
@@ -165,6 +169,11 @@ class Block:
                 {
                     "transactionHash": transaction,
                     **self._position(index),
+                    "from": self.transaction(index)["from"],
+                    "to": self.transaction(index)["to"],
+                    "contractAddress": None,
+                    "type": "0x2",
+                    "effectiveGasPrice": hex(GAS_PRICE),
                     "status": "0x1",
                     "gasUsed": hex(21_000),
                     "cumulativeGasUsed": hex(21_000 * (index + 1)),
@@ -250,6 +259,8 @@ class Chain:
         self.is_fork = is_fork
         self.constant_bloom: int | None = None
         """The bloom of every block, on a chain that computes none."""
+        self.has_small_blocks = False
+        """Blocks have only the few transactions with logs."""
         self.by_hash: dict[str, Block] = {}
         self.by_number: dict[int, list[Block]] = defaultdict(list)
         self.inclusions: dict[str, list[Block]] = defaultdict(list)
@@ -266,6 +277,7 @@ class Chain:
         """Append a block to the newest view of a branch, after `skip` null rounds."""
         assert view.branch[-1] is view.head
         block = self._add(Block(self, view.head, view.head.number + 1 + skip, timestamp, sent))
+        self.index(block, block.with_logs)
         view.branch.extend([*[None] * skip, block])
         return View(view.branch, block)
 
@@ -273,9 +285,11 @@ class Chain:
         self.by_hash[block.hash] = block
         self.by_number[block.number].append(block)
         self._by_state_prefix[block.hash[:_STATE_PREFIX]] = block
-        for transaction in block.transactions:
-            self.inclusions[transaction].append(block)
         return block
+
+    def index(self, block: Block, transactions: Sequence[str]) -> None:
+        for transaction in transactions:
+            self.inclusions[transaction].append(block)
 
     def block_of_state(self, value: str) -> Block | None:
         return self._by_state_prefix.get(value[:_STATE_PREFIX])

@@ -7,15 +7,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from consistency.evm.chain import ACCOUNTS, CONTRACTS, EVENTS, Json, Transaction, account_topic
+from consistency.checks import Limits
+from consistency.evm.chain import CONTRACTS, EVENTS, Chain, Json, account_topic
 from consistency.evm.faults import LOG_CAP, OLD_BLOCKS
-from consistency.evm.node import FINALITY_DEPTH
-from consistency.evm.streams import Stream
+from consistency.evm.heads import check_heads
+from consistency.evm.node import FINALITY_DEPTH, marked_account
+from consistency.evm.streams import Stream, check_stream
+from consistency.evm.transactions import ACCOUNTS, Transaction
 from consistency.evm.transport import Call, Exchange, Transport
+from consistency.history import Violation
 from consistency.workload import Run, client_session
 
 QUORUM_POLICY = """\
@@ -35,6 +39,9 @@ RARE_FILTER: Json = {"address": CONTRACTS[0], "topics": [None, account_topic(ACC
 LATEST_BLOCK: Call = ("eth_getBlockByNumber", "latest", False)
 BLOCK_NUMBER: Call = ("eth_blockNumber",)
 
+MARK_INTERVAL = 1.0
+"""Seconds between a client's calls for a marked account."""
+
 
 class Client:
     """`sightings` has the blocks that any client has seen last: users tell each other about their transactions."""
@@ -43,27 +50,41 @@ class Client:
         self.name = f"{type(self).__name__.lower()}-{number}"
         self.exchanges: list[Exchange] = []
         self.streams: list[Stream] = []
+        self.marks_its_node = False
+        self.on_failure: Callable[[Exchange], None] = lambda _: None
+        self._next_mark = 0.0
         self._run = run
         self._number = number
         self._random = run.random(self.name)
         self._sightings = sightings
-        self._uses_websocket = websocket
+        self._uses_websocket = websocket and not run.is_http_only
         self._transport: Transport
 
     async def work(self, url: str) -> None:
         # The address decides a client's node, so it differs between seeds.
         async with client_session(self._number + 50 * (self._run.seed % 1000)) as session:
-            self._transport = Transport(self.name, url, session, self._run.now)
+            self._transport = Transport(self.name, url, session, self._run.now, self.on_failure)
             self.exchanges = self._transport.exchanges
             try:
                 while not self._run.is_finished:
                     before = len(self.exchanges)
                     if self._uses_websocket and not self._transport.is_connected:
                         await self._connect()
+                    await self._mark_node()
                     await self._step()
                     await self._pause(len(self.exchanges) - before)
             finally:
                 await self._transport.disconnect()
+
+    def check_streams(self, chain: Chain, limits: Limits) -> Iterator[Violation]:
+        for stream in self.streams:
+            check = check_heads if stream.query is None else check_stream
+            yield from check(stream, chain, self._run.truth, limits)
+
+    async def _mark_node(self) -> None:
+        if self.marks_its_node and self._run.now() >= self._next_mark:
+            self._next_mark = self._run.now() + MARK_INTERVAL
+            await self._call("eth_getBalance", marked_account(self._number, len(self.exchanges)), "latest")
 
     async def _connect(self) -> None:
         await self._transport.connect(lambda _: None)
@@ -104,7 +125,8 @@ class Client:
             ("eth_getBlockReceipts", block["number"]),
         ]
         if block.get("transactions"):
-            transaction = self._random.choice(block["transactions"])
+            # Only the first few have logs.
+            transaction = self._random.choice(block["transactions"][: self._random.choice((3, None))])
             calls += [("eth_getTransactionReceipt", transaction)] * 2
             calls.append(("eth_getTransactionByHash", transaction))
         return self._random.choice(calls)
@@ -209,8 +231,10 @@ class Indexer(Client):
         final = head - FINALITY_DEPTH - self._random.randint(0, 12)
         if self._random.random() < 0.5:
             await self._fetch_logs(query, final - 8, self._random.choice((final, head)))
-        else:
+        elif self._random.random() < 0.5:
             await self._read_blocks([final])
+        else:
+            await self._call("eth_getBlockByNumber", hex(self._random.choice((final, head))), True)
 
 
 class Subscriber(Client):
@@ -222,23 +246,22 @@ class Subscriber(Client):
 
     async def _connect(self) -> None:
         stream = Stream(self.name, FILTERS[self._number % len(FILTERS)])
+        heads = Stream(self.name, None)
 
         def notified(notification: Exchange) -> None:
             if "logIndex" in notification.result:
                 stream.deliveries.append(notification)
             else:
+                heads.deliveries.append(notification)
                 self._announced.put_nowait(notification.result)
 
         await self._transport.connect(notified)
-        if not self._transport.is_connected:
-            return
-        if await self._call("eth_subscribe", "newHeads") and await self._call(
-            "eth_subscribe", "logs", stream.query
-        ):
-            stream.opened = self._run.now()
-            self.streams.append(stream)
-        else:
-            await self._transport.disconnect()
+        for each, topic in ((heads, ["newHeads"]), (stream, ["logs", stream.query])):
+            if not self._transport.is_connected or not await self._call("eth_subscribe", *topic):
+                await self._transport.disconnect()
+                return
+            each.opened = self._run.now()
+            self.streams.append(each)
 
     async def _step(self) -> None:
         with suppress(TimeoutError):
@@ -250,7 +273,8 @@ class Subscriber(Client):
             for call in calls:
                 await self._call(*call)
         if self._transport.is_connected:
-            self.streams[-1].last_open = self._run.now()
+            for stream in self.streams[-2:]:
+                stream.last_open = self._run.now()
 
     async def _pause(self, operations: int) -> None:
         """The chain sets the pace."""
@@ -262,10 +286,14 @@ class Poller(Client):
 
     _filter: str | None = None
 
+    async def _install(self) -> Stream:
+        query = FILTERS[self._number % len(FILTERS)]
+        self._filter = await self._call("eth_newFilter", query)
+        return Stream(self.name, query)
+
     async def _step(self) -> None:
         if self._filter is None:
-            stream = Stream(self.name, FILTERS[self._number % len(FILTERS)])
-            self._filter = await self._call("eth_newFilter", stream.query)
+            stream = await self._install()
             stream.opened = self._run.now()
             self.streams.append(stream)
             return
@@ -280,6 +308,14 @@ class Poller(Client):
             await self._call(*self._head_read())
 
 
+class BlockPoller(Poller):
+    """Polls a block filter."""
+
+    async def _install(self) -> Stream:
+        self._filter = await self._call("eth_newBlockFilter")
+        return Stream(self.name, None)
+
+
 class Sender(Client):
     """Sends a transaction, looks it up at once, and polls for its receipt."""
 
@@ -291,13 +327,16 @@ class Sender(Client):
             await self._send()
         elif await self._call("eth_getTransactionReceipt", self._unconfirmed.hash):
             self._unconfirmed = None
-            await self._call(*self._state_read())
+            nonce_read = ("eth_getTransactionCount", ACCOUNTS[self._number], "latest")
+            await self._call(*self._random.choice((self._state_read(), nonce_read)))
             await self._call(*self._head_read())
 
     async def _send(self) -> None:
         transaction = Transaction(ACCOUNTS[self._number], self._nonce)
-        self._nonce += 1
-        if await self._call("eth_sendRawTransaction", transaction.raw):
+        (sent,) = await self._transport.send([("eth_sendRawTransaction", transaction.raw)])
+        # After any other error it is sent again, because a gap in the nonces would block all later ones.
+        if sent.error is None or "already known" in sent.error:
+            self._nonce += 1
             self._unconfirmed = transaction
             await self._call("eth_getTransactionByHash", transaction.hash)
             await self._call("eth_getTransactionCount", transaction.sender, "pending")
@@ -309,6 +348,7 @@ def all_clients(run: Run) -> list[Client]:
     for role, over_http, over_websocket in ((Wallet, 7, 1), (Backend, 3, 1), (Indexer, 6, 1), (Sender, 2, 1)):
         for websocket in [False] * over_http + [True] * over_websocket:
             clients.append(role(run, len(clients), sightings, websocket=websocket))
-    for role in (Subscriber, Subscriber, Subscriber, Poller, Poller):
+    subscribers = [] if run.is_http_only else [Subscriber] * 3
+    for role in (*subscribers, Poller, Poller, BlockPoller):
         clients.append(role(run, len(clients), sightings))
     return clients

@@ -23,7 +23,7 @@ RETAINED_FROM = 700
 
 _LATE_INDEXES = ("late-index", "partial-index", "slow-index")
 """Their missing logs could not be told from those of a fault with wrong data."""
-_NO_MAJORITY = ("dying-node", "stalled-node", "rewind", "kill-daemon")
+_NO_MAJORITY = ("dying-node", "stalled-node", "failing-node", "broken-responses", "rewind", "kill-daemon")
 """With one of these, a wrong node cannot be outvoted in time."""
 
 
@@ -39,6 +39,9 @@ def all_faults(network: Network) -> list[Fault]:
         fault("lag", _lag, seconds=(3.0, 8.0), episodes=3),
         fault("stalled-node", _stalled_node, seconds=(3.0, 12.0)),
         fault("dying-node", _dying_node, seconds=(1.0, 8.0), episodes=2),
+        fault("slow-node", _slow_node, seconds=(4.0, 10.0)),
+        fault("failing-node", _failing_node, seconds=(2.0, 5.0)),
+        fault("broken-responses", _broken_responses, seconds=(2.0, 5.0)),
         fault("reorg", _reorg, **instant, episodes=5),
         fault("short-fork", _short_fork, **instant, episodes=3),
         fault("rewind", _rewind, **instant, excludes=("finality-jump",)),
@@ -48,6 +51,7 @@ def all_faults(network: Network) -> list[Fault]:
         ),
         fault("slow-index", _slow_index, seconds=(10.0, 14.0), excludes=_LATE_INDEXES),
         fault("fast-blocks", _fast_blocks, **permanent),
+        fault("small-blocks", _small_blocks, **permanent),
         fault("null-rounds", _null_rounds, **permanent),
         fault("preconfirmations", _preconfirmations, **permanent),
         fault("finality-jump", _finality_jump, **permanent),
@@ -117,6 +121,18 @@ async def _dying_node(network: Network, random: Random) -> AsyncIterator[None]:
         await network.servers[node].start()
 
 
+def _slow_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
+    return _behaving([random.choice(network.nodes)], is_slow=True)
+
+
+def _failing_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
+    return _misbehaving(network, [random.choice(network.nodes)], Condition.UNAVAILABLE, failing_share=0.1)
+
+
+def _broken_responses(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
+    return _misbehaving(network, [random.choice(network.nodes)], Condition.UNAVAILABLE, broken_share=0.1)
+
+
 @asynccontextmanager
 async def _reorg(network: Network, random: Random) -> AsyncIterator[None]:
     network.reorg(depth=random.choice((1, 1, 1, 2, 2, 4)), growth=random.choice((0, 1)))
@@ -153,6 +169,12 @@ def _slow_index(network: Network, random: Random) -> AbstractAsyncContextManager
 @asynccontextmanager
 async def _fast_blocks(network: Network, _: Random) -> AsyncIterator[None]:
     network.block_time = 0.25
+    yield
+
+
+@asynccontextmanager
+async def _small_blocks(network: Network, _: Random) -> AsyncIterator[None]:
+    network.chain.has_small_blocks = True
     yield
 
 

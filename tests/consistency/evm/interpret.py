@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
+import math
 import re
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
 from typing import Any
 
-from consistency.evm.chain import Block, Chain, Json, Transaction, View, matches, provisional_hash, state_key
+from consistency.evm.chain import Block, Chain, Json, View, matches, provisional_hash, state_key
 from consistency.evm.node import STATE_METHODS
 from consistency.evm.streams import logs_in
+from consistency.evm.transactions import Transaction
 from consistency.evm.transport import Exchange
-from consistency.history import Defect, Guarantee, Operation, Read
-from consistency.truth import Truth
+from consistency.history import Defect, Expiry, Guarantee, Operation, Read
+from consistency.truth import FOREVER, Truth
 
 _LONG_HEX = re.compile(r"(0x[0-9a-f]{8})[0-9a-f]{32,}")
 _QUANTITY = re.compile(r'"(0x[0-9a-f]{1,4})"')
@@ -43,10 +45,11 @@ class Interpreter:
                 completed=exchange.completed,
                 via=exchange.via,
                 error=exchange.error,
+                able_nodes=exchange.able_nodes,
             )
             if exchange.error is None:
                 self._interpret(exchange, operation)
-                if written is not None and _lacks(exchange, written):
+                if written is not None and operation.defect is None and _lacks(exchange, written):
                     operation.missing_write = written.hash
                 if exchange.method == "eth_sendRawTransaction":
                     written = Transaction.parse(exchange.params[0])
@@ -60,6 +63,8 @@ class Interpreter:
             "eth_getBlockReceipts": self._block_receipts,
             "eth_getTransactionByHash": self._transaction,
             "eth_getTransactionReceipt": self._transaction,
+            "eth_sendRawTransaction": self._acknowledgement,
+            "eth_getTransactionCount": self._nonce,
             "eth_getLogs": self._logs,
             "eth_getFilterChanges": self._delivery,
             "eth_subscription": self._delivery,
@@ -99,6 +104,17 @@ class Interpreter:
         """The network's view when the response arrived."""
         return self.chain.views[self.truth.newest_version(operation.completed)]
 
+    def _views(self, operation: Operation) -> list[View]:
+        """The network's views until the response arrived, by version."""
+        return self.chain.views[: self.truth.newest_version(operation.completed) + 1]
+
+    def _require_version(self, operation: Operation, fits: Callable[[View], bool], wrong: _Wrong) -> None:
+        """For a result that names no block: record the last version that `fits` it, or raise `wrong`."""
+        versions = [version for version, view in enumerate(self._views(operation)) if fits(view)]
+        if not versions:
+            raise wrong
+        operation.expiry = Expiry(versions[-1], replace(wrong.defect, guarantee=Guarantee.MONOTONIC))
+
     def _named(self, name: str, operation: Operation) -> Block | None:
         if name == "latest":
             raise _Wrong("null")
@@ -120,7 +136,7 @@ class Interpreter:
             return
         block = self._known(self.chain.by_hash.get(exchange.result["hash"]))
         self._reveal(operation, block, exchange.params[0])
-        self._expect(exchange.result, block.document(), block)
+        self._expect(exchange.result, block.document(full=exchange.params[1]), block)
 
     def _missing_block(self, exchange: Exchange, operation: Operation) -> None:
         if block := self._named(exchange.params[0], operation):
@@ -134,14 +150,21 @@ class Interpreter:
             self._reveal(operation, block, exchange.params[0])
             self._expect(exchange.result, block.receipts, block)
         else:
-            candidates = self.chain.by_number[int(exchange.params[0], 16)]
-            if all(block.transactions for block in candidates):
-                raise _Wrong("no receipts", self._named(exchange.params[0], operation))
+            number = int(exchange.params[0], 16)
+
+            def has_empty_block(view: View) -> bool:
+                block = view.at(number)
+                return block is not None and not block.transactions
+
+            wrong = _Wrong("no receipts", next(iter(self.chain.by_number[number]), None))
+            self._require_version(operation, has_empty_block, wrong)
 
     def _transaction(self, exchange: Exchange, operation: Operation) -> None:
         transaction = exchange.params[0]
         result = exchange.result
         if _is_unconfirmed(result):
+            if result is not None and transaction not in (result.get("hash"), result.get("transactionHash")):
+                raise _Wrong("another transaction")
             for block in filter(self._view(operation).contains, self.chain.inclusions.get(transaction, ())):
                 operation.missing = block.hash
             return
@@ -150,6 +173,29 @@ class Interpreter:
         index = block.transactions.index(transaction)
         is_receipt = exchange.method == "eth_getTransactionReceipt"
         self._expect(result, block.receipts[index] if is_receipt else block.transaction(index), block)
+
+    def _acknowledgement(self, exchange: Exchange, operation: Operation) -> None:
+        transaction = Transaction.parse(exchange.params[0])
+        if exchange.result != transaction.hash:
+            raise _Wrong("the hash of another transaction")
+        if not self._is_accepted(transaction, operation):
+            raise _Wrong("its hash, although no node has accepted it")
+
+    def _is_accepted(self, transaction: Transaction, operation: Operation) -> bool:
+        _, accepted = self.truth.writes.get(transaction.hash, ("", math.inf))
+        return accepted <= operation.completed
+
+    def _nonce(self, exchange: Exchange, operation: Operation) -> None:
+        account, tag = exchange.params
+        nonce = int(exchange.result, 16)
+        if nonce > 0 and not self._is_accepted(Transaction(account, nonce - 1), operation):
+            raise _Wrong(f"nonce {nonce}, which counts a transaction that no node has")
+        if tag == "latest":
+            uncounted = self.chain.inclusions.get(Transaction(account, nonce).hash, [None])[0]
+            wrong = _Wrong(f"nonce {nonce}", uncounted)
+            self._require_version(operation, lambda view: view.head.nonces.get(account, 0) <= nonce, wrong)
+            if all(view.head.nonces.get(account, 0) < nonce for view in self._views(operation)):
+                raise _Wrong(f"nonce {nonce}, which counts a transaction that is in no block")
 
     def _state(self, exchange: Exchange, operation: Operation) -> None:
         operation.is_state = True
@@ -165,6 +211,10 @@ class Interpreter:
             operation.block = block.hash
             self._expect({name: exchange.result[name] for name in block.header}, block.header, block)
             return
+        if isinstance(exchange.result, list) and all(isinstance(each, str) for each in exchange.result):
+            for name in exchange.result:
+                operation.block = self._known(self.chain.by_hash.get(name)).hash
+            return
         for log in logs_in(exchange):
             block = self._block_of_log({**log, "removed": False})
             if not log["removed"]:
@@ -179,14 +229,18 @@ class Interpreter:
         query = exchange.params[0]
         logs = logs_in(exchange)
         closest: tuple[int, list[Json]] | None = None
-        for blocks in self._candidate_ranges(query, operation):
+        newer: list[Json] | None = None
+        for version, blocks in self._candidate_ranges(query, operation):
             expected = [log for block in blocks for log in block.logs if matches(log, query)]
             is_capped = len(exchange.result) == self.shared_log_cap
             if logs == expected or (is_capped and logs == expected[: len(logs)]):
                 if logs:
                     operation.block = self._block_of_log(logs[-1]).hash
                     operation.read = Read.KNOWN if "blockHash" in query else Read.CANONICAL
+                if newer is not None:
+                    operation.expiry = Expiry(version, self._difference(logs, newer).defect)
                 return
+            newer = expected
             common = _common_prefix(logs, expected)
             if closest is None or common > closest[0]:
                 closest = (common, expected)
@@ -194,35 +248,38 @@ class Interpreter:
             self._block_of_log(log)
         if closest is None:
             raise _Wrong("logs of a range that no node had")
-        common, expected = closest
+        raise self._difference(logs, closest[1])
+
+    def _difference(self, logs: list[Json], expected: list[Json]) -> _Wrong:
+        common = _common_prefix(logs, expected)
         differing = [each[common] for each in (expected, logs) if common < len(each)]
         block = min((self.chain.by_hash[log["blockHash"]] for log in differing), key=lambda each: each.number)
         text = (
             f"{len(logs)} of {len(expected)} logs; the first difference is in {self.truth.label(block.hash)}"
         )
-        raise _Wrong(text, block, Guarantee.COMPLETE)
+        return _Wrong(text, block, Guarantee.COMPLETE)
 
-    def _candidate_ranges(self, query: Json, operation: Operation) -> Iterator[list[Block]]:
-        """The blocks of a query on each branch, newest first. The client has seen the end of its range, so a range is
-        shorter only if the chain has shrunk since. One up to `latest` may end at any head."""
+    def _candidate_ranges(self, query: Json, operation: Operation) -> Iterator[tuple[int, list[Block]]]:
+        """The blocks of a query on each branch, newest first, after the last version that has them. The client has seen
+        the end of its range, so a range is shorter only if the chain has shrunk since. One up to `latest` ends at a head."""
+        views = self._views(operation)
         if "blockHash" in query:
-            yield [self.chain.by_hash[query["blockHash"]]]
+            yield len(views) - 1, [self.chain.by_hash[query["blockHash"]]]
             return
         first = int(query["fromBlock"], 16)
-        views = self.chain.views[: self.truth.newest_version(operation.completed) + 1]
-        if query["toBlock"] == "latest":
-            yield from (list(view.blocks(first, view.head.number)) for view in reversed(views))
-            return
-        last = int(query["toBlock"], 16)
-        reached = next(
-            (version for version, view in enumerate(views) if view.head.number >= last), len(views)
-        )
+        last = FOREVER
+        reached = 0
+        if query["toBlock"] != "latest":
+            last = int(query["toBlock"], 16)
+            reached = next(
+                (version for version, view in enumerate(views) if view.head.number >= last), len(views)
+            )
         ends = set()
-        for view in reversed(views[reached:]):
-            end = view.at_or_below(last)
+        for version in reversed(range(reached, len(views))):
+            end = views[version].at_or_below(last)
             if end not in ends:
                 ends.add(end)
-                yield list(view.blocks(first, last))
+                yield version, list(views[version].blocks(first, last))
 
 
 def _is_unconfirmed(result: Json | None) -> bool:
@@ -235,7 +292,7 @@ def _is_unconfirmed(result: Json | None) -> bool:
 def _lacks(exchange: Exchange, written: Transaction) -> bool:
     if exchange.method == "eth_getTransactionByHash":
         return exchange.params[0] == written.hash and exchange.result is None
-    if exchange.method == "eth_getTransactionCount":
+    if exchange.method == "eth_getTransactionCount" and exchange.params[1] == "pending":
         return int(exchange.result, 16) <= written.nonce
     return False
 

@@ -7,9 +7,10 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from consistency.evm.chain import FORK_HEIGHT, Block, Chain, Transaction, View
+from consistency.evm.chain import FORK_HEIGHT, Block, Chain, View
 from consistency.evm.node import FINALITY_DEPTH, Node
 from consistency.evm.server import NodeServer
+from consistency.evm.transactions import Transaction
 from consistency.workload import Run
 
 START_HEIGHT = 3000
@@ -24,8 +25,6 @@ class Network:
         self.run = run
         self.block_time = 1.0
         self.null_round_share = 0.0
-        self.is_in_lockstep = False
-        """All nodes get each block at once."""
         self.chain = Chain(run.seed, is_fork=is_fork)
         self._random = run.random("network")
         self._sent: dict[str, Transaction] = {}
@@ -61,7 +60,7 @@ class Network:
         """The nodes serve, and blocks are produced, inside this context."""
         async with AsyncExitStack() as stack:
             for node in self.nodes:
-                server = self.servers[node] = NodeServer(node)
+                server = self.servers[node] = NodeServer(node, self.run.random(node.name))
                 stack.push_async_callback(server.kill)
                 await server.start()
             producer = asyncio.create_task(self.produce())
@@ -119,10 +118,7 @@ class Network:
         version = self.run.truth.announce(view.head.hash, self.run.now())
         for node in recipients:
             delay = self.block_time * (self.lag[node] + 0.1 * self._random.random())
-            if self.is_in_lockstep:
-                self._deliver(node, version)
-            else:
-                self._call_later(delay, self._deliver, node, version)
+            self._call_later(delay, self._deliver, node, version)
 
     def _deliver(self, node: Node, version: int) -> None:
         if version > self._received[node]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -10,16 +11,16 @@ from consistency.evm.chain import (
     Block,
     Chain,
     Json,
-    Transaction,
     View,
     digest,
     matches,
     provisional_hash,
     state_key,
 )
+from consistency.evm.transactions import CHAIN_ID, Transaction
 
-CHAIN_ID = 1337
 FINALITY_DEPTH = 16
+SAFE_DEPTH = 8
 STATE_RETENTION = 128
 """The blocks for which a pruned node has the state."""
 
@@ -32,6 +33,13 @@ _CONSTANTS = {
 }
 STATE_METHODS = {"eth_getBalance": 1, "eth_call": 1, "eth_getCode": 1, "eth_getStorageAt": 2}
 """The position of each method's block parameter."""
+
+MARKER = "0x" + "f" * 24
+"""The start of the accounts by whose balance a client's node is found. No cache has them, and no proxy changes them."""
+
+
+def marked_account(client: int, count: int) -> str:
+    return f"{MARKER}{client:08x}{count:08x}"
 
 
 class RpcError(Exception):
@@ -54,6 +62,11 @@ class Behaviour:
     """The finalized height, if it does not follow the head."""
     preconfirms: bool = False
     has_system_logs: bool = False
+    is_slow: bool = False
+    failing_share: float = 0.0
+    """Of the calls, which get an internal error."""
+    broken_share: float = 0.0
+    """Of the HTTP responses, which break off in the middle."""
 
     # The others are wrong data.
     max_logs: int | None = None
@@ -84,16 +97,18 @@ class Node:
         self.view = chain.views[-1]
         self.wrong_responses: list[tuple[float, int]] = []
         """When the node sent wrong data, and about which height."""
+        self.visits: list[tuple[float, int]] = []
+        """When it got a call for a marked account, and the number of that client."""
         self._chain = chain
         self._now = now
         self._broadcast = broadcast
         self._indexed_at: dict[Block, float] = {}
         """When each block that the node has imported during the run is in its log index."""
         self._index_busy_until = 0.0
-        self._mempool: set[str] = set()
+        self._mempool: dict[str, Transaction] = {}
         self._pending_nonces: dict[str, int] = {}
         self._subscriptions: dict[str, _Subscription] = {}
-        self._filters: dict[str, list[Json]] = {}
+        self._filters: dict[str, list[Json | str]] = {}
         self._next_subscription = 0
 
     def adopt(self, view: View) -> None:
@@ -104,7 +119,7 @@ class Node:
         self._index_busy_until = max(self._index_busy_until, self._now() + self.behaviour.index_delay)
         for block in added:
             self._indexed_at[block] = self._index_busy_until
-            for transaction in block.sent:
+            for transaction in block.sent.values():
                 self.receive(transaction)
         logs = [{**log, "removed": True} for block in removed for log in block.logs]
         logs += [log for block in added for log in block.logs]
@@ -117,7 +132,7 @@ class Node:
                 subscription.deliver(event)
 
     def receive(self, transaction: Transaction) -> None:
-        self._mempool.add(transaction.hash)
+        self._mempool[transaction.hash] = transaction
         nonce = self._pending_nonces.get(transaction.sender, 0)
         self._pending_nonces[transaction.sender] = max(nonce, transaction.nonce + 1)
 
@@ -137,6 +152,29 @@ class Node:
             raise RpcError(f"the method {method} does not exist/is not available", -32601)
         return getattr(self, method)(*params)
 
+    def dry_run(self, method: str, params: Sequence[Any]) -> Any:
+        """The result of a read, which is not recorded. Raises RpcError also if it would be wrong or incomplete."""
+        node = copy.copy(self)
+        node.wrong_responses = []
+        node.visits = []
+        result = node.call(method, params)
+        if node.wrong_responses or (method == "eth_getLogs" and not node._has_indexed(*params)):
+            raise RpcError("wrong data")
+        return result
+
+    def has_filter(self, name: str) -> bool:
+        return name in self._filters
+
+    def _has_indexed(self, query: Json) -> bool:
+        if self._number(query.get("toBlock", "latest")) > self.view.head.number:
+            return False
+        return all(self._indexed_at.get(block, 0.0) <= self._now() for block in self._range(query))
+
+    def _record_lacking(self, blocks: Iterable[Block]) -> None:
+        """To lack a block is wrong data only for a node on a fork. Others are just behind."""
+        if self.behaviour.fork is not None:
+            self._record_wrong(block.number for block in blocks)
+
     def _record_wrong(self, numbers: Iterable[int]) -> None:
         now = self._now()
         self.wrong_responses += [(now, number) for number in numbers]
@@ -149,7 +187,9 @@ class Node:
     def _number(self, name: str) -> int:
         if name in {"latest", "pending"}:
             return self.view.head.number
-        if name in {"safe", "finalized"}:
+        if name == "safe":
+            return self.view.at_or_below(self._number("finalized") + FINALITY_DEPTH - SAFE_DEPTH).number
+        if name == "finalized":
             finalized = self.behaviour.finalized or self.view.head.number - FINALITY_DEPTH
             return self.view.at_or_below(finalized).number
         return self.behaviour.first_block if name == "earliest" else int(name, 16)
@@ -163,7 +203,10 @@ class Node:
             return block
         if len(name) == 66:
             block = self._chain.by_hash.get(name)
-            if block is None or not (self.view.contains(block) or block in self._indexed_at):
+            if block is None:
+                return None
+            if not self.view.contains(block) and block not in self._indexed_at:
+                self._record_lacking([block])
                 return None
         else:
             number = self._number(name)
@@ -183,6 +226,8 @@ class Node:
         return block
 
     def _read_state(self, method: str, params: Sequence[Any]) -> str:
+        if method == "eth_getBalance" and params[0].startswith(MARKER):
+            self.visits.append((self._now(), int(params[0].removeprefix(MARKER)[:8], 16)))
         position = STATE_METHODS[method]
         name = params[position] if len(params) > position else "latest"
         if self.behaviour.ignores_block_parameter:
@@ -209,6 +254,7 @@ class Node:
         for block in self._chain.inclusions.get(transaction, ()):
             if self.view.contains(block) and block.number >= self.behaviour.first_block:
                 return self._served(block), block.transactions.index(transaction)
+        self._record_lacking(self._chain.inclusions.get(transaction, ()))
         return None
 
     def _indexed_logs(self, block: Block) -> list[Json]:
@@ -265,7 +311,7 @@ class Node:
             block, index = inclusion
             return block.transaction(index)
         if transaction in self._mempool:
-            return {"hash": transaction, "blockNumber": None, "blockHash": None, "transactionIndex": None}
+            return self._mempool[transaction].document()
         return None
 
     def eth_getTransactionReceipt(self, transaction: str) -> Json | None:
@@ -286,6 +332,8 @@ class Node:
         return None
 
     def eth_getTransactionCount(self, account: str, name: str | Json = "latest") -> str:
+        if name != "pending":
+            self._record_lacking(self._chain.views[-1].beyond(self.view))
         nonces = self._pending_nonces if name == "pending" else self._state_block(name).nonces
         return hex(nonces.get(account, 0))
 
@@ -302,7 +350,12 @@ class Node:
         self._filters[name] = []
         return name
 
-    def eth_getFilterChanges(self, name: str) -> list[Json]:
+    def eth_newBlockFilter(self) -> str:
+        name = self.subscribe(None, lambda name, header: self._filters[name].append(header["hash"]))
+        self._filters[name] = []
+        return name
+
+    def eth_getFilterChanges(self, name: str) -> list[Json | str]:
         if name not in self._filters:
             raise RpcError("filter not found")
         changes = self._filters[name]

@@ -16,8 +16,9 @@ from typing import Any, TypeVar
 from consistency.checks import Limits, check_ejections
 from consistency.evm.faults import all_faults
 from consistency.evm.network import Network
-from consistency.evm.node import CHAIN_ID, FINALITY_DEPTH, Node
+from consistency.evm.node import FINALITY_DEPTH, Node
 from consistency.evm.server import response_to
+from consistency.evm.transactions import CHAIN_ID
 from consistency.history import Ejection, Violation
 from consistency.runner import play
 from consistency.schedule import choose, draw
@@ -37,7 +38,7 @@ WARM_UP = 3.0
 MAX_LATENCY = 0.1
 """Seconds until a node responds. A reorg can therefore fall between the steps of a round."""
 
-_AVAILABILITY_FAULTS = ("dying-node", "stalled-node")
+_AVAILABILITY_FAULTS = ("dying-node", "stalled-node", "failing-node", "broken-responses")
 """Health checks take these nodes out, and they do not run here."""
 
 _T = TypeVar("_T")
@@ -52,6 +53,7 @@ def check_rounds(seed: int, frequency: int = 1, limits: Limits | None = None) ->
 async def _run(seed: int, frequency: int, limits: Limits) -> list[Violation]:
     run = Run(seed, 0, DURATION, clock=asyncio.get_running_loop().time)
     network = Network(run)
+    network.chain.has_small_blocks = True  # sizes do not matter without a transport
     comparison = _Comparison(network)
     faults = [each for each in choose(all_faults(network), seed) if each.name not in _AVAILABILITY_FAULTS]
     episodes = draw(faults, seed, DURATION, frequency)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from random import Random
 from typing import Any
 
 from aiohttp import WSMsgType, web
@@ -16,10 +18,16 @@ from support import free_port
 
 Handler = Callable[[str, Sequence[Any]], Any]
 
+SLOW_SECONDS = (0.02, 0.4)
+STALL_SECONDS = 2.6
+STALL_SHARE = 0.03
+"""How long a slow node takes for most requests, and for this share of them."""
+
 
 class NodeServer:
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, random: Random) -> None:
         self.node = node
+        self._random = random
         self._port = free_port()
         self.url = f"http://127.0.0.1:{self._port}"
         self._http = web.Server(self._handle, access_log=None, handler_cancellation=True)
@@ -45,9 +53,35 @@ class NodeServer:
             return await self._serve_websocket(request)
         if request.method != "POST":
             return web.Response()
-        return web.Response(
-            body=_respond(await request.read(), self.node.call), content_type="application/json"
-        )
+        body = await self._process(await request.read(), self._call)
+        headers = {"Content-Type": "application/json"}
+        if "gzip" in request.headers.get("Accept-Encoding", ""):  # at any size, as geth does
+            body = gzip.compress(body, compresslevel=1)
+            headers["Content-Encoding"] = "gzip"
+        if self._random.random() >= self.node.behaviour.broken_share:
+            return web.Response(body=body, headers=headers)
+        response = web.StreamResponse(headers={**headers, "Content-Length": str(len(body))})
+        with suppress(ConnectionError):
+            await response.prepare(request)
+            await response.write(body[: len(body) // 2])
+        response.force_close()
+        return response
+
+    async def _process(self, body: bytes | str, handler: Handler) -> bytes:
+        """A slow node reads its chain in the middle of the delay, so a response may be outdated when it arrives."""
+        if not self.node.behaviour.is_slow:
+            return _respond(body, handler)
+        is_stalled = self._random.random() < STALL_SHARE
+        delay = STALL_SECONDS if is_stalled else self._random.uniform(*SLOW_SECONDS)
+        await asyncio.sleep(delay / 2)
+        response = _respond(body, handler)
+        await asyncio.sleep(delay / 2)
+        return response
+
+    def _call(self, method: str, params: Sequence[Any]) -> Any:
+        if self._random.random() < self.node.behaviour.failing_share:
+            raise RpcError("internal error", -32603)
+        return self.node.call(method, params)
 
     async def _serve_websocket(self, request: web.BaseRequest) -> web.StreamResponse:
         socket = web.WebSocketResponse(compress=False)
@@ -64,7 +98,7 @@ class NodeServer:
 
         def call(method: str, params: Sequence[Any]) -> Any:
             if method != "eth_subscribe":
-                return self.node.call(method, params)
+                return self._call(method, params)
             if params[0] not in {"newHeads", "logs"}:
                 raise RpcError(f"no {params[0]} subscription in eth namespace", -32601)
             query = params[1] if len(params) > 1 else {}
@@ -75,7 +109,7 @@ class NodeServer:
         try:
             async for message in socket:
                 if message.type is WSMsgType.TEXT:
-                    outbox.put_nowait(_respond(message.data, call))
+                    outbox.put_nowait(await self._process(message.data, call))
         finally:
             sender.cancel()
             for name in subscriptions:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from eth_utils import keccak
 
-from consistency.checks import Limits
-from consistency.evm.chain import ACCOUNTS, Block, Chain, Json, Transaction, View, provisional_hash
+from consistency.checks import Limits, check_reads
+from consistency.evm.chain import Block, Chain, Json, View, provisional_hash
+from consistency.evm.heads import check_heads
 from consistency.evm.interpret import Interpreter
 from consistency.evm.streams import Stream, check_stream
+from consistency.evm.transactions import ACCOUNTS, Transaction
 from consistency.evm.transport import Exchange
 from consistency.history import Guarantee, Operation, Read
 from consistency.truth import Truth
@@ -24,15 +27,15 @@ class World:
     def __init__(self) -> None:
         self.chain = Chain(seed=1)
         self.truth = Truth()
-        self.blocks = [self._publish(self.chain.genesis(0))]
-        self.blocks += [self._mine(self.chain.views[-1]) for _ in range(3)]
-        self.rival = self._mine(self.chain.views[-1].truncated(2))
+        self.blocks = [self.publish(self.chain.genesis(0))]
+        self.blocks += [self.mine(self.chain.views[-1]) for _ in range(3)]
+        self.rival = self.mine(self.chain.views[-1].truncated(2))
 
-    def _mine(self, view: View) -> Block:
+    def mine(self, view: View) -> Block:
         sent = [Transaction(account, len(self.chain.views)) for account in ACCOUNTS[:2]]
-        return self._publish(self.chain.extend(view, 0, sent))
+        return self.publish(self.chain.extend(view, 0, sent))
 
-    def _publish(self, view: View) -> Block:
+    def publish(self, view: View) -> Block:
         self.truth.add_block(view.head.hash, view.head.number, view.head.parent and view.head.parent.hash)
         self.truth.move_node(
             "node", self.truth.announce(view.head.hash, len(self.chain.views)), len(self.chain.views)
@@ -43,6 +46,16 @@ class World:
     def interpret(self, method: str, *params: Any, result: Any, cap: int | None = None) -> Operation:
         (operation,) = Interpreter(self.chain, self.truth, cap).operations([exchange(method, params, result)])
         return operation
+
+    def broken_after(self, seen: Block, method: str, *params: Any, result: Any) -> list[Guarantee]:
+        """What a result violates if its client has seen this block."""
+        shown = exchange("eth_getBlockByHash", (seen.hash, False), seen.document())
+        exchanges = [
+            replace(shown, completed=8),
+            replace(exchange(method, params, result), invoked=9, completed=9),
+        ]
+        history = Interpreter(self.chain, self.truth).operations(exchanges)
+        return [violation.guarantee for violation in check_reads(history, self.truth, Limits())]
 
     def stream_rules(self, logs: list[Json], opened: float = 0.5, last_open: float = 5) -> list[str]:
         deliveries = [exchange("eth_subscription", (), log) for log in logs]
@@ -99,7 +112,10 @@ def test_a_block_of_a_fork_or_with_changed_content_is_a_defect(world: World) -> 
 
 def test_null_or_a_preconfirmed_receipt_shows_no_block_and_lacks_the_real_one(world: World) -> None:
     transaction = world.rival.transactions[0]
-    for result in (None, {"blockNumber": "0x3", "blockHash": provisional_hash(3)}):
+    for result in (
+        None,
+        {"transactionHash": transaction, "blockNumber": "0x3", "blockHash": provisional_hash(3)},
+    ):
         operation = world.interpret("eth_getTransactionReceipt", transaction, result=result)
         assert (operation.block, operation.missing, operation.defect) == (None, world.rival.hash, None)
 
@@ -133,12 +149,13 @@ def test_a_capped_range_is_right_only_if_all_nodes_have_that_cap(world: World) -
 
 
 def test_a_lookup_or_nonce_without_the_clients_transaction_lacks_its_write(world: World) -> None:
-    sent = Transaction(ACCOUNTS[5], 7)
+    sent = Transaction(ACCOUNTS[5], 0)
+    world.truth.writes[sent.hash] = ("node", 5)
     exchanges = [
         exchange("eth_sendRawTransaction", [sent.raw], sent.hash),
         exchange("eth_getTransactionByHash", [sent.hash], None),
-        exchange("eth_getTransactionCount", [sent.sender, "pending"], "0x7"),
-        exchange("eth_getTransactionCount", [sent.sender, "pending"], "0x8"),
+        exchange("eth_getTransactionCount", [sent.sender, "pending"], "0x0"),
+        exchange("eth_getTransactionCount", [sent.sender, "pending"], "0x1"),
     ]
     operations = Interpreter(world.chain, world.truth).operations(exchanges)
     assert [operation.missing_write for operation in operations] == [None, sent.hash, sent.hash, None]
@@ -174,3 +191,74 @@ def test_a_stream_is_not_silent_about_a_log_that_it_has_removed_since_it_was_las
     deliveries = [exchange("eth_subscription", (), log) for log in logs_of(*world.blocks) + removed]
     stream = Stream("alice", {}, opened=0.5, last_open=3.5, deliveries=deliveries)
     assert list(check_stream(stream, world.chain, world.truth, Limits(stream_delay=0))) == []
+
+
+def test_logs_up_to_latest_must_reach_the_block_that_the_client_has_seen(world: World) -> None:
+    call = ("eth_getLogs", {"fromBlock": "0x2", "toBlock": "latest"})
+    assert world.broken_after(world.blocks[1], *call, result=[]) == []
+    assert world.broken_after(world.blocks[2], *call, result=[]) == [Guarantee.COMPLETE]
+    assert world.broken_after(world.blocks[2], *call, result=world.blocks[2].logs) == []
+    assert world.broken_after(world.blocks[3], *call, result=world.blocks[2].logs) == [Guarantee.COMPLETE]
+
+
+def test_a_range_may_be_cut_short_by_a_rewind_only_until_the_client_sees_the_new_block(world: World) -> None:
+    world.publish(world.chain.views[-1].truncated(2))
+    regrown = world.mine(world.chain.views[-1])
+    call = ("eth_getLogs", {"fromBlock": "0x3", "toBlock": "0x3"})
+    assert world.broken_after(world.rival, *call, result=[]) == []
+    assert world.broken_after(regrown, *call, result=[]) == [Guarantee.COMPLETE]
+
+
+def test_an_empty_list_of_receipts_needs_an_empty_block(world: World) -> None:
+    assert world.broken_after(world.rival, "eth_getBlockReceipts", "0x0", result=[]) == []
+    assert world.broken_after(world.rival, "eth_getBlockReceipts", "0x3", result=[]) == [Guarantee.VALID]
+
+
+@pytest.mark.parametrize(
+    ("tag", "nonce", "expected"),
+    [
+        ("pending", 6, []),
+        ("pending", 7, [Guarantee.VALID]),
+        ("latest", 2, [Guarantee.MONOTONIC]),
+        ("latest", 3, []),
+        ("latest", 5, []),
+        ("latest", 6, [Guarantee.VALID]),
+    ],
+)
+def test_a_nonce_counts_the_seen_blocks_and_no_more_than_exists(
+    world: World, tag: str, nonce: int, expected: list[Guarantee]
+) -> None:
+    for sent in range(6):
+        world.truth.writes[Transaction(ACCOUNTS[0], sent).hash] = ("node", 0)
+    call = ("eth_getTransactionCount", ACCOUNTS[0], tag)
+    assert world.broken_after(world.blocks[2], *call, result=hex(nonce)) == expected
+
+
+def test_a_transaction_is_acknowledged_with_its_own_hash_once_a_node_has_it(world: World) -> None:
+    sent = Transaction(ACCOUNTS[5], 0)
+    other = Transaction(ACCOUNTS[5], 1)
+    assert world.interpret("eth_sendRawTransaction", sent.raw, result=sent.hash).defect is not None
+    world.truth.writes[sent.hash] = ("node", 5)
+    assert world.interpret("eth_sendRawTransaction", sent.raw, result=sent.hash).defect is None
+    assert world.interpret("eth_sendRawTransaction", sent.raw, result=other.hash).defect is not None
+    assert world.interpret("eth_getTransactionByHash", sent.hash, result=other.document()).defect is not None
+
+
+@pytest.mark.parametrize("is_filter", [False, True])
+def test_heads_must_not_be_skipped_repeated_or_withheld(world: World, is_filter: bool) -> None:
+    def rules(*blocks: Block, opened: float = 0.5, last_open: float = 5) -> list[str]:
+        results = [[block.hash] if is_filter else block.header for block in blocks]
+        stream = Stream("alice", None, opened, last_open, [exchange("", (), each) for each in results])
+        return [violation.rule for violation in check_heads(stream, world.chain, world.truth, Limits())]
+
+    _, first, second, third = world.blocks
+    after_rival = world.mine(world.chain.views[-1])
+    assert rules(first, second, third, world.rival, after_rival, last_open=60) == []
+    assert rules(first, second, world.rival) == []
+    assert rules(second, opened=1.5) == []
+    assert rules(second) == ["stream skips a head"]
+    assert rules(first, third, opened=3.5) == ["stream skips a head"]
+    assert rules(first, second, third, after_rival) == ["stream skips a head"]
+    assert rules(after_rival, opened=3.5) == ["stream skips a head"]  # a reorg just after a reconnect
+    assert rules(first, second, first) == ["stream repeats a head"]
+    assert rules(first, last_open=60) == ["stream is silent"]

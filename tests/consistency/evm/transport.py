@@ -8,10 +8,11 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 import aiohttp
-from msgspec import DecodeError, json
+from msgspec import DecodeError, Raw, json
 
 from consistency.workload import CALL_TIMEOUT
 
@@ -19,6 +20,8 @@ Call = tuple[Any, ...]
 """A method and its parameters."""
 
 _FAILURES = (aiohttp.ClientError, OSError, TimeoutError, DecodeError)
+_MESSAGE = json.Decoder(dict[str, Raw] | list[dict[str, Raw]])
+_SHARED_BYTES = 1000
 _NUMBER = re.compile(r"\b(0x)?[0-9a-f]*\d[0-9a-f]*\b")
 
 
@@ -34,19 +37,27 @@ class Exchange:
     via: str
     result: Any = None
     error: str | None = None
+    able_nodes: frozenset[str] | None = None
+    """See `Operation.able_nodes`."""
 
 
 class Transport:
-    """Sends calls over HTTP, or over the WebSocket while `connect` has one open."""
+    """Sends calls over HTTP, or over the WebSocket while `connect` has one open. `failed` gets each call that fails."""
 
     def __init__(
-        self, client: str, url: str, session: aiohttp.ClientSession, now: Callable[[], float]
+        self,
+        client: str,
+        url: str,
+        session: aiohttp.ClientSession,
+        now: Callable[[], float],
+        failed: Callable[[Exchange], None],
     ) -> None:
         self.exchanges: list[Exchange] = []
         self._client = client
         self._url = url
         self._session = session
         self._now = now
+        self._failed = failed
         self._ids = itertools.count(1)
         self._socket: aiohttp.ClientWebSocketResponse | None = None
         self._reader: asyncio.Task[None] | None = None
@@ -79,7 +90,7 @@ class Transport:
         async for message in socket:
             if message.type is not aiohttp.WSMsgType.TEXT:
                 break
-            document = json.decode(message.data)
+            document = _decode(message.data)
             first = document[0] if isinstance(document, list) else document
             if first.get("method") == "eth_subscription":
                 now = self._now()
@@ -98,6 +109,7 @@ class Transport:
     def _record_error(self, method: str, error: str) -> None:
         now = self._now()
         self.exchanges.append(Exchange(self._client, method, (), now, now, "ws", error=error))
+        self._failed(self.exchanges[-1])
 
     async def send(self, calls: Sequence[Call], *, batch: bool = False) -> list[Exchange]:
         """Send one call, or a batch."""
@@ -129,6 +141,7 @@ class Transport:
                 exchange.result = response["result"]
             else:
                 exchange.error = _error_text(response)
+                self._failed(exchange)
             exchanges.append(exchange)
         self.exchanges += exchanges
         return exchanges
@@ -138,10 +151,10 @@ class Transport:
         headers = {"Content-Type": "application/json"}
         async with self._session.post(self._url, data=body, headers=headers) as response:
             text = await response.read()
-        if response.content_type != "application/json":
+        if not text.lstrip().startswith((b"{", b"[")):
             return {"error": {"message": f"status {response.reason}"}}, None
         source = (response.headers.get(name) for name in ("X-Nodegate-Node", "X-Cache"))
-        return json.decode(text), " ".join(filter(None, source))
+        return _decode(text), " ".join(filter(None, source))
 
     async def _send_frame(self, body: bytes, ids: Sequence[int]) -> Any:
         assert self._socket is not None
@@ -153,6 +166,26 @@ class Transport:
                 return await future
         finally:
             self._waiting = {}
+
+
+def _decode(text: bytes | str) -> Any:
+    """Equal large results share one object. Otherwise the history of a run would take gigabytes."""
+    message = _MESSAGE.decode(text)
+    if isinstance(message, list):
+        return [_decode_members(each) for each in message]
+    return _decode_members(message)
+
+
+def _decode_members(response: dict[str, Raw]) -> dict[str, Any]:
+    return {
+        name: _decode_shared(bytes(raw)) if len(raw) > _SHARED_BYTES else json.decode(raw)
+        for name, raw in response.items()
+    }
+
+
+@lru_cache(maxsize=512)
+def _decode_shared(text: bytes) -> Any:
+    return json.decode(text)
 
 
 def _match(requests: Sequence[dict[str, Any]], document: Any) -> list[dict[str, Any]]:

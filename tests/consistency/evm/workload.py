@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from consistency.checks import Limits
@@ -11,7 +12,9 @@ from consistency.evm.clients import QUORUM_POLICY, all_clients
 from consistency.evm.faults import all_faults
 from consistency.evm.interpret import Interpreter
 from consistency.evm.network import Network
-from consistency.evm.streams import check_stream
+from consistency.evm.node import Node, RpcError
+from consistency.evm.transactions import Transaction
+from consistency.evm.transport import Exchange
 from consistency.history import Operation, Violation
 from consistency.schedule import Fault
 from consistency.workload import Pool, Run, Workload
@@ -38,15 +41,45 @@ class EvmWorkload(Workload):
         caps = {node.behaviour.max_logs for node in self.network.nodes}
         if len(caps) == 1:
             self._interpreter.shared_log_cap = caps.pop()
+        for client in self._clients:
+            client.marks_its_node = True
+            client.on_failure = self._record_able_nodes
         return [client.work(url) for client in self._clients]
 
+    def _record_able_nodes(self, exchange: Exchange) -> None:
+        exchange.able_nodes = frozenset(node.name for node in able_nodes(self.network, exchange))
+
     def history(self) -> Sequence[Operation]:
-        for at, number in sorted(each for node in self.network.nodes for each in node.wrong_responses):
+        truth = self.run.truth
+        nodes = self.network.nodes
+        for at, number, name in sorted((*each, node.name) for node in nodes for each in node.wrong_responses):
             for block in self.network.chain.by_number[number]:
-                self.run.truth.record_wrong_response(block.hash, at)
+                truth.record_wrong_response(name, block.hash, at)
+        for at, number, name in sorted((*each, node.name) for node in nodes for each in node.visits):
+            truth.record_visit(self._clients[number].name, name, at)
         return [each for client in self._clients for each in self._interpreter.operations(client.exchanges)]
 
     def check(self, limits: Limits) -> Iterator[Violation]:
         for client in self._clients:
-            for stream in client.streams:
-                yield from check_stream(stream, self.network.chain, self.run.truth, limits)
+            yield from client.check_streams(self.network.chain, limits)
+
+
+def able_nodes(network: Network, exchange: Exchange) -> Sequence[Node]:
+    """The nodes that have a correct result for a call that has just failed, whether or not they are alive."""
+    if exchange.method == "close":  # no call
+        return []
+    if exchange.method in {"connect", "eth_subscribe", "eth_newFilter", "eth_newBlockFilter"}:
+        return network.nodes
+    if exchange.method == "eth_sendRawTransaction":
+        name = Transaction.parse(exchange.params[0]).hash
+        _, accepted = network.run.truth.writes.get(name, ("", math.inf))
+        return [] if accepted < exchange.invoked else network.nodes
+    if exchange.method == "eth_getFilterChanges":
+        # If the gateway has kept the filter itself, any node would have done.
+        return [node for node in network.nodes if node.has_filter(exchange.params[0])] or network.nodes
+    results = {}
+    for node in network.nodes:
+        with suppress(RpcError):
+            results[node] = node.dry_run(exchange.method, exchange.params)
+    # Null is a result only if no node has more.
+    return [node for node, result in results.items() if result is not None] or list(results)

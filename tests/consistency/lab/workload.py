@@ -200,7 +200,7 @@ class LabWorkload(Workload):
                 found = own_hash(height, now)
                 if found != self.chain.hash_of(height):
                     self._forked[found] = height
-                    self.run.truth.record_wrong_response(block_id(height), self.run.now())
+                    self.run.truth.record_wrong_response(node.id, block_id(height), self.run.now())
                 return found
 
             with patch.object(node.simulated, "hash_of", recorded_hash):

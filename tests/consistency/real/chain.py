@@ -8,7 +8,8 @@ from typing import Any
 
 from eth_account import Account
 
-from consistency.evm.chain import ACCOUNTS, CONTRACTS, EVENTS, Chain, Json, account_topic, digest
+from consistency.evm.chain import CONTRACTS, EVENTS, Chain, Json, account_topic, digest
+from consistency.evm.transactions import ACCOUNTS
 from consistency.evm.transport import Call
 
 CHAIN_ID = 31337
@@ -111,8 +112,8 @@ class RecordedBlock:
     def header(self) -> Json:
         return {name: self.summary[name] for name in _HEADER_FIELDS}
 
-    def document(self) -> Json:
-        return self.summary
+    def document(self, *, full: bool = False) -> Json:
+        return {**self.summary, "transactions": self.full_transactions} if full else self.summary
 
     def transaction(self, index: int) -> Json:
         return self.full_transactions[index]
@@ -128,6 +129,7 @@ class RecordedChain(Chain):
 
     def record(self, block: RecordedBlock) -> None:
         self._add(block)
+        self.index(block, block.transactions)
         self._by_value |= dict.fromkeys(block.values.values(), block)
 
     def block_of_state(self, value: str) -> RecordedBlock | None:

@@ -17,10 +17,18 @@ import aiohttp
 
 from consistency.checks import Limits
 from consistency.evm.chain import Json, View, state_key
-from consistency.evm.clients import QUORUM_POLICY, Backend, Client, Indexer, Poller, Subscriber, Wallet
+from consistency.evm.clients import (
+    QUORUM_POLICY,
+    Backend,
+    BlockPoller,
+    Client,
+    Indexer,
+    Poller,
+    Subscriber,
+    Wallet,
+)
 from consistency.evm.interpret import Interpreter
 from consistency.evm.node import FINALITY_DEPTH
-from consistency.evm.streams import check_stream
 from consistency.history import Operation, Violation
 from consistency.real.chain import RecordedBlock, RecordedChain, genesis, sign_transactions, state_reads
 from consistency.real.nodes import AnvilNode, GethNode, RealNode
@@ -58,7 +66,8 @@ class RealWorkload(Workload):
         self._position = 0  # of the next block in its branch
         self._timestamp = int(time.time()) - START_HEIGHT
         sightings: deque[Json] = deque(maxlen=8)
-        roles = (Wallet,) * 8 + (Backend, HeadIndexer, Subscriber) * 3 + (Poller,) * 2
+        follower = BlockPoller if run.is_http_only else Subscriber
+        roles = (Wallet,) * 8 + (Backend, HeadIndexer, follower) * 3 + (Poller,) * 2
         self._clients: list[Client] = [role(run, number, sightings) for number, role in enumerate(roles)]
 
     @asynccontextmanager
@@ -208,8 +217,7 @@ class RealWorkload(Workload):
         if self.node_type.rolls_back and self._branch > 0:
             return
         for client in self._clients:
-            for stream in client.streams:
-                yield from check_stream(stream, self._chain, self.run.truth, limits)
+            yield from client.check_streams(self._chain, limits)
 
 
 class GethWorkload(RealWorkload):

@@ -1,0 +1,96 @@
+"""A real gateway under the fault schedules of fixed seeds. It takes three minutes, and should have two cores to itself."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import pytest
+
+from consistency.checks import Limits
+from consistency.evm.workload import EvmWorkload
+from consistency.history import Guarantee, Harm
+from consistency.lab.beacon import BeaconWorkload
+from consistency.lab.hornet import HornetWorkload
+from consistency.lab.iri import IriWorkload
+from consistency.lab.rebased import RebasedWorkload
+from consistency.report import ERRORS, EXEMPT, OPERATIONS, count_findings, format_seed, format_summary
+from consistency.runner import Options, Result, run_seeds
+from consistency.targets import Nodegate
+
+pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
+
+MAX_PER_10_000: dict[str, float | None] = {
+    Guarantee.VALID: 0,
+    Guarantee.MONOTONIC: 0,
+    Guarantee.SHARED: 0,
+    Guarantee.READ_YOUR_WRITES: 0,
+    Guarantee.COMPLETE: 0,
+    Guarantee.CONTAINED: 0,
+    Guarantee.EJECTION: 0,
+    Harm.WRONG_TO_OWN: None,
+    Harm.WRONG_TO_OTHERS: None,
+    Harm.AVOIDABLE_ERROR: None,
+    ERRORS: 400,
+    EXEMPT: None,
+}
+"""The bound of each row, per 10,000 operations of all seeds. A row with None is only printed."""
+
+MAX_ERROR_SHARE_OF_A_SEED = 0.2
+"""So that the total cannot hide one kind of node, or one schedule, that fails."""
+
+EVM_SEEDS = (1, 2, 5, 7, 6, 9, 18, 24)
+"""The last four have wrong data: a gap in old logs, wrong state, a lost log index, and a fork."""
+
+LIMITS = Limits(ejection=math.inf)
+"""The time until an ejection depends on the machine. `evm/test_rounds.py` asserts it in virtual time."""
+
+JOBS = 2
+
+
+@pytest.fixture(scope="module")
+def results() -> Sequence[Result]:
+    evm = Options(workload=EvmWorkload, target=Nodegate, operations=4000, duration=28.0, limits=LIMITS)
+    cases = [(seed, evm) for seed in EVM_SEEDS]
+    for workload in (RebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload):
+        faults = ["late-node", "lag"]
+        if workload is BeaconWorkload:
+            faults += ["empty-slots", "reorg"]
+        options = Options(
+            workload=workload, target=Nodegate, operations=1500, duration=10.0, faults=faults, limits=LIMITS
+        )
+        cases.append((100 + len(cases), options))
+    return list(run_seeds(cases, JOBS))
+
+
+def test_every_count_is_within_its_bound(
+    results: Sequence[Result], capsys: pytest.CaptureFixture[str]
+) -> None:
+    counts = count_findings(results)
+    operations = counts.pop(OPERATIONS)
+    lines = ["", *map(format_seed, results), f"{OPERATIONS:<50}{operations:>8,}"]
+    exceeded = []
+    for row, count in counts.items():
+        rate = MAX_PER_10_000[row]
+        bound = "not asserted"
+        if rate is not None:
+            allowed = math.floor(rate * operations / 10_000)
+            bound = f"at most {allowed:,}"
+            if count > allowed:
+                exceeded.append(row)
+        lines.append(f"{row:<50}{count:>8,}  {bound}")
+    with capsys.disabled():
+        print("\n".join(lines))
+    assert not exceeded, format_summary(results, examples=2)
+
+
+def test_no_seed_passes_by_refusing_calls(results: Sequence[Result]) -> None:
+    for result in results:
+        assert result.errors.total() <= MAX_ERROR_SHARE_OF_A_SEED * result.operations, format_summary(
+            [result]
+        )
+
+
+def test_the_schedules_reach_the_caches_and_the_comparison_of_nodes(results: Sequence[Result]) -> None:
+    assert any(result.cache_hits for result in results)
+    assert any(ejection.for_wrong_data for result in results for ejection in result.ejections)
