@@ -10,7 +10,7 @@
 | `schedule` | draws the faults of a seed; pure |
 | `workload` | the interface of a kind: its nodes, clients and faults |
 | `targets` | what stands between the clients and the nodes |
-| `runner` | runs one seed |
+| `runner` | runs seeds |
 | `report` | formats the results |
 
 A seed fixes the chain, the schedule and each client's choices, but not the timing of real processes. A violation may

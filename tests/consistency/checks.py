@@ -36,7 +36,7 @@ UNOBSERVED_SECONDS = 1.0
 """How long a gateway may take to see a node's new head."""
 
 RETURN_SECONDS = 5.0
-"""How long after the end of its fault a node counts as able to avoid an error."""
+"""How long after the end of its fault a node does not yet make an error avoidable."""
 
 _OUTDATED = "result lacks what a seen block has"
 

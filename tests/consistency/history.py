@@ -69,7 +69,7 @@ class Operation:
     error: str | None = None
     """Errors are counted, but violate no guarantee."""
     able_nodes: frozenset[str] | None = None
-    """After an error, the nodes that had the data for this call. None: the workload cannot tell, so all count."""
+    """After an error, the nodes that had the data for this call. None: unknown, so all count."""
     read: Read = Read.KNOWN
     block: str | None = None
     """The id of the block that the response reveals."""

@@ -126,7 +126,7 @@ def run_seeds(cases: Sequence[tuple[int, Options]], jobs: int) -> Iterator[Resul
 
 
 def run_in_new_loop(seed: int, options: Options) -> Result:
-    # A full collection of the history would stop the simulated nodes for long enough to fail their probes.
+    # A full collection of the history would pause the simulated nodes, which run in this process.
     gc.disable()
     try:
         return uvloop.run(run_seed(seed, options))
