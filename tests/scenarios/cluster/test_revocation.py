@@ -56,7 +56,7 @@ async def two_gateways(registry: str | None) -> AsyncIterator[list[Gateway]]:
                 registry or f"\n[registry]\nurl = {seeds}\n"
             )
             toml += "\n[gateway]\nwatchdog_timeout = 3600\n"  # a stopped daemon stays stopped
-            gateway = Gateway(toml=toml, strict=True, start=False)
+            gateway = Gateway(toml=toml, start=False)
             (gateway.home / "secret").write_text("shared by all\n")
             gateways.append(await stack.enter_async_context(gateway))
         await asyncio.gather(*(gateway.start() for gateway in gateways))

@@ -50,7 +50,7 @@ async def test_a_frozen_daemon_recovers_alerts_and_removes_a_bad_node(
     toml = f'[gateway]\nhealth = "{health}"\nwatchdog_timeout = 8\n[dashboard]\nenabled = false\n'
     async with quick_lab() as lab:
         await lab.start(3, kind="evm")
-        async with Gateway(lab.nodes, toml=toml, strict=True) as gateway:
+        async with Gateway(lab.nodes, toml=toml) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             master = gateway.haproxy_pids[0]
             assert gateway.process is not None

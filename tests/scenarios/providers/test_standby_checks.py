@@ -7,7 +7,7 @@ import pytest
 from nodegate.common.model import Node
 from nodegate.tools.lab.rpc_provider import LabProvider
 from support import until
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -24,7 +24,7 @@ async def test_a_provider_is_spared_only_while_it_is_on_standby() -> None:
         async with (
             LabProvider(first.url) as own,
             LabProvider(second.url) as provider,
-            Gateway([Node(id="own", url=own.url, kind="evm")], toml=AFFINE, strict=True) as gateway,
+            Gateway([Node(id="own", url=own.url, kind="evm")]) as gateway,
         ):
             await gateway.until_serving("own")
             record = {"id": "provider", "kind": "evm", "url": provider.url, "tier": 2}

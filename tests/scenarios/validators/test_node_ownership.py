@@ -9,7 +9,7 @@ from nodegate.relay.validators.formats import FEE_RECIPIENTS
 from nodegate.tools.lab.beacon_validators import PROPOSERS
 from support import until
 from support.clients.validator_registrations import ALICE, fee_recipient
-from support.gateway import AFFINE, Gateway, quick_lab
+from support.gateway import Gateway, quick_lab
 
 pytestmark = pytest.mark.scenario
 
@@ -19,7 +19,7 @@ BLOCK = "/eth/v3/validator/blocks/20000000?randao_reveal=0xc0"
 async def test_a_backup_with_a_password_builds_blocks_until_it_is_declared_a_provider() -> None:
     async with ClientSession() as session, quick_lab() as lab:
         local, remote = await lab.start(2, "beacon")
-        async with Gateway([local], toml=AFFINE, strict=True) as gateway:
+        async with Gateway([local]) as gateway:
 
             async def is_excluded() -> bool:
                 shown = (await gateway.api("GET", "/api/v1/nodes/remote"))["validator_registrations"]
