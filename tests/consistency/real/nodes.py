@@ -104,7 +104,7 @@ class GethNode(RealNode):
 
     def _geth(self) -> Sequence[str]:
         if geth.BINARY is None:
-            raise RuntimeError("geth is not installed: see tests/support/nodes/geth.py")
+            raise RuntimeError("geth is not installed: run scripts/setup system")
         return (geth.BINARY, "--datadir", str(self._directory), "--state.scheme", "hash", "--cache", "64")
 
     def command(self) -> Sequence[str]:
