@@ -113,8 +113,6 @@ _DAMAGE_CODES = {
     sqlite3.SQLITE_READONLY,  # the header names an unknown version
 }
 
-_EntryRow = tuple[int, str, str, str, str, float, str]
-
 _T = TypeVar("_T")
 
 
@@ -194,7 +192,8 @@ class SqliteBackend:
         query = "SELECT id, pool, identity, method, node, stored_at, request FROM entries WHERE id > ? ORDER BY id LIMIT ?"
         while True:
             with self._connection() as db:
-                rows = _typed_rows(db.execute(query, (last, ROWS_PER_TRANSACTION)), _EntryRow)
+                cursor = db.execute(query, (last, ROWS_PER_TRANSACTION))
+                rows = _typed_rows(cursor, tuple[int, str, str, str, str, float, str])
                 if rows and rows[-1][0] <= last:  # this loop would never end
                     raise sqlite3.OperationalError("the entries are out of order")
             if not rows:
