@@ -38,19 +38,18 @@ if "up" in sys.orig_argv:
 
 
 @pytest.mark.parametrize("fault", ["SIGSTOP", *HANGS])
-async def test_a_frozen_daemon_recovers_alerts_and_removes_a_bad_node(
-    fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_frozen_daemon_recovers_alerts_and_removes_a_bad_node(fault: str, tmp_path: Path) -> None:
     trigger = tmp_path / "hang"
     if fault in HANGS:
         (tmp_path / "sitecustomize.py").write_text(HOOK.format(trigger=trigger, hang=HANGS[fault]))
-        monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     health = f"127.0.0.1:{free_port()}"
     # The dashboard's imports could exceed this short timeout on a busy machine.
-    toml = f'[gateway]\nhealth = "{health}"\nwatchdog_timeout = 8\n[dashboard]\nenabled = false\n'
+    toml = f'[gateway]\nhealth = "{health}"\nwatchdog_timeout = 10\n[dashboard]\nenabled = false\n'
     async with quick_lab() as lab:
         await lab.start(3, kind="evm")
-        async with Gateway(lab.nodes, toml=toml) as gateway:
+        async with Gateway(lab.nodes, toml=toml, start=False) as gateway:
+            gateway.prefix = ("env", f"PYTHONPATH={tmp_path}")
+            await gateway.start()
             await gateway.until_serving(*ids(lab.nodes))
             master = gateway.haproxy_pids[0]
             assert gateway.process is not None
