@@ -32,7 +32,7 @@ from nodegate.gateway.cluster.members import Member
 from nodegate.gateway.cluster.membership import KnownGateways
 from nodegate.gateway.cluster.migration import Migration
 from nodegate.gateway.cluster.replication import Replication
-from nodegate.gateway.daemon.clock import SteadyClock
+from nodegate.gateway.daemon.clock import SteadyClock, SystemClock
 from nodegate.nodes.registry.kubernetes.keys import KubernetesKeys
 from nodegate.nodes.registry.kubernetes.layout import USAGE_DAYS
 from nodegate.nodes.registry.kubernetes.registry import KubernetesRegistry
@@ -226,7 +226,7 @@ async def test_5000_nodes_with_keys_and_10000_api_keys_fit(store: KubernetesStor
 
 async def test_usage_of_api_keys_is_shared_for_31_days(store: KubernetesStore, tmp_path: Path) -> None:
     keys = store.keys()
-    clock = SteadyClock()
+    clock = SystemClock()
     usage = UsageStore(tmp_path / "usage.db")
     days = [day_of(clock.now()) - timedelta(age) for age in (30, 31)]
     await keys.put_missing({f"{shared_usage.PREFIX}{day}/gateway": b"" for day in days})

@@ -49,6 +49,9 @@ ONE_REQUEST: dict[str, Any] = {
     "expect": b"maxRequestsList",
 }
 
+POLL_INTERVAL = 0.15
+"""Seconds between calls of the admin API during a wait. Each takes milliseconds of CPU on both sides."""
+
 NODEGATE = (sys.executable, "-m", "nodegate")
 
 TRUSTING = 'kind = "{kind}"\n[client]\ntrusted = ["127.0.0.0/8"]\n'
@@ -218,7 +221,7 @@ class Gateway:
             else:
                 self.process = await start(*command, stdout=log, stderr=log, environ=environ)
         if ready:
-            await until(self._ready_or_ended, what="the gateway is ready")
+            await until(self._ready_or_ended, what="the gateway is ready", every=POLL_INTERVAL)
             assert self.alive, self.log
 
     async def _ready_or_ended(self) -> bool:
@@ -342,7 +345,7 @@ class Gateway:
             return bool(row and condition(row))
 
         try:
-            await until(holds, within=within, every=0.05)
+            await until(holds, within=within, every=POLL_INTERVAL)
         except AssertionError:
             raise AssertionError(f"not within {within} s: {node} {what}; it is {row}") from None
         return row
@@ -360,7 +363,7 @@ class Gateway:
             }
             return {name for name, backend in places if backend == f"pool_{pool}:{lane}"} == set(nodes)
 
-        await until(holds, what=f"{nodes} are asked for what is old")
+        await until(holds, what=f"{nodes} are asked for what is old", every=POLL_INTERVAL)
 
     async def until_serving(self, *nodes: str, within: float = TEST_TIMEOUT) -> None:
         """All these nodes are up and get requests."""
@@ -390,7 +393,7 @@ class Gateway:
             return bool(condition(document))
 
         try:
-            await until(holds, within=within, every=0.05)
+            await until(holds, within=within, every=POLL_INTERVAL)
         except AssertionError:
             raise AssertionError(f"not within {within} s: {what}; status is {document}") from None
         return document

@@ -12,7 +12,7 @@ from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
 from support import until
 from support.clients.programs import needs_npm, output_of
-from support.gateway import QUICK, Gateway, flowing, unharmed
+from support.gateway import ROUND_ROBIN, Gateway, flowing, unharmed
 from support.nodes.anvil import CHAIN_ID, SENDER, Anvil, ask, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil, needs_npm("ethers"), needs_npm("viem")]
@@ -22,7 +22,11 @@ QUOTA = 500
 READ = json.dumps(
     {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [SENDER, "latest"]}
 ).encode()
-READS = {"bodies": (READ,), "headers": {"Content-Type": "application/json"}, "expect": b'"result"'}
+READS = {
+    "bodies": (READ,),
+    "headers": {"Content-Type": "application/json", "Cache-Control": "no-cache"},
+    "expect": b'"result"',
+}
 
 
 async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota_ends() -> None:
@@ -30,7 +34,7 @@ async def test_clients_notice_neither_what_a_provider_refuses_nor_that_its_quota
         Anvil("own") as own,
         Anvil("hidden") as hidden,
         LabProvider(hidden.url, TERMS) as provider,
-        Gateway([own], toml=QUICK + 'checks = "none"  # two chains\n') as gateway,
+        Gateway([own], toml=ROUND_ROBIN + 'checks = "none"  # two chains\n') as gateway,
     ):
         await gateway.until_serving("own")
         # The client reads their logs. A provider with so small a quota is soon probed only every few minutes.

@@ -29,7 +29,7 @@ async def ask(socket: ClientWebSocketResponse, method: str, *params: object) -> 
 async def test_websockets_stay_open_that_haproxy_would_take_again() -> None:
     async with quick_lab() as lab, ClientSession() as session:
         nodes = await lab.start(1, "evm")
-        async with Gateway(nodes) as gateway:
+        async with Gateway(nodes, trusted=True) as gateway:
             log = gateway.state / "access.log"
             policy = gateway.home / "new.toml"
             policy.write_text(TRUSTING.format(kind="evm") + "max_subscriptions = 50\n")

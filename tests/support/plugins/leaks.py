@@ -14,6 +14,7 @@ import pytest
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    gc.set_threshold(100_000)  # each test ends with a collection anyway
     usual_close = asyncio.SelectorEventLoop.close
 
     def close(loop: asyncio.SelectorEventLoop) -> None:
