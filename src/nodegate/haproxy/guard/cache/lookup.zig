@@ -263,7 +263,17 @@ pub const Cache = struct {
     fn isFresh(self: *const Cache, store: *storage.Store, miss: *const Miss, call: *const keys.Call) !bool {
         const key = try keyOf(miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
-        return entry.validity.fresh_until > self.now;
+        if (entry.validity.fresh_until <= self.now) return false;
+        // One entry that the client may not get would send all cached calls of its batch to the node.
+        const started = entry.validity.read.started;
+        return call.method.final or (started >= miss.fence and !self.hasOpenReadAfter(miss, started));
+    }
+
+    fn hasOpenReadAfter(self: *const Cache, miss: *const Miss, started: u64) bool {
+        if (miss.client == 0) return false;
+        defer node_heights.unlock();
+        const pool = node_heights.lock(miss.pool) orelse return false;
+        return node_heights.client(pool, miss.client, self.now).hasOpenReadAfter(started);
     }
 
     /// Repeat the lookup for a request that waits for a leader.
@@ -299,11 +309,7 @@ pub const Cache = struct {
     fn followIfUseful(self: *const Cache, miss: *Miss, request: Request, leader: Leader) void {
         verify(miss.action == .later);
         miss.started = leader.started;
-        if (miss.client == 0 or request.isFinal()) return;
-        defer node_heights.unlock();
-        const pool = node_heights.lock(miss.pool) orelse return;
-        const client = node_heights.client(pool, miss.client, self.now);
-        if (!client.hasOpenReadAfter(leader.started)) return;
+        if (request.isFinal() or !self.hasOpenReadAfter(miss, leader.started)) return;
         miss.action = .alone;
         miss.ticket = 0;
     }
