@@ -14,7 +14,7 @@ import pytest
 from nodegate.tools.host.certificate import GatewayPaths, install
 from support import TEST_TIMEOUT, free_port, until
 from support.certificates import Authority
-from support.gateway import QUICK, Gateway, flowing, ids, quick_lab, unharmed
+from support.gateway import QUICK, ROUND_ROBIN, Gateway, flowing, ids, quick_lab, unharmed
 
 pytestmark = pytest.mark.scenario
 
@@ -40,7 +40,8 @@ async def test_clients_speak_http_1_and_2_over_tls(
     file.write_bytes(new_certificate("one"))
     async with quick_lab() as lab:
         await lab.start(2)
-        async with Gateway(lab.nodes, toml=with_certificate(file), tls=True) as gateway:
+        toml = with_certificate(file).replace(QUICK, ROUND_ROBIN)
+        async with Gateway(lab.nodes, toml=toml, tls=True) as gateway:
             await gateway.until_serving(*ids(lab.nodes))
             async with gateway.load(tls=trusting(file)) as stream:
                 await flowing(stream)
