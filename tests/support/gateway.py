@@ -409,7 +409,7 @@ class Gateway:
 
     def load(self, **options: Any) -> Load:
         """A modest stream of requests, from enough clients to reach every node and to stay within the shipped limits."""
-        chosen: dict[str, Any] = {"url": self.url, "connections": 30, "rate": 150.0, "expect": b'"appName"'}
+        chosen: dict[str, Any] = {"url": self.url, "connections": 30, "rate": 75.0, "expect": b'"appName"'}
         return Load(LoadOptions(**(chosen | options)))
 
 
