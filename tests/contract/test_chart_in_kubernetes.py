@@ -19,7 +19,7 @@ from support import until_sync
 from support.cluster.helm import ALL, CHART, helm, needs_helm
 from support.cluster.kubernetes import SERVER_NAME, ApiServer, KubernetesCluster
 
-pytestmark = [needs_helm, pytest.mark.timeout(900)]
+pytestmark = [needs_helm, pytest.mark.system, pytest.mark.timeout(900)]
 
 KEYS = ("cluster", "metrics-token", "token")
 CUSTOM_RESOURCES = ("httpRoute", "dashboard.httpRoute", "metrics.serviceMonitor")

@@ -46,10 +46,14 @@ def test_there_is_a_release() -> None:
     assert RELEASES
 
 
+@pytest.fixture(scope="module")
+def now() -> set[str]:
+    return set(surface())
+
+
 @of_each_release
-def test_no_released_interface_is_gone_or_has_new_requirements(release: Path) -> None:
+def test_no_released_interface_is_gone_or_has_new_requirements(release: Path, now: set[str]) -> None:
     promised = set((release / "surface.txt").read_text("utf-8").splitlines())
-    now = set(surface())
     gone = {line for line in promised - now if ASKS not in line}
     assert sorted(gone) == [], f"{release.name} had these"
     new = {line for line in now - promised if ASKS in line and line.partition(ASKS)[0] in promised}

@@ -16,7 +16,7 @@ from support.clients.keys import add_key
 from support.cluster.kubernetes import ApiServer
 from support.gateway import QUICK, Gateway, quick_lab
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, pytest.mark.system]
 
 POLICY = 'kind = "iri"\n[client]\ntrusted = ["127.0.0.0/8"]\n[methods.getTips]\ncost = {cost}\n'
 

@@ -12,7 +12,7 @@ import pytest
 from support.cluster.machines import CLIENTS, HostGateway, HostLab, Keepalived, flows, holder, watching
 from support.hosts.netlab import Net, network
 
-pytestmark = pytest.mark.scenario
+pytestmark = [pytest.mark.scenario, pytest.mark.system]
 
 
 @dataclass

@@ -19,7 +19,7 @@ from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.server import NodeServer
 from support.gateway import Gateway, declared, ids, quick_lab
 
-pytestmark = [pytest.mark.scenario, pytest.mark.timeout(0)]
+pytestmark = [pytest.mark.scenario, pytest.mark.system, pytest.mark.timeout(0)]
 
 BLOCK_TIME = 1.0
 MAX_DELAY = 4.0

@@ -42,6 +42,7 @@ def folder() -> Iterator[str]:
         yield made
 
 
+@pytest.mark.system
 async def test_traffic_fails_over_to_a_provider_at_once_and_stays_within_its_quota(folder: str) -> None:
     """The story itself fails when the provider gets more calls than its quota."""
     said = await run("demo", "--story", "providers", "--json", environ={"TMPDIR": folder}, within=800)
@@ -72,6 +73,7 @@ async def test_the_demo_goes_well_and_ends_with_a_pool_that_heals_itself(folder:
     assert left == []
 
 
+@pytest.mark.system
 async def test_the_evm_demo_catches_a_fork_and_a_node_without_logs(folder: str) -> None:
     said = await run("demo", "--kind", "evm", "--json", environ={"TMPDIR": folder}, within=800)
     assert said.code == 0, said
