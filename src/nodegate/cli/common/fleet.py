@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from rich.text import Text
 
 from nodegate.cli.common.output import Listing, ago, latency, number
-from nodegate.common.model import Intent, Ownership, Source, Status
+from nodegate.common.model import Intent, Source, Status
 from nodegate.common.settings.labels import format_labels
 from nodegate.core.views.formats import named_chain, ownership_text, span
 
@@ -67,7 +67,7 @@ def nodes_listing(rows: Sequence[NodeRow], *, wide: bool = False) -> Listing:
         "URL": wide,
         "LABELS": any(row.labels for row in rows),
         "TIER": any(row.tier != 1 for row in rows),
-        "OWNERSHIP": any(row.effective_ownership is not Ownership.OWN for row in rows),
+        "OWNERSHIP": any(row.ownership for row in rows),
         "QUOTA LEFT": any(row.usage and row.usage.quotas for row in rows),
         "COST": any(row.usage and row.usage.cost_this_month for row in rows),
     }
