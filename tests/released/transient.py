@@ -12,7 +12,7 @@ from nodegate.relay.validators.store import RegistrationStore, Scope
 from support import until
 from support.clients.keys import add_key, outcome
 from support.clients.validator_registrations import builder_registration, fee_recipient, sync_subscription
-from support.dataplane.cache_rig import TOKEN, CacheRig, block, get_logs, rpc
+from support.dataplane.cache_rig import TOKEN, CacheRig, ChainNode, block, get_logs, rpc
 from support.gateway import Gateway
 
 POLICY = 'kind = "beacon"\n[budget]\nper_10s = 100000\nban_after = 3\nban_seconds = 86400\n'
@@ -61,6 +61,7 @@ async def registrations(state: Path, now: float) -> list[str]:
 
 
 async def add_nodes(rig: CacheRig) -> None:
-    """Two, so that one confirms the other's results."""
-    await rig.chain_node("one")
-    await rig.chain_node("two")
+    """Two, so that one confirms the other's results. They are added together, because a missing node's entries are deleted."""
+    for name in ("one", "two"):
+        await rig.serve(name, ChainNode())
+    await rig.agree()

@@ -12,7 +12,17 @@ from web3.exceptions import TransactionNotFound
 
 from nodegate.tools.lab.load import Load
 from support import TEST_TIMEOUT
-from support.gateway import QUICK, Gateway, declared, flowing, ids, quick_lab, served_by, unharmed
+from support.gateway import (
+    QUICK,
+    ROUND_ROBIN,
+    Gateway,
+    declared,
+    flowing,
+    ids,
+    quick_lab,
+    served_by,
+    unharmed,
+)
 from support.nodes.anvil import CHAIN_ID, Anvil, needs_anvil
 
 pytestmark = [pytest.mark.scenario, pytest.mark.npm, needs_anvil]
@@ -106,7 +116,7 @@ async def test_nodes_list_shows_anvil_nodes_with_their_heights() -> None:
 
 
 async def test_a_killed_anvil_costs_no_read_and_is_back_when_it_is_started_again() -> None:
-    toml = QUICK + "max_lag = 1000\n"  # a chain of its own that begins again will never catch up
+    toml = ROUND_ROBIN + "max_lag = 1000\n"  # a chain of its own that begins again will never catch up
     async with anvils(*[CHAIN_ID] * 3) as nodes, Gateway(nodes, toml=toml) as gateway:
         await gateway.until_serving(*ids(nodes))
         async with reads(gateway) as stream:

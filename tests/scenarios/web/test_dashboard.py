@@ -472,9 +472,7 @@ async def test_a_viewer_sees_everything_and_can_change_nothing(stage: Stage) -> 
 async def test_a_client_is_banned_and_set_free(own_stage: Stage) -> None:
     async with own_stage.logged_in("/ui/clients") as window:
         page = window.page
-        await expect(
-            page.get_by_text("all clients are trusted")
-        ).to_be_visible()  # as the stream of requests is
+        await expect(page.get_by_role("table", name="Clients", exact=True)).to_contain_text("127.0.0.")
         await page.get_by_role("button", name="Ban a client").dblclick()
         dialog = page.get_by_role("dialog")
         await expect(dialog).to_be_visible()
