@@ -6,6 +6,7 @@ import json
 import time
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from released import transient
@@ -28,6 +29,10 @@ async def test_bans_and_validator_registrations_open_whole(release: Path) -> Non
         file.write_text(json.dumps(stored))
         await gateway.start()
         assert await transient.bans(gateway) == recorded["bans"]
+        secret = (await gateway.api("POST", "/api/v1/keys/acme/rotate", {}))["secret"]
+        async with aiohttp.request("GET", f"{gateway.url}/{secret}/eth/v1/node/version") as response:
+            assert response.headers["X-Nodegate-Rule"] == "banned"
+            assert int(response.headers["Retry-After"]) > 3600
 
 
 async def test_cache_entries_are_served(release: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -50,24 +50,32 @@ def if_address_banned(gateway: GatewaySpec) -> Words:
     return (*_if_banned(f"var({gateway.client_network})", BANS), *if_guard(Part.ACCOUNT), _APPLIES)
 
 
-def if_key_banned() -> Words:
-    """The condition that the request's API key is banned. Frontends check it only after the exits for keyless requests."""
-    return _if_banned(from_guard(Part.KEY_CLIENT_ID), KEY_BANS)
+def key_ban_conditions() -> Iterator[Words]:
+    """The request's API key is banned if any of these holds. Frontends check them only after the exits for keyless requests."""
+    for client in _with_whole_key(from_guard(Part.KEY_CLIENT_ID)):
+        yield _if_banned(client, KEY_BANS)
+
+
+def _with_whole_key(client: str) -> tuple[str, str]:
+    """A whole key's ban applies to all its users. It may date from when the key had a plan, or from release 0.5.0."""
+    return client, f"{client},field(1,/)"
 
 
 def key_lines() -> Iterator[Words]:
     """For a refused request: identify a client with a key. Its ban takes precedence over a limit that came first."""
     yield set_var(Var.KEY_CLIENT_ID, from_guard(Part.KEY_CLIENT_ID))
-    yield set_var(Var.RULE, "str(banned)", *_if_banned(_KEY_CLIENT, KEY_BANS))
+    for client in _with_whole_key(_KEY_CLIENT):
+        yield set_var(Var.RULE, "str(banned)", *_if_banned(client, KEY_BANS))
 
 
 def retry_after_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """For a banned client, Retry-After is the rest of its ban. Must follow `key_lines`."""
     address = _remaining_ms(f"var({gateway.client_network})", BANS)
     yield set_var(Var.RETRY, f"{address},div(1000)", *if_equals(Var.RULE, "banned"))
-    yield set_var(
-        Var.RETRY, f"{_remaining_ms(_KEY_CLIENT, KEY_BANS)},div(1000)", *_if_banned(_KEY_CLIENT, KEY_BANS)
-    )
+    for client in _with_whole_key(_KEY_CLIENT):
+        yield set_var(
+            Var.RETRY, f"{_remaining_ms(client, KEY_BANS)},div(1000)", *_if_banned(client, KEY_BANS)
+        )
 
 
 def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words]:

@@ -119,7 +119,8 @@ _IF_CACHEABLE = (
 def _keyed_exit(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """A second early exit, for most requests with an API key. The rules that it skips cost 12,000 instructions."""
     keyed = if_found(Var.ONLY_KEYED)
-    yield set_var(Var.RULE, "str(banned)", *bans.if_key_banned())
+    for is_banned in bans.key_ban_conditions():
+        yield set_var(Var.RULE, "str(banned)", *is_banned)
     yield set_var(Var.ONLY_KEYED, from_guard("only_keyed"), *unless_found(Var.RULE))
     yield from api_keys.charging_lines(gateway, *keyed, returned=returned)
     yield stop_if_refused()

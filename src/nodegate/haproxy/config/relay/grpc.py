@@ -106,7 +106,8 @@ def relay_lines(gateway: GatewaySpec) -> Iterator[Words]:
         too_large = cond(f"var({Var.DECISION}),field({RefusalField.RULE},|)", "-m", "str", "body-size")
         yield words(*keep, *if_outcome(Outcome.REFUSED), "!", *too_large)
         yield words(*keep, *bans.if_address_banned(gateway))
-        yield words(*keep, *bans.if_key_banned())
+        for is_banned in bans.key_ban_conditions():
+            yield words(*keep, *is_banned)
     yield words("http-request", "set-log-level", "silent", "if", *handed)
     yield words("http-request", "allow", "if", *handed)
 
