@@ -45,7 +45,7 @@ class IndexState(StrEnum):
     INDEXED = "indexed"
     LATE = "late"  # the node has the block, but not all of its logs
     ABSENT = "absent"  # the node lacks the block, or is down
-    SLOW = "slow"  # the node has not responded in time
+    SLOW = "slow"  # the node has not responded in time, or has failed
     EMPTY = "empty"  # the block has no logs
     UNKNOWN = "unknown"  # the block has no evidence, or the node refuses the call
 
@@ -104,11 +104,16 @@ class BlockLogs:
             return IndexState.LATE
         if not has_receipts and not block.bloom:
             return IndexState.UNKNOWN
-        indexed = await self._logs({"fromBlock": hex(block.number), "toBlock": hex(block.number)}, node)
+        span = {"fromBlock": hex(block.number), "toBlock": hex(block.number)}
+        response = await self._reads.request("eth_getLogs", [span], node)
+        indexed = _logs_in(response)
         if indexed and indexed[0].get("blockHash", block.hash) != block.hash:  # the block is an orphan
-            indexed = await self._logs({"blockHash": block.hash}, node)
+            response = await self._reads.request("eth_getLogs", [{"blockHash": block.hash}], node)
+            indexed = _logs_in(response)
         if indexed is None:
-            return IndexState.UNKNOWN
+            # Unlike a refusal, a failure may spare the client's call, which would then go unchecked.
+            has_failed = self._outcome(response, "eth_getLogs") is CallOutcome.INTERNAL
+            return IndexState.SLOW if has_failed else IndexState.UNKNOWN
         if in_receipts is not None:
             is_complete = len(indexed) >= len(in_receipts)
         else:
@@ -125,10 +130,13 @@ class BlockLogs:
             return None
 
     async def _logs(self, criteria: dict[str, str], node: int | str) -> list[Log] | None:
-        result = _result_of(await self._reads.request("eth_getLogs", [criteria], node))
-        if not isinstance(result, list):
-            return None
-        return list(filter(is_log, result))
+        return _logs_in(await self._reads.request("eth_getLogs", [criteria], node))
+
+    def _outcome(self, response: bytes, method: str) -> CallOutcome:
+        guard = self._guard_of(self._reads.pool)
+        if not response or not guard:
+            return CallOutcome.INTERNAL
+        return guard.classify(HTTPStatus.OK, response, method).outcome
 
     async def _receipts(self, block: Block, node: int | str) -> tuple[bool, list[Log] | None]:
         """Whether a node offers the block's receipts, and their logs if it has all of them already."""
@@ -140,15 +148,13 @@ class BlockLogs:
         if isinstance(result, list):
             self._has_receipts = self._has_receipts or bool(result)
             return True, logs_in_receipts(block, result)
-        outcome = CallOutcome.INTERNAL
-        if guard := self._guard_of(self._reads.pool):
-            outcome = guard.classify(HTTPStatus.OK, response, "eth_getBlockReceipts").outcome
+        outcome = self._outcome(response, "eth_getBlockReceipts")
         if outcome is CallOutcome.UNSUPPORTED:
             self._no_receipts_until = {
                 each: until for each, until in self._no_receipts_until.items() if until > now
             }
             self._no_receipts_until[node] = now + NO_RECEIPTS_TTL
-        has_failed = not response or outcome is CallOutcome.INTERNAL
+        has_failed = outcome is CallOutcome.INTERNAL
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 
     def _note(self, block: Block, *, is_complete: bool) -> None:
@@ -191,6 +197,13 @@ class BlockLogs:
             if state is IndexState.LATE:
                 is_complete = False
         return is_complete
+
+
+def _logs_in(response: bytes) -> list[Log] | None:
+    result = _result_of(response)
+    if not isinstance(result, list):
+        return None
+    return list(filter(is_log, result))
 
 
 def _result_of(response: bytes) -> Any:

@@ -117,6 +117,6 @@ class LogIndex:
                 return state
             parent = await self._logs.header(block.parent, server)
             if parent is None:
-                break
+                return IndexState.SLOW if block.number else IndexState.INDEXED
             block = parent
         return IndexState.INDEXED

@@ -41,8 +41,11 @@ class Pool:
     gaps: int = 0
     logs_by_hash: object = None
     """Instead of `logs` for a call by hash."""
+    logs_error: bytes | None = None
 
     async def request(self, method: str, params: list[Any], node: int | str) -> bytes:
+        if method == "eth_getLogs" and self.logs_error is not None:
+            return self.logs_error
         if method == "eth_getLogs" and "blockHash" in params[0] and self.logs_by_hash is not None:
             return to_bytes({"result": self.logs_by_hash})
         responses = {
@@ -109,6 +112,22 @@ async def test_the_logs_of_the_block_that_replaced_an_orphan_do_not_count_for_it
     assert await logs.index_state(BLOCK, "node") is IndexState.LATE
     pool.logs_by_hash = LOGS
     assert await logs.index_state(BLOCK, "node") is IndexState.INDEXED
+
+
+@pytest.mark.parametrize(
+    ("response", "state"),
+    [
+        (b"", IndexState.SLOW),
+        (to_bytes({"error": {"code": -32603, "message": "internal error"}}), IndexState.SLOW),
+        (to_bytes(UNSUPPORTED), IndexState.UNKNOWN),
+    ],
+)
+async def test_only_a_refusal_exempts_a_node_from_the_check(
+    pool: Pool, logs: BlockLogs, response: bytes, state: IndexState
+) -> None:
+    pool.receipts = RECEIPTS
+    pool.logs_error = response
+    assert await logs.index_state(BLOCK, "node") is state
 
 
 def test_a_bloom_that_is_zero_saturated_or_not_exact_contradicts_nothing() -> None:
