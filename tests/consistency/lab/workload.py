@@ -95,6 +95,8 @@ class LabWorkload(Workload):
                 # The newest block has only just been made.
                 self.run.truth.move_node(node.id, self._versions[self.first_height - 1], self.run.now())
             async with running(self._produce_blocks(), self._record_heads()):
+                # Or a late node would still be at an earlier block, which the lab dates an hour back.
+                await asyncio.sleep(2 * self.max_lateness)
                 yield Pool(self.kind, {node.id: node.url for node in nodes})
 
     def extend(self) -> None:
