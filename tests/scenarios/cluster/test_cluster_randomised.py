@@ -378,9 +378,7 @@ async def new_bed(store: str) -> AsyncIterator[Bed]:
             gateways = []
             for number, host in enumerate(hosts, start=1):
                 toml = SETTINGS.format(registry=tables[host.address], number=number, address=host.address)
-                gateways.append(
-                    await stack.enter_async_context(HostGateway(host, net.address, toml, strict=True))
-                )
+                gateways.append(await stack.enter_async_context(HostGateway(host, net.address, toml)))
                 gateways[-1].waits_to_join = True
             session = aiohttp.ClientSession(
                 timeout=aiohttp.ClientTimeout(total=TEST_TIMEOUT),
