@@ -83,7 +83,8 @@ class Client:
 
 @asynccontextmanager
 async def readers(gateway: Gateway, count: int) -> AsyncIterator[list[Client]]:
-    """So many clients that read all the time; none may have failed at the end."""
+    """So many clients that read all the time; none may have failed at the end. The gateway must trust them, because the head
+    cache would hide which node each one has."""
     clients = [Client(gateway, number + 1) for number in range(count)]
     tasks = [asyncio.create_task(client.read_for_ever()) for client in clients]
     try:
@@ -106,7 +107,7 @@ def _all_asked(clients: Iterable[Client], times: int) -> bool:
 async def test_no_client_sees_the_chain_go_back_while_nodes_stand_at_different_heights() -> None:
     async with Lab(UNEVEN) as lab:
         await lab.start(4, "evm")
-        async with Gateway(lab.nodes) as gateway:
+        async with Gateway(lab.nodes, trusted=True) as gateway:
             await until_all_serve(gateway, lab.nodes)
             async with readers(gateway, 12) as clients:
                 await until(lambda: _all_asked(clients, 20), what="clients ask")
@@ -123,7 +124,7 @@ def nobody_noticed(clients: Iterable[Client]) -> None:
 async def test_a_client_that_has_to_move_does_not_land_on_a_lagging_node() -> None:
     async with Lab(LEVEL) as lab:
         await lab.start(4, "evm")
-        async with Gateway(lab.nodes, toml=PATIENT) as gateway:
+        async with Gateway(lab.nodes, toml=PATIENT, trusted=True) as gateway:
             await until_all_serve(gateway, lab.nodes)
             async with readers(gateway, 12) as clients:
                 await lab.fault("evm-2", "frozen")
@@ -147,7 +148,7 @@ async def test_drains_new_nodes_a_reload_and_a_killed_daemon_show_no_client_an_o
     async with Lab(LEVEL) as lab:
         await lab.start(5, "evm")
         new = lab.nodes[4]
-        async with Gateway(lab.nodes[:4], toml=PATIENT) as gateway:
+        async with Gateway(lab.nodes[:4], toml=PATIENT, trusted=True) as gateway:
             await until_all_serve(gateway, lab.nodes[:4])
             async with readers(gateway, 12) as clients:
                 await gateway.intend("evm-3", "drain")
