@@ -17,7 +17,7 @@ async def test_the_node_that_is_ahead_serves_and_the_lag_of_the_other_is_shown()
 
         async def ask(url: str, method: str, *params: object) -> aiohttp.ClientResponse:
             call = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-            async with client.post(url, json=call) as answer:
+            async with client.post(url, json=call, headers={"Cache-Control": "no-cache"}) as answer:
                 assert "result" in await answer.json()
                 return answer
 
