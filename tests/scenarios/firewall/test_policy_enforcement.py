@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -213,12 +214,12 @@ async def test_the_queue_is_fair_and_queued_clients_are_not_refused_or_banned() 
 
 
 async def test_connections_of_one_address_have_a_ceiling() -> None:
-    async with PolicyRig("[client]\nmax_connections = 3\n") as rig:
+    async with PolicyRig("[client]\nmax_connections = 3\n") as rig, AsyncExitStack() as held:
         await rig.serve()
-        held = [await asyncio.open_connection("127.0.0.1", rig.port) for _ in range(3)]
-
-        async def refused() -> bool:
-            return not await served()
+        for _ in range(3):
+            # Only a response shows that a connection is counted: HAProxy's threads accept them in any order.
+            client = await held.enter_async_context(rig.client())
+            assert (await client.send("POST", "/", call("getNodeInfo"), VERSION)).status == 200
 
         async def served() -> bool:
             try:
@@ -226,9 +227,8 @@ async def test_connections_of_one_address_have_a_ceiling() -> None:
             except (OSError, asyncio.IncompleteReadError):
                 return False
 
-        await until(refused, what="the fourth connection is refused")
-        for _, writer in held:
-            writer.close()
+        assert not await served()
+        await held.aclose()
         await until(served, what="a closed connection frees a slot")
 
 
