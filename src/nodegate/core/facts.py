@@ -17,6 +17,7 @@ from nodegate.common.model import (
     Routing,
     Seconds,
 )
+from nodegate.common.model.trust import Trust
 from nodegate.common.settings import Settings
 
 _NO_ROUTING = Routing(config_hash="")
@@ -53,6 +54,13 @@ class ReconcileFacts:
             return self
         previous = self.health
         return replace(self, health=replace(previous, nodes={**previous.nodes, **health_by_node}))
+
+    def trust_of(self, pool: str) -> Trust:
+        """Call this after the pool's health has been evaluated."""
+        view = self.health.pools.get(pool)
+        if view is None:
+            return Trust()
+        return view.trust
 
     def consensus_of(self, pool: str) -> Consensus:
         """Empty for a pool whose health has not been evaluated."""

@@ -18,7 +18,7 @@ import pytest
 from nodegate.common.model import PoolView, Seconds
 from nodegate.common.model.lanes import backend_name
 from nodegate.haproxy.config.firewall import program
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
+from nodegate.haproxy.config.firewall.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until
@@ -33,7 +33,7 @@ ID = "0x" + "5" * 64
 
 
 async def see(
-    rig: PolicyRig, height: int, *, level: bool = True, chain: str = "1", trust: Trust | None = None
+    rig: PolicyRig, height: int, *, level: bool = True, chain: str = "1", trust: Cacheable | None = None
 ) -> None:
     """Report the pool to HAProxy, as a reconciliation does."""
     await rig.driver.running()
@@ -648,7 +648,7 @@ async def test_a_wrong_chain_id_is_never_cached_and_a_nodes_entries_go_with_it()
     async with PolicyRig(kind="evm") as rig:
         value: object = "0xaa36a7"
         await rig.serve("one", result(lambda _: value))
-        trusted = Trust(chain=1, nodes=frozenset({"one"}))
+        trusted = Cacheable(chain=1, nodes=frozenset({"one"}))
         await see(rig, 5, trust=trusted)
         assert [source(await rig.ask(rpc("eth_chainId"))) for _ in range(2)] == ["miss", "miss"]
         value = large_block(50_000)
@@ -658,7 +658,7 @@ async def test_a_wrong_chain_id_is_never_cached_and_a_nodes_entries_go_with_it()
             return [[source(await rig.ask(body)) for _ in range(3)][-1] for body in calls]
 
         assert await sources() == ["hit", "hit"]
-        await see(rig, 5, trust=Trust(chain=1, nodes=frozenset()))
+        await see(rig, 5, trust=Cacheable(chain=1, nodes=frozenset()))
         assert await rig.driver.cache.stored() == ()
         assert await sources() == ["miss", "miss"]
         await see(rig, 5, trust=trusted)

@@ -12,6 +12,7 @@ from nodegate.common.model.inventory import Inventory, Node
 from nodegate.common.model.probing import Observation
 from nodegate.common.model.routing import Plan, Running
 from nodegate.common.model.times import Instant, Seconds
+from nodegate.common.model.trust import Trust
 from nodegate.common.model.usage import Usage
 from nodegate.common.model.validators import NodeRegistrations
 
@@ -131,6 +132,7 @@ class PoolView:
     consensus: Consensus = field(default_factory=Consensus)
     criteria: Criteria = field(default_factory=Criteria)
     recent_heights: tuple[tuple[Instant, int], ...] = ()
+    trust: Trust = field(default_factory=Trust)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,6 +27,7 @@ from nodegate.common.model import (
     PoolView,
     Seconds,
 )
+from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import PoolChain, chain_of
 from nodegate.core.health.lag_limit import with_lag_limit
@@ -176,7 +177,7 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     samples = [one for each in recent if (one := sample_of(each, before.nodes.get(each.node_id))) is not None]
     quorum = Quorum(
         criteria=criteria,
-        view=replace(view, chain=chain.name),
+        view=replace(view, chain=chain.name, trust=Trust.of(nodes)),
         votes={},
         min_advances=MIN_TIMED_ADVANCES + 2 * spread,
         chain=chain,

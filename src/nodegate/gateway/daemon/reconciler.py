@@ -57,7 +57,8 @@ from nodegate.gateway.daemon.pools import (
 )
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.relay.cache_service import CacheService
-from nodegate.haproxy.config.firewall.generations import trust_of
+from nodegate.gateway.relay.members import MembersPublisher
+from nodegate.haproxy.config.firewall.generations import cacheable_of
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -97,6 +98,7 @@ class Reconciler:
     quotas: Quotas
     chains: ChainMemory
     cache: CacheService
+    members: MembersPublisher
     sharing: Callable[[], Sharing] = Sharing
     on_snapshot: Callable[[Snapshot], None] = lambda snapshot: None
     cached_inventory: Callable[[], Inventory | None] = lambda: None
@@ -307,12 +309,13 @@ class Reconciler:
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
         plan = plan_changes(facts, static_config)
         outcome = applied(running.routing, plan.changes)
+        await self.members.publish(facts.health, outcome)
         refused = await driver.apply(plan, outcome, static_config)
         websockets = await driver.streams.run(outcome, facts.health, facts.now)
         heights = heights_of_pools(facts, static_config.lanes, outcome)
         await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))
-        await driver.set_pools(seen_pools(facts), trust_of(facts.inventory.nodes, facts.health))
+        await driver.set_pools(seen_pools(facts), cacheable_of(facts.inventory.nodes, facts.health))
         if self.snapshot.registry_error is None:
             await self._forget_removed(facts)
         return replace(

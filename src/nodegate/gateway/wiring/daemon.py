@@ -38,6 +38,7 @@ from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
 from nodegate.gateway.relay.cache_service import CacheService
+from nodegate.gateway.relay.members import MembersPublisher
 from nodegate.gateway.relay.monitor import RelayMonitor
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
@@ -197,6 +198,7 @@ class Daemon:
             quotas=self.quotas,
             chains=self.chains,
             cache=self.cache,
+            members=MembersPublisher(self.driver.paths.members),
             on_snapshot=self._on_snapshot,
             cached_inventory=self._cached_inventory,
             storage_faults=self._storage_faults,
@@ -290,7 +292,7 @@ class Daemon:
         faults += (*self.chains.faults, *self.replay.faults)
         if self.shared_registrations:
             faults += self.shared_registrations.faults
-        faults += self.reconciler.consensus.faults
+        faults += (*self.reconciler.consensus.faults, *self.reconciler.members.faults)
         if self.alerting.fault is not None:
             faults.append(self.alerting.fault)
         return tuple(faults)

@@ -55,6 +55,8 @@ class Paths:
     """The configuration that the next start or reload of HAProxy reads."""
     alias_key = _File("alias-secret")
     """The secret from which node aliases are derived."""
+    members = _File("members-1.json")
+    """The pools that have third parties, for the relay."""
     good_config = _File("haproxy.cfg.good")
     """The last configuration that HAProxy accepted."""
     new_config = _File("haproxy.cfg.new")

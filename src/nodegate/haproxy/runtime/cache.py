@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from nodegate.common.model import Server
 from nodegate.common.model.lanes import pool_and_lane
-from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot, Trust
+from nodegate.haproxy.config.firewall.generations import Cacheable, Generations, PoolSnapshot
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -50,7 +50,7 @@ class Cache:
         self,
         process: int | None,
         pools: Mapping[str, PoolSnapshot],
-        trust: Mapping[str, Trust],
+        trust: Mapping[str, Cacheable],
         servers: Mapping[int, Server],
     ) -> None:
         """Send the pools' generations, heads and distrusted nodes to HAProxy's `process` if they changed. `servers` are by

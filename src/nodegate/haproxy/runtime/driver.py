@@ -32,7 +32,7 @@ from nodegate.common.offload import offload
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
+from nodegate.haproxy.config.firewall.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools, reload_reason
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.relay import subscriptions
@@ -264,7 +264,7 @@ class HaproxyDriver:
             await self._node_heights.update(self.pid, pools)
 
     async def set_pools(
-        self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Trust] | None = None
+        self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Cacheable] | None = None
     ) -> None:
         """Send the pools' state to the cache, which invalidates stale entries. Raises as `Cache.update`."""
         if any(policy.cached for policy in self._static.guarded.used):

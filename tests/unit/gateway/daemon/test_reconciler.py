@@ -39,6 +39,7 @@ from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.pools import MAX_NODES_WITH_LANES, pools_of
 from nodegate.gateway.daemon.reconciler import Reconciler, only_adds
 from nodegate.gateway.relay.cache_service import CacheService
+from nodegate.gateway.relay.members import MembersPublisher
 from nodegate.haproxy.config.firewall.generations import PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
@@ -151,6 +152,7 @@ class Bed:
             quotas=self.data,
             chains=chains,
             cache=cache,
+            members=MembersPublisher(Path("/nowhere/members.json")),
         )
 
     async def declare(self, node: Node) -> Node:

@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.common.errors import Refused
 from nodegate.common.model import PoolView, Server, ServerState
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot, Trust
+from nodegate.haproxy.config.firewall.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.runtime.cache import Cache, CacheEntry, CacheStats
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.dataplane.haproxy_double import HaproxyDouble
@@ -68,9 +68,9 @@ async def test_haproxy_gets_the_server_ids_of_a_pools_distrusted_nodes(
         )
         for number, backend, name in rows
     }
-    await cache.update(7, at(5), {"main": Trust(chain=10, nodes=frozenset("a"))}, servers)
+    await cache.update(7, at(5), {"main": Cacheable(chain=10, nodes=frozenset("a"))}, servers)
     assert haproxy.heard("nodegate trust") == ["nodegate trust main 10,2,3"]
-    await cache.update(7, at(5), {"main": Trust(chain=10, nodes=frozenset("ab"))}, servers)
+    await cache.update(7, at(5), {"main": Cacheable(chain=10, nodes=frozenset("ab"))}, servers)
     assert haproxy.heard("nodegate trust") == ["nodegate trust main 10,3"]
 
 

@@ -74,14 +74,14 @@ def _restarted(before: PoolView, view: PoolView) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Trust:
+class Cacheable:
     """What a pool may cache: the responses of these `nodes` (ids), and no other EVM chain id than `chain` (0 if unknown)."""
 
     chain: int
     nodes: frozenset[str]
 
 
-def trust_of(nodes: Iterable[Node], fleet_health: FleetHealth) -> dict[str, Trust]:
+def cacheable_of(nodes: Iterable[Node], fleet_health: FleetHealth) -> dict[str, Cacheable]:
     """By pool. A node is trusted while it is healthy and, where nodes are compared, on the majority's chain."""
     trusted: dict[str, set[str]] = {pool: set() for pool in fleet_health.pools}
     for node in nodes:
@@ -92,7 +92,7 @@ def trust_of(nodes: Iterable[Node], fleet_health: FleetHealth) -> dict[str, Trus
         if view.consensus.head is None or node.id in view.consensus.verified:
             trusted[node.pool].add(node.id)
     return {
-        pool: Trust(chain=_chain_id(fleet_health.pools[pool].chain or ""), nodes=frozenset(ids))
+        pool: Cacheable(chain=_chain_id(fleet_health.pools[pool].chain or ""), nodes=frozenset(ids))
         for pool, ids in trusted.items()
     }
 

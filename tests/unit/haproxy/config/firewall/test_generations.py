@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from nodegate.common.model import FleetHealth, Instant, NodeHealth, PoolView, Seconds, Status
 from nodegate.common.model.consensus import BlockRef, Consensus
-from nodegate.haproxy.config.firewall.generations import Generations, PoolSnapshot, Trust, trust_of
+from nodegate.haproxy.config.firewall.generations import Cacheable, Generations, PoolSnapshot, cacheable_of
 from support.daemon.daemon_double import an_iri
 
 START = Generations(since=1)
@@ -66,7 +66,7 @@ def test_a_node_is_trusted_while_it_is_healthy_and_passes_its_pools_comparison()
         for id in pools
     }
     nodes = [replace(an_iri(id), pool=name) for id, name in pools.items()]
-    assert trust_of(nodes, FleetHealth(nodes=verdicts, pools={view.pool: view for view in views})) == {
-        "evm": Trust(chain=10, nodes=frozenset({"right"})),
-        "iota": Trust(chain=0, nodes=frozenset({"uncompared"})),
+    assert cacheable_of(nodes, FleetHealth(nodes=verdicts, pools={view.pool: view for view in views})) == {
+        "evm": Cacheable(chain=10, nodes=frozenset({"right"})),
+        "iota": Cacheable(chain=0, nodes=frozenset({"uncompared"})),
     }

@@ -1,0 +1,138 @@
+"""The rule of trust: whose claim may reach other nodes' clients, and who votes. See docs/concepts/trust.md.
+
+- A *trusted* node is one that the operator has chosen: an own node or a provider's. Its claim needs no confirmation.
+- A third party's claim reaches only its own clients, until a hash proves it or `Trust.confirms` it.
+- Third parties vote by owner, only after their probation, and only where the trusted nodes do not decide.
+- A drained node neither votes nor confirms.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from nodegate.common.addresses import limit_key_of, url_host_port
+from nodegate.common.model.inventory import Intent, Node
+
+OWNER_LABEL = "volunteer"
+"""Third parties' nodes with the same value have one owner. Labels are used because all releases in a cluster read them."""
+
+PROBATION_LABEL = "probation"
+PROBATION_PASSED = "passed"
+"""With this value of that label, a third party's node is *established*. Without it, the node is on probation."""
+
+MIN_OWNERS = 2
+"""Independent owners that confirm a claim."""
+
+Value = TypeVar("Value", bound=Hashable)
+Item = TypeVar("Item")
+
+
+def owner_of(node: Node) -> str:
+    """Identifies a third party. Without a label, the nodes at one address have one owner."""
+    if OWNER_LABEL in node.labels:
+        return node.labels[OWNER_LABEL]
+    if node.address is not None:
+        return limit_key_of(node.address)
+    return url_host_port(node.url)[0]
+
+
+def is_on_probation(node: Node) -> bool:
+    return node.is_third_party and node.labels.get(PROBATION_LABEL) != PROBATION_PASSED
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Trust:
+    """One pool's nodes, by id. The default is a pool without third parties, in which every node is trusted.
+
+    `owners` has the owner of each third party's node, and `voters` are those of these nodes that have a vote.
+    `min_owners` of their owners confirm a claim."""
+
+    trusted: frozenset[str] = frozenset()
+    owners: Mapping[str, str] = field(default_factory=dict)
+    voters: frozenset[str] = frozenset()
+    min_owners: int = MIN_OWNERS
+
+    @classmethod
+    def of(cls, nodes: Collection[Node]) -> Trust:
+        """A new pool of volunteers has nobody else to ask, so all its owners vote until enough are established.
+        That depends on the declared nodes alone: an outage gives nobody a vote."""
+        owners = {node.id: owner_of(node) for node in nodes if node.is_third_party}
+        if not owners:
+            return cls()
+        serving = [node for node in nodes if node.intent is Intent.SERVE and not node.transactions_only]
+        trusted = frozenset(node.id for node in serving if node.id not in owners)
+        established = frozenset(
+            node.id for node in serving if node.id in owners and not is_on_probation(node)
+        )
+        if trusted or len({owners[name] for name in established}) >= MIN_OWNERS:
+            return cls(trusted=trusted, owners=owners, voters=established)
+        voters = frozenset(node.id for node in serving)
+        has_one_owner = len({owners[name] for name in voters}) == 1
+        return cls(owners=owners, voters=voters, min_owners=1 if has_one_owner else MIN_OWNERS)
+
+    def is_trusted(self, node_id: str) -> bool:
+        return not self.owners or node_id in self.trusted
+
+    def has_vote(self, node_id: str) -> bool:
+        return self.is_trusted(node_id) or node_id in self.voters
+
+    def confirms(self, node_ids: Collection[str]) -> bool:
+        """Whether a claim that all these nodes make may reach any client. If other nodes contradict it, use `elect`."""
+        return any(map(self.is_trusted, node_ids)) or len(self.by_owner(node_ids)) >= self.min_owners
+
+    def by_owner(self, node_ids: Iterable[str]) -> dict[str, list[str]]:
+        """The third parties among these nodes that have a vote."""
+        groups: dict[str, list[str]] = {}
+        for name in node_ids:
+            if name in self.voters:
+                groups.setdefault(self.owners[name], []).append(name)
+        return groups
+
+    def delegates(self, items: Mapping[str, Item], key: Callable[[Item], float]) -> dict[str, Item]:
+        """One of the nodes' `items` for each owner with a vote: its median by `key`. Empty with too few owners."""
+        groups = self.by_owner(items)
+        if len(groups) < self.min_owners:
+            return {}
+        ordered = (sorted(names, key=lambda name: key(items[name])) for names in groups.values())
+        medians = (names[len(names) // 2] for names in ordered)
+        return {name: items[name] for name in medians}
+
+    def deciding(self, items: Mapping[str, Item], key: Callable[[Item], float]) -> dict[str, Item]:
+        """The items that count towards a pool's median: those of the trusted nodes, or else the `delegates`."""
+        trusted = {name: item for name, item in items.items() if self.is_trusted(name)}
+        return trusted or self.delegates(items, key)
+
+    def elect(self, values: Mapping[str, Value], asked: Collection[str] | None = None) -> Value | None:
+        """The value that prevails among the nodes' `values`; None if none does. `asked` also has the nodes that have
+        returned none. Owners can break a tie between trusted nodes, but never overrule them."""
+        if asked is None:
+            asked = values
+        trusted = [name for name in asked if self.is_trusted(name)]
+        trusted_values = [values[name] for name in trusted if name in values]
+        if (winner := _majority(trusted_values, len(trusted))) is not None:
+            return winner
+        winner = self._elect_by_owner(values, asked)
+        if trusted_values and winner not in trusted_values:
+            return None
+        return winner
+
+    def _elect_by_owner(self, values: Mapping[str, Value], asked: Collection[str]) -> Value | None:
+        groups = self.by_owner(asked).values()
+        choices = (
+            _majority([values[name] for name in names if name in values], len(names)) for names in groups
+        )
+        votes = [choice for choice in choices if choice is not None]
+        if len(votes) < self.min_owners:
+            return None
+        return _majority(votes, len(groups))
+
+
+def _majority(votes: Collection[Value], electors: int) -> Value | None:
+    """The value that is unopposed, or that more than half of the `electors` have chosen."""
+    for value, count in Counter(votes).most_common(1):
+        if count == len(votes) or 2 * count > electors:
+            return value
+    return None

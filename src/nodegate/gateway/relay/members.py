@@ -1,0 +1,50 @@
+"""Publishes the pools that have third parties for the relay (`nodegate.relay.members`)."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import msgspec
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import FleetHealth, Routing
+from nodegate.common.model.lanes import backend_name
+from nodegate.common.systemfile.private import write_private
+from nodegate.haproxy.config.backend.server_names import server_name
+from nodegate.relay.members import Members
+
+
+def members_of(health: FleetHealth, routing: Routing) -> dict[str, Members]:
+    pools = {}
+    for pool, view in health.pools.items():
+        trust = view.trust
+        if trust.owners:
+            servers = (
+                routing.servers.get((backend_name(pool), name)) for name in (*trust.trusted, *trust.owners)
+            )
+            names = {each.name: server_name(each) for each in servers if each and each.is_up}
+            pools[pool] = Members(trust=trust, servers=names)
+    return pools
+
+
+class MembersPublisher:
+    """`faults` explains why the file cannot be written; the next call retries."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._published: dict[str, Members] | None = None
+        self.faults: tuple[str, ...] = ()
+
+    async def publish(self, health: FleetHealth, routing: Routing) -> None:
+        """Call this before HAProxy gets the `routing`, so that the relay never takes a new node for a trusted one."""
+        pools = members_of(health, routing)
+        if pools == self._published:
+            return
+        try:
+            await asyncio.to_thread(write_private, self._path, msgspec.json.encode(pools))
+        except Unavailable as error:
+            self.faults = (str(error),)
+        else:
+            self._published = pools
+            self.faults = ()

@@ -1,0 +1,44 @@
+"""The pools that have third parties, as the daemon publishes them for the relay: their nodes, and whom to trust."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from nodegate.common.model.trust import Trust
+
+
+class Members(msgspec.Struct, frozen=True, kw_only=True):
+    """One pool. `servers` has HAProxy's name for each node in service, by id. The default has no third parties."""
+
+    trust: Trust = msgspec.field(default_factory=Trust)
+    servers: dict[str, str] = {}
+
+    def node_of(self, server: str) -> str:
+        """The id of the node that has this name in HAProxy; "" if it is not in service."""
+        return next((node for node, name in self.servers.items() if name == server), "")
+
+
+_WITHOUT_THIRD_PARTIES = Members()
+
+
+class MembersFile:
+    """Reads `Paths.members` whenever it has changed. It does not expire: HAProxy keeps its nodes without the daemon."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._pools: Mapping[str, Members] = {}
+        self._version = (0, 0)
+
+    def of(self, pool: str) -> Members:
+        """The last readable state stays in use."""
+        try:
+            status = self._path.stat()
+            if (version := (status.st_ino, status.st_mtime_ns)) != self._version:
+                self._pools = msgspec.json.decode(self._path.read_bytes(), type=dict[str, Members])
+                self._version = version
+        except (OSError, ValueError):
+            pass
+        return self._pools.get(pool, _WITHOUT_THIRD_PARTIES)
