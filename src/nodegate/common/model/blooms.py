@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
-from nodegate.common.model.keccak import keccak256
+from sha3 import keccak_256
 
 BLOOM_BITS: Final = 2048
 BITS_PER_ENTRY: Final = 3
@@ -62,7 +62,8 @@ def bloom_of(entries: Iterable[bytes]) -> int:
 @lru_cache(maxsize=16)  # the nodes of a pool return the same logs
 def _bloom_of(entries: frozenset[bytes]) -> int:
     bloom = 0
-    for digest in keccak256(list(entries)):
+    for entry in entries:
+        digest = keccak_256(entry).digest()
         for start in range(0, 2 * BITS_PER_ENTRY, 2):
             bloom |= 1 << (int.from_bytes(digest[start : start + 2]) % BLOOM_BITS)
     return bloom

@@ -1,4 +1,4 @@
-"""Keccak-256 and logs blooms, against published values."""
+"""Logs blooms, against published values."""
 
 from __future__ import annotations
 
@@ -7,28 +7,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model.blooms import bloom_of, lacks_logs, parse_bloom, parse_entry
-from nodegate.common.model.keccak import keccak256
 
-DIGESTS = {
-    b"": "c5d2460186f7233c927e7db2dcc703c0e500b653ca82273b7bfad8045d85a470",
-    b"abc": "4e03657aea45a94fc7d47ba826c8d667c0d1e6e33a64a036ec44f58fa12d6c45",
-    b"Transfer(address,address,uint256)": "ddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef",
-}
-
-
-def test_digests_are_ethereums_whether_computed_together_or_singly() -> None:
-    assert [each.hex() for each in keccak256(list(DIGESTS))] == list(DIGESTS.values())
-    assert [keccak256([each])[0].hex() for each in DIGESTS] == list(DIGESTS.values())
-    assert keccak256([]) == []
-
-
-def test_a_message_longer_than_one_block_is_refused() -> None:
-    with pytest.raises(ValueError, match="136 bytes"):
-        keccak256([bytes(136)])
+TRANSFER = "ddf252ad1be2c89b69c2b068fc378daa952ba7f163c4a11628f55a4df523b3ef"
 
 
 def test_the_transfer_topic_sets_the_bits_that_token_receipts_have() -> None:
-    bloom = bloom_of([bytes.fromhex(DIGESTS[b"Transfer(address,address,uint256)"])])
+    bloom = bloom_of([bytes.fromhex(TRANSFER)])
     assert bloom == 1 << 481 | 1 << 1060 | 1 << 1443
 
 
