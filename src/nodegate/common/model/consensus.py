@@ -93,12 +93,13 @@ class Consensus:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockSample:
     """What a spot check needs from an EVM block: its logs bloom (None: it has no usable one), one of
-    its transactions, and an account whose balance it changes."""
+    its transactions, and an account whose balance it changes. `is_proven`: the header matches its hash."""
 
     block: BlockRef
     bloom: int | None = None
     transaction: str | None = None
     account: str
+    is_proven: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

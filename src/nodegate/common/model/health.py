@@ -116,7 +116,8 @@ class PoolView:
     `advances` samples; only a new `peak` (the maximum height, first reached at `peak_at`) counts as a sample.
     `stall_after` is how many seconds a node may stall while the pool advances (None until known). `consensus` is
     the result of comparing the nodes' blocks and data. `criteria` are those in effect, with the lag limit that was
-    derived from `recent_heights` (when the pool reached which height, oldest first)."""
+    derived from `recent_heights` (when the pool reached which height, oldest first). `by_owners`: third parties have
+    decided the height, because no trusted node is current."""
 
     pool: str
     height: int | None = None
@@ -133,6 +134,7 @@ class PoolView:
     criteria: Criteria = field(default_factory=Criteria)
     recent_heights: tuple[tuple[Instant, int], ...] = ()
     trust: Trust = field(default_factory=Trust)
+    by_owners: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

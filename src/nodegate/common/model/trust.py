@@ -105,6 +105,14 @@ class Trust:
         trusted = {name: item for name, item in items.items() if self.is_trusted(name)}
         return trusted or self.delegates(items, key)
 
+    def greatest_confirmed(self, claims: Mapping[str, int]) -> int | None:
+        """The greatest value that a trusted node or enough owners reach with their `claims`."""
+        by_owner = sorted(
+            (max(claims[name] for name in names) for names in self.by_owner(claims).values()), reverse=True
+        )
+        trusted = [claim for name, claim in claims.items() if self.is_trusted(name)]
+        return max((*trusted, *by_owner[self.min_owners - 1 :]), default=None)
+
     def elect(self, values: Mapping[str, Value], asked: Collection[str] | None = None) -> Value | None:
         """The value that prevails among the nodes' `values`; None if none does. `asked` also has the nodes that have
         returned none. Owners can break a tie between trusted nodes, but never overrule them."""

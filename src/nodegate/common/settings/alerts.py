@@ -26,6 +26,7 @@ SIGNALS: Mapping[str, str] = {
     "pool-empty": "1 while no node of a pool gets requests",
     "pool-still": "seconds since a pool's height rose, once that is unusually long",
     "pool-chain": "nodes of a pool that are out because of their chain",
+    "pool-untrusted": "trusted nodes of a pool, while all are stalled or down and third parties serve",
     "pool-split": "nodes of a pool whose data is disputed, without a majority that shows which is right",
     "pool-doubt": "nodes of a pool whose logs or finality differ from the others' in a way that may be correct",
     "pool-out": "share of a pool's nodes that are down or unknown, 0 to 1",

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from nodegate.common.model import Criteria, Intent, Node, NodeHealth, Observation, Reading
+from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.formats import format_chain, listed
 from nodegate.core.health.rules import CHAIN, Finding, down
@@ -51,18 +52,28 @@ def reported_chain(observation: Observation | None, old: NodeHealth | None) -> s
 
 def chain_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> PoolChain:
     """Determine the chain of `pool`. The chain with the most nodes is elected as soon as the unprobed nodes cannot
-    change the result. On a tie, the chain in the preferred tier wins."""
+    change the result. On a tie, the chain in the preferred tier wins. Third parties vote by owner, and only in a pool
+    without trusted nodes."""
     known = facts.criteria.get(pool, Criteria()).chain or facts.chains.get(pool)
     if known is not None:
         return PoolChain(pool=pool, name=known)
     tiers: dict[str, list[int]] = {}
     unprobed = 0
+    trust = Trust.of(nodes)
+    counted: set[tuple[str, str]] = set()
     for node in nodes:
-        if node.intent is Intent.REMOVE:
+        if (
+            node.intent is not Intent.SERVE
+            or not trust.has_vote(node.id)
+            or (trust.trusted and node.is_third_party)
+        ):
             continue
         observation = facts.observations.get(node.id)
         if (chain := reported_chain(observation, facts.health.nodes.get(node.id))) is not None:
-            tiers.setdefault(chain, []).append(node.tier)
+            vote = (trust.owners.get(node.id, node.id), chain)
+            if vote not in counted:
+                counted.add(vote)
+                tiers.setdefault(chain, []).append(node.tier)
         elif observation is None and facts.ages.get(node.id) != math.inf:
             unprobed += 1
     if not tiers:

@@ -46,8 +46,9 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import reported_chain
 from nodegate.core.health.formats import plain, short
 from nodegate.core.health.pool import is_level_with_pool, pool_findings
-from nodegate.core.health.quorum import Quorum, quorum_of, sample_of
+from nodegate.core.health.quorum import Quorum, quorum_of
 from nodegate.core.health.rules import CHAIN, SYNCING, Finding, assess, down, format_reasons
+from nodegate.core.health.samples import sample_of
 from nodegate.core.health.slots import Network, network_of, without_network_faults
 
 DOWN_MAX_AGE_FACTOR = 2

@@ -10,12 +10,9 @@ from __future__ import annotations
 import math
 from collections.abc import Collection
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from nodegate.common.model import Criteria, Instant, PoolView, Seconds
-
-if TYPE_CHECKING:
-    from nodegate.core.health.quorum import Sample
+from nodegate.core.health.samples import Sample
 
 MIN_LAG_HEIGHTS = 2
 """The limit on a slow chain, unless the kind's is lower: a short reorg or one slow block must not eject a node."""

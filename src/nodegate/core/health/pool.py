@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from nodegate.common.model import Status
 from nodegate.core.health.formats import format_heights, format_number, format_seconds
-from nodegate.core.health.quorum import FULL_QUORUM, STALL_HEIGHTS, STALL_STEPS, Quorum, Sample, is_outdated
+from nodegate.core.health.quorum import FULL_QUORUM, STALL_HEIGHTS, STALL_STEPS, Quorum
 from nodegate.core.health.rules import Finding, degraded, down, lagging
+from nodegate.core.health.samples import Sample, is_outdated
 
 MAX_LEAD_HEIGHTS = 10
 """Heights that a node may be ahead of the quorum's known tip, because the best-connected node sees new blocks first.
@@ -27,12 +28,16 @@ def pool_findings(sample: Sample | None, quorum: Quorum) -> tuple[Finding, ...]:
     has_vote = sample.node_id in quorum.votes
     pool_height = max(sample.height, quorum.view.height)
     ahead = (vote for vote in quorum.votes.values() if vote.height >= pool_height)
-    certain = _is_full_quorum(len(quorum.votes), has_vote) or is_outdated(sample.head_time, ahead)
+    # Any quorum overrules a third party that is no part of it.
+    is_overruled = bool(quorum.votes) and not has_vote and sample.node_id in quorum.view.trust.owners
+    certain = (
+        is_overruled or _is_full_quorum(len(quorum.votes), has_vote) or is_outdated(sample.head_time, ahead)
+    )
     findings: tuple[Finding | None, ...]
     if has_vote and len(quorum.votes) == FULL_QUORUM - 1 and quorum.leader is None:
         findings = (_disagreement(sample, quorum),)
     else:
-        informed = _is_full_quorum(quorum.informed, has_vote)
+        informed = is_overruled or _is_full_quorum(quorum.informed, has_vote)
         findings = (
             _behind(sample, quorum, certain=certain),
             _ahead(sample, quorum, certain=informed),

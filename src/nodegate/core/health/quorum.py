@@ -12,71 +12,30 @@ The vote of a rarely probed backup is, but only as far as another node has come.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NamedTuple
 
 from nodegate.common.model import (
     Criteria,
-    Failure,
     Instant,
     Intent,
     Node,
-    NodeHealth,
-    Observation,
     PoolView,
     Seconds,
 )
 from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.chain import PoolChain, chain_of
+from nodegate.core.health.electors import Electors, electors_of
 from nodegate.core.health.lag_limit import with_lag_limit
-from nodegate.core.health.rules import MAX_CLOCK_SKEW, plausible_height
-
-BLOCK_TIMESTAMP_TOLERANCE = Seconds(300.0)
-"""Tolerance for block timestamps: clocks differ, and blocks arrive in bursts."""
+from nodegate.core.health.rules import MAX_CLOCK_SKEW
+from nodegate.core.health.samples import BLOCK_TIMESTAMP_TOLERANCE, Sample, is_outdated, sample_of
 
 MAX_UNTIMED_STALL = Seconds(3600.0)
 """How long the lagging node of two may have been stalled, if blocks have no timestamps."""
 
 DEFAULT_LEADER_STALL = Seconds(60.0)
 """How much longer than the other node a leader may be stalled, until the block time is known."""
-
-
-class Sample(NamedTuple):
-    """A reading with a height. `tip` is the highest height that the node knows of (None if it is syncing without
-    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp."""
-
-    node_id: str
-    height: int
-    tip: int | None
-    chain: str | None
-    at: Instant
-    since: Instant
-    head_time: Instant | None
-
-
-def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None:
-    """The height sample of an observation; None without a plausible height. `old` is the node's previous health."""
-    reading = observation.outcome
-    if isinstance(reading, Failure) or (height := plausible_height(reading.height)) is None:
-        return None
-    tip = plausible_height(reading.claimed_tip)
-    if tip is None or tip <= height:
-        tip = None if reading.syncing else height
-    since = observation.at
-    if old is not None and old.height == height and old.height_at is not None:
-        since = old.height_at
-    return Sample(observation.node_id, height, tip, reading.chain, observation.at, since, reading.head_time)
-
-
-def is_outdated(head_time: Instant | None, others: Iterable[Sample]) -> bool:
-    """True if another node's latest block is newer than `head_time` by more than bursts or clock skew can explain."""
-    return head_time is not None and any(
-        other.head_time is not None
-        and head_time + BLOCK_TIMESTAMP_TOLERANCE < other.head_time <= other.at + MAX_CLOCK_SKEW
-        for other in others
-    )
 
 
 DEFAULT_BLOCK_TIME = Seconds(0.1)
@@ -158,7 +117,8 @@ class Quorum:
 
 
 def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum:
-    """The quorum of unexpired readings. Nodes with suspended probes have no vote, as the others keep advancing."""
+    """The quorum of unexpired readings. Drained nodes have no vote, which lets an operator overrule a wrong majority.
+    Nor have nodes with suspended probes, as the others keep advancing."""
     criteria = facts.criteria.get(pool, Criteria())
     before = facts.health
     observations = facts.observations
@@ -168,12 +128,12 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     view = before.pools.get(pool)
     if view is None or view.chain not in {None, chain.name}:  # the heights of another chain mean nothing
         view = PoolView(pool=pool)
-    electors = [node.id for node in nodes if node.intent is not Intent.REMOVE and not node.transactions_only]
-    probed = [observations.get(name) for name in electors if ages.get(name) != math.inf]
+    serving = [node.id for node in nodes if node.intent is Intent.SERVE and not node.transactions_only]
+    probed = {name: observations.get(name) for name in serving if ages.get(name) != math.inf}
     # Once the pool's height is known, new nodes must not unsettle it.
-    missing = probed.count(None) if view.height is None else 0
+    unprobed = [name for name, each in probed.items() if each is None and view.height is None]
     oldest = facts.now - facts.settings.health.max_age
-    recent = [each for each in probed if each is not None and each.at >= oldest]
+    recent = [each for each in probed.values() if each is not None and each.at >= oldest]
     samples = [one for each in recent if (one := sample_of(each, before.nodes.get(each.node_id))) is not None]
     quorum = Quorum(
         criteria=criteria,
@@ -185,17 +145,36 @@ def quorum_of(pool: str, nodes: Sequence[Node], facts: ReconcileFacts) -> Quorum
     if not chain.tied and not chain.pending:
         votes = {one.node_id: one for one in samples if _has_vote(one, quorum)}
         quorum = replace(quorum, votes=_with_backups_advanced(votes, nodes, view, facts))
-    quorum = replace(quorum, view=replace(quorum.view, voters=len(quorum.votes)))
-    quorum = replace(quorum, leader=_leader(quorum, len(electors)))
     if criteria.lag_seconds is not None and view.criteria.max_lag is not None:
         spread = min(spread, view.criteria.max_lag)
-    counted = _count_votes(quorum, len(electors), missing, spread)
+    electors = Electors(quorum.votes, len(serving), len(unprobed))
+    if quorum.view.trust.owners:
+        electors = electors_of(quorum.view, quorum.votes, unprobed, spread, _max_trusted_stall(quorum))
+        samples = list(electors.votes.values())
+    counted = _count_votes(_with_electors(quorum, electors), electors.total, electors.unprobed, spread)
+    if counted.ceiling is not None and electors.confirmed is not None:
+        counted = replace(counted, ceiling=max(counted.ceiling, electors.confirmed))
     view = with_lag_limit(counted.view, criteria, counted.votes.values())
     stood_at = _stalled_at(view, samples)
     stall_after = counted.stall_limit(STALL_STEPS)
     return replace(
         counted, criteria=view.criteria, view=replace(view, stood_at=stood_at, stall_after=stall_after)
     )
+
+
+def _max_trusted_stall(quorum: Quorum) -> Seconds:
+    """How long the trusted nodes may stall before the owners take over. A rough block time suffices for that."""
+    return replace(quorum, min_advances=MIN_TIMED_ADVANCES).stall_limit(STALL_STEPS) or Seconds(
+        max(DEFAULT_LEADER_STALL, quorum.criteria.min_stall)
+    )
+
+
+def _with_electors(quorum: Quorum, electors: Electors) -> Quorum:
+    view = replace(quorum.view, voters=len(electors.votes), by_owners=electors.by_owners)
+    quorum = replace(quorum, votes=electors.votes, view=view)
+    if electors.by_owners:  # one owner's lead proves nothing
+        return quorum
+    return replace(quorum, leader=_leader(quorum, electors.total))
 
 
 def _with_backups_advanced(

@@ -30,9 +30,15 @@ def network_of(quorum: Quorum, observations: Mapping[str, Observation]) -> Netwo
     votes = [
         vote for vote in quorum.votes.values() if quorum.ceiling is None or vote.height <= quorum.ceiling + 1
     ]
-    readings = (observations[vote.node_id].outcome for vote in votes)
-    epochs = [each.epoch for each in readings if isinstance(each, Reading) and each.expected and each.epoch]
-    return Network(max((vote.height for vote in votes), default=0), max(epochs, default=None))
+    readings = {vote.node_id: observations[vote.node_id].outcome for vote in votes}
+    epochs = {
+        name: each.epoch
+        for name, each in readings.items()
+        if isinstance(each, Reading) and each.expected and each.epoch
+    }
+    trust = quorum.view.trust
+    head = trust.greatest_confirmed({vote.node_id: vote.height for vote in votes})
+    return Network(head or 0, trust.greatest_confirmed(epochs))
 
 
 def without_network_faults(

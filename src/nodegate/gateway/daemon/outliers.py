@@ -12,8 +12,20 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Answer, Instant, Intent, Node, Question, Reading, Routing, Seconds, Snapshot
+from nodegate.common.model import (
+    Answer,
+    Instant,
+    Intent,
+    Node,
+    PoolView,
+    Question,
+    Reading,
+    Routing,
+    Seconds,
+    Snapshot,
+)
 from nodegate.common.model.call_stats import CallOutcome, CallStats
+from nodegate.common.model.trust import Trust
 from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
@@ -147,7 +159,8 @@ class Outliers:
 
     async def _failure(self, node: Node, methods: Collection[str]) -> str:
         """How the node fails a canary call with which another node succeeds; empty if it does not."""
-        witnesses = self._witnesses(node)
+        view = self.snapshot().health.pools.get(node.pool) or PoolView(pool=node.pool)
+        witnesses = self._witnesses(node, view.trust)
         if not witnesses:
             return ""
         attempts = ATTEMPTS if node.provider is None else MIN_FAILURES
@@ -160,8 +173,11 @@ class Outliers:
                     break
             if failures < MIN_FAILURES or outcome is None or response is None:
                 continue
+            succeeded = []
             for witness in witnesses:
                 if (await self._call(witness, method, request))[0] is CallOutcome.OK:
+                    succeeded.append(witness.id)
+                if view.trust.confirms(succeeded):
                     detail = describe(response, node.secret.value)
                     return f"{_CAUSES[outcome]}: {method} fails with {detail}, but succeeds on {witness.id}"
         return ""
@@ -188,8 +204,8 @@ class Outliers:
         height = observation.outcome.height or 0
         return height, observation.outcome.claimed_tip or height
 
-    def _witnesses(self, suspect: Node) -> Sequence[Node]:
-        """Other healthy nodes of the pool, those without a provider first."""
+    def _witnesses(self, suspect: Node, trust: Trust) -> Sequence[Node]:
+        """Other healthy nodes of the pool, those without a provider first. Third parties come last, one per owner."""
         snapshot = self.snapshot()
         others = [
             node
@@ -201,9 +217,10 @@ class Outliers:
             and health.status.is_healthy
             and health.rests_until is None
         ]
-        return sorted(others, key=lambda node: (self._defect_rate(node.id) > 0.5, node.is_provider))[
-            :WITNESSES
-        ]
+        others.sort(key=lambda node: (self._defect_rate(node.id) > 0.5, node.is_provider))
+        trusted = [node for node in others if trust.is_trusted(node.id)]
+        delegates = {names[0] for names in trust.by_owner(node.id for node in others).values()}
+        return trusted[:WITNESSES] + [node for node in others if node.id in delegates][: WITNESSES + 1]
 
     def _defect_rate(self, node_id: str) -> float:
         methods = self.stats.get(node_id, {}).values()

@@ -46,6 +46,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
          mutes=("node-down", "node-lag", "node-lag-critical", "node-still", "node-no-height", "withheld")),
     Rule(name="pool-still", on=("pool-still",), severity=_CRITICAL),
     Rule(name="pool-chain", on=("pool-chain",), hold=Seconds(5.0)),
+    Rule(name="pool-untrusted", on=("pool-untrusted",), hold=Seconds(5.0), severity=_CRITICAL),
     Rule(name="pool-split", on=("pool-split",), hold=Seconds(5.0), severity=_CRITICAL),
     Rule(name="pool-doubt", on=("pool-doubt",)),
     Rule(name="withheld", on=("withheld",), hold=Seconds(600.0)),

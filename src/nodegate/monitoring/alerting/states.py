@@ -165,6 +165,7 @@ def pools(snapshot: Snapshot, facts: AlertFacts, now: Instant) -> Iterator[State
     yield from _wrong_chains(snapshot)
     yield from _splits(snapshot)
     yield from _doubts(snapshot)
+    yield from _without_trusted_nodes(snapshot)
     for pool, out in _outs(snapshot, now).items():
         text = f"{sum(out)} of {len(out)} nodes of pool {pool} are out"
         yield State("pool-out", f"pool/{pool}", text, sum(out) / len(out))
@@ -223,6 +224,21 @@ def _doubts(snapshot: Snapshot) -> Iterator[State]:
             summary = f"the nodes of pool {pool} differ"
             text = f"{summary}: {names[0]}: {view.consensus.doubts[names[0]][0]}"
             yield State("pool-doubt", f"pool/{pool}", text, len(names), summary=summary)
+
+
+def _without_trusted_nodes(snapshot: Snapshot) -> Iterator[State]:
+    """The pools that are left to their third parties, because the operator's nodes have stalled or died."""
+    healthy = {node.id for node, health in nodes_with_health(snapshot) if health.status.is_healthy}
+    for pool, view in snapshot.health.pools.items():
+        trusted = view.trust.trusted
+        if (
+            trusted
+            and (view.by_owners or healthy.isdisjoint(trusted))
+            and not healthy.isdisjoint(view.trust.owners)
+        ):
+            summary = f"pool {pool} relies on third parties"
+            text = f"{summary}: its trusted nodes are stalled or down ({listed(sorted(trusted))})"
+            yield State("pool-untrusted", f"pool/{pool}", text, len(trusted), summary=summary)
 
 
 def _progress(view: PoolView, height: int, stalled_for: float | None) -> State:

@@ -8,6 +8,7 @@ from math import inf
 from statistics import median_low
 
 from nodegate.common.model import Check, Instant, Mismatch, Seconds
+from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.votes import Result
 
 RECHECK_DELAY = Seconds(3.0)
@@ -75,6 +76,7 @@ class Progress:
     heads: Mapping[str, int]
     finalized: int | None = None
     block_time: Seconds | None = None
+    trust: Trust = field(default_factory=Trust)
 
     def grace(self, node_id: str, dispute: Dispute) -> float:
         """Seconds after which the dispute has lasted too long to be harmless."""
@@ -89,7 +91,7 @@ class Progress:
         return RECHECK_DELAY
 
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
-        head = median_low(self.heads.values())
+        head = median_low((self.trust.deciding(self.heads, float) or self.heads).values())
         own = self.heads[node_id]
         grace = self._depth_grace(dispute.height, head)
         # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a

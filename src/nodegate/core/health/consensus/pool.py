@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
+from statistics import median_low
 
 from nodegate.common.model import (
     NO_BLOCK,
@@ -163,11 +164,11 @@ class PoolState:
         suspects = {name for name, _ in pending} | {
             name for hashes in heads.values() for name in _minority(hashes)
         }
-        if not is_due or not (members := self.schedule.choose(candidates, suspects, now)):
+        if not is_due or not (members := self.schedule.choose(candidates, suspects, view.trust, now)):
             return None
-        ordered = sorted(each.height for each in members)
-        head = ordered[(len(ordered) - 1) // 2]
-        low = ordered[0]
+        probed = {each.node.id: each.height for each in members}
+        head = median_low((view.trust.deciding(probed, float) or probed).values())
+        low = min(probed.values())
         depth = max(0, low - finality_depth)
         forks = [
             each for (_, check), each in self.disputes.open.items() if check is Check.FORK and not each.ejects
@@ -210,7 +211,9 @@ class PoolState:
         return any(check not in {Check.FORK, Check.FINALITY} for _, check in pending)
 
     def _electorate(self, planned: Round) -> votes.Electorate:
-        return votes.Electorate([each.node.id for each in planned.members], self.disputes.ejected)
+        return votes.Electorate(
+            [each.node.id for each in planned.members], self.disputes.ejected, planned.view.trust
+        )
 
     def spot_check(
         self, planned: Round, reports: Mapping[str, BlockReport]
@@ -221,14 +224,13 @@ class PoolState:
         if not self._rechecks_data and planned.at - self.spot_at < interval:
             return None
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
-        canonical = samples.canonical_samples(reports, agreed, planned.low)
+        canonical = samples.canonical_samples(reports, agreed, planned.low, planned.view.trust)
         # The height `low` itself may have no block, or be in the middle of a reorg.
         if not canonical or planned.low - canonical[0].block.height > samples.MAX_STATE_DEPTH:
             return None
         spot = SpotCheck(activity=max(canonical, key=samples.activity_of), state=canonical[0])
         if self.spot is not None and self._rechecks_data:
             spot = self._recheck(self.spot, spot, agreed)
-        spot = replace(spot, activity=samples.without_disputed_transaction(spot.activity, reports.values()))
         members = [each for each in planned.members if each.node.id in reports]
         return spot, [each for each in members if _has_blocks(reports[each.node.id].hashes, spot)]
 
@@ -262,23 +264,27 @@ class PoolState:
         responses: Mapping[str, Mapping[Check, Evidence]],
     ) -> PoolState:
         """The state after a round in the pool with these `nodes`, given the block `reports` and spot check `responses`."""
+        trust = planned.view.trust
+        reports = votes.with_forgeries(reports, trust)
         agreed = votes.agreed_hashes(reports, self._electorate(planned))
-        results = list(votes.compare_blocks(reports, agreed, planned.unit))
+        results = list(votes.compare_blocks(reports, agreed, planned.unit, trust))
         forked = {each.node_id for each in results if each.mismatch is not None}
         sound = {name: report for name, report in reports.items() if name not in forked}
         passed = self.passed | {each.node_id for each in results}
         heads = {name: max((planned.low, *report.hashes)) for name, report in reports.items()}
-        results += votes.compare_finality(sound, heads, planned.unit)
+        results += votes.compare_finality(sound, heads, planned.unit, trust)
         compared: list[votes.Result] = []
         if spot is not None:
             indexed = next((each for each in self.indexed if each.sample == spot.indexed), None)
             lost = indexed.lost_by(responses) if indexed else set()
-            compared += spot_checks.compare(spot, responses, self.disputes.ejected, lost)
+            compared += spot_checks.compare(spot, responses, self.disputes.ejected, lost, trust)
         results += compared
         finalized_height = None
         if self.history.is_current and self.history.finalized is not None:
             finalized_height = self.history.finalized.height
-        progress = Progress(heads=heads, finalized=finalized_height, block_time=planned.view.step)
+        progress = Progress(
+            heads=heads, finalized=finalized_height, block_time=planned.view.step, trust=trust
+        )
         state = replace(
             self,
             disputes=self.disputes.after(results, reports, progress, planned.at),
@@ -290,7 +296,11 @@ class PoolState:
         )
         if spot is not None:
             state = replace(state, spot=spot, spot_at=planned.at)
-            state = state._with_spot_check(spot, responses, compared)
+            voters = {name: each for name, each in responses.items() if trust.has_vote(name)}
+            if trust.confirms(voters):
+                state = state._with_spot_check(
+                    spot, voters, [each for each in compared if each.node_id in voters]
+                )
         return state._with_blocks(
             planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
         )
@@ -326,11 +336,14 @@ class PoolState:
         if not sound or top is None:
             return self
         head = blocks.get(planned.head) or blocks[top]
-        finalized = votes.majority_block(report.finalized for report in sound.values())
+        trust = planned.view.trust
+        finalized = votes.majority_block(
+            {name: each.finalized for name, each in sound.items()}, blocks, trust
+        )
         has_finality = self.has_finality or finalized is not None
         if not has_finality:
             finalized = blocks.get(planned.depth)
-        safe = votes.majority_block(report.safe for report in sound.values())
+        safe = votes.majority_block({name: each.safe for name, each in sound.items()}, blocks, trust)
         history = self.history.checked(planned.view.chain or "", agreed, head).advanced(safe, finalized)
         return replace(self, head=head, history=history, has_finality=has_finality)
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from nodegate.common.model import BlockReport, BlockSample, Check, Evidence
+from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.disputes import Key
 
 MAX_SAMPLE_DEPTH = 1000
@@ -57,15 +58,29 @@ def with_indexed(blocks: Sequence[IndexedBlock], new: IndexedBlock) -> tuple[Ind
 
 
 def canonical_samples(
-    reports: Mapping[str, BlockReport], agreed: Mapping[int, str], low: int
+    reports: Mapping[str, BlockReport], agreed: Mapping[int, str], low: int, trust: Trust
 ) -> list[BlockSample]:
-    """The recent blocks of the majority's chain up to the height `low`, newest first."""
-    found: dict[int, BlockSample] = {}
-    for report in reports.values():
+    """The recent blocks of the agreed chain up to the height `low`, newest first."""
+    found: dict[int, dict[str, BlockSample]] = {}
+    for name, report in reports.items():
         for height, sample in report.samples.items():
             if 0 <= low - height <= MAX_SAMPLE_DEPTH and has_block(agreed, sample):
-                found.setdefault(height, sample)
-    return [found[height] for height in sorted(found, reverse=True)]
+                found.setdefault(height, {})[name] = sample
+    return [_confirmed(found[height], trust) for height in sorted(found, reverse=True)]
+
+
+def _confirmed(copies: Mapping[str, BlockSample], trust: Trust) -> BlockSample:
+    """What the nodes' copies of one block prove. A bloom counts against nodes, so it needs the hash or the vote."""
+    # Clients differ in whether a block lists system transactions, and then in whether these have receipts.
+    transactions = {name: each.transaction for name, each in copies.items()}
+    is_disputed = len({each for name, each in transactions.items() if trust.is_trusted(name)}) > 1
+    transaction = None if is_disputed else trust.elect(transactions)
+    sample = max(copies.values(), key=lambda each: each.is_proven)
+    if sample.is_proven:
+        return replace(sample, transaction=transaction)
+    bloom = trust.elect({name: each.bloom for name, each in copies.items()})
+    account = trust.elect({name: each.account for name, each in copies.items()})
+    return replace(sample, bloom=bloom, account=account or sample.account, transaction=transaction)
 
 
 def activity_of(sample: BlockSample) -> tuple[bool, bool]:
@@ -75,12 +90,3 @@ def activity_of(sample: BlockSample) -> tuple[bool, bool]:
 
 def has_block(hashes: Mapping[int, str], sample: BlockSample) -> bool:
     return hashes.get(sample.block.height) == sample.block.hash
-
-
-def without_disputed_transaction(sample: BlockSample, reports: Iterable[BlockReport]) -> BlockSample:
-    """Clients differ in whether a block lists system transactions, and then in whether these have receipts."""
-    for report in reports:
-        own = report.samples.get(sample.block.height)
-        if own is not None and own.block == sample.block and own.transaction != sample.transaction:
-            return replace(sample, transaction=None)
-    return sample

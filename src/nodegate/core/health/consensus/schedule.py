@@ -8,6 +8,7 @@ from math import inf
 from typing import NamedTuple
 
 from nodegate.common.model import Instant, Node, Reading, Seconds, probe_interval
+from nodegate.common.model.trust import Trust
 from nodegate.core.health.quorum import FULL_QUORUM
 
 ROUND_INTERVAL = Seconds(3.0)
@@ -19,6 +20,9 @@ MIN_ROUND_INTERVAL = Seconds(1.0)
 
 MAX_ROUND_NODES = 100
 """Larger pools are checked in turns."""
+
+MIN_ROUND_VOTERS = 9
+"""Each turn has this many trusted nodes and this many owners, if there are any third parties."""
 
 CALLS_PER_ROUND = 12
 """About as many calls as a round sends to one node. A provider is checked that many times less often than it is probed,
@@ -50,9 +54,9 @@ class Schedule:
     spent_until: Mapping[str, float] = field(default_factory=dict)
 
     def choose(
-        self, candidates: Sequence[Candidate], suspects: Collection[str], now: Instant
+        self, candidates: Sequence[Candidate], suspects: Collection[str], trust: Trust, now: Instant
     ) -> list[Candidate]:
-        """The nodes of the next round: `suspects` first, then those that have waited longest."""
+        """The nodes of the next round: enough voters, then `suspects`, then those that have waited longest."""
         budgets = {each.node.id: self._rounds_left(each.node, now) for each in candidates}
         needed = 1 if suspects else RESERVED_ROUNDS + 1
         chosen = [each for each in candidates if budgets[each.node.id] >= needed]
@@ -63,8 +67,10 @@ class Schedule:
         if len(chosen) <= MAX_ROUND_NODES:
             return chosen
         chosen.sort(key=lambda each: self.checked_at.get(each.node.id, -inf))
+        voters = _voters(chosen, trust)
         # Suspects must not become the majority of the sample.
-        first = [each for each in chosen if each.node.id in suspects][: MAX_ROUND_NODES // 3]
+        first = [each for each in chosen if each.node.id in suspects and each not in voters]
+        first = voters + first[: MAX_ROUND_NODES // 3]
         others = sorted(
             (each for each in chosen if each not in first), key=lambda each: each.node.id in suspects
         )
@@ -92,6 +98,15 @@ class Schedule:
                 spent_until[node.id] = until
         checked_at = {node.id: self.checked_at[node.id] for node in nodes if node.id in self.checked_at}
         return Schedule(checked_at=checked_at | dict.fromkeys(checked, now), spent_until=spent_until)
+
+
+def _voters(candidates: Sequence[Candidate], trust: Trust) -> list[Candidate]:
+    if not trust.owners:
+        return []
+    by_id = {each.node.id: each for each in candidates}
+    trusted = [name for name in by_id if trust.is_trusted(name)]
+    delegates = [names[0] for names in trust.by_owner(by_id).values()]
+    return [by_id[name] for name in (*trusted[:MIN_ROUND_VOTERS], *delegates[:MIN_ROUND_VOTERS])]
 
 
 def metered_interval(node: Node) -> Seconds | None:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from nodegate.common.model import BlockRef, Check, Evidence, Mismatch, Plausibility, SpotCheck
+from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.disputes import Key
 from nodegate.core.health.consensus.votes import Electorate, Result, contrast_of, short_hash
 from nodegate.core.health.formats import format_number
@@ -16,23 +17,29 @@ def compare(
     responses: Mapping[str, Mapping[Check, Evidence]],
     ejected: Collection[str],
     lost: Collection[Key],
+    trust: Trust,
 ) -> Iterator[Result]:
     """The results of a spot check. The most plausible responses win, and among them the majority. `lost` has the
-    nodes and checks that lack data which they have returned before."""
+    nodes and checks that lack data which they have returned before.
+
+    Forged logs can fit a real bloom, so a third party gains nothing by being more plausible than the deciding nodes."""
     for check in Check:
         evidence = {name: each[check] for name, each in responses.items() if check in each}
-        if not evidence:
+        large = {name: each for name, each in evidence.items() if each.digest is None}
+        if trust.confirms(large):  # only missing data can be distinguished
+            unread = next(iter(large.values()))
+            evidence |= {name: unread for name, each in evidence.items() if each.items}
+        if (best := _best_plausibility(evidence, trust)) is None:
             continue
-        large = [each for each in evidence.values() if each.digest is None]
-        if large:  # only missing data can be distinguished
-            evidence |= {name: large[0] for name, each in evidence.items() if each.items}
-        best = max(each.plausibility for each in evidence.values())
+        evidence = {name: each for name, each in evidence.items() if each.plausibility <= best}
         values = {name: str(each.digest) for name, each in evidence.items()}
         finalists = [name for name, each in evidence.items() if each.plausibility is best]
-        if len(finalists) == 1:
+        if len(finalists) == 1 and trust.confirms(finalists):
             winner: str | None = values[finalists[0]]
         else:
-            winner = Electorate(finalists, ejected).elect(values)
+            winner = Electorate(finalists, ejected, trust).elect({name: values[name] for name in finalists})
+        if winner is None:  # a node without a vote cannot start a dispute
+            evidence = {name: each for name, each in evidence.items() if trust.has_vote(name)}
         comparison = _Comparison(
             check=check,
             spot=spot,
@@ -45,6 +52,14 @@ def compare(
         for name in evidence:
             if (result := comparison.result(name, has_lost_data=(name, check) in lost)) is not None:
                 yield result
+
+
+def _best_plausibility(evidence: Mapping[str, Evidence], trust: Trust) -> Plausibility | None:
+    """That of the trusted nodes, or else the best that enough owners reach."""
+    claims = {name: each.plausibility for name, each in evidence.items()}
+    trusted = {name: each for name, each in claims.items() if trust.is_trusted(name)}
+    best = trust.greatest_confirmed(trusted or claims)
+    return None if best is None else Plausibility(best)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

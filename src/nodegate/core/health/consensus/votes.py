@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from nodegate.common.model import (
@@ -12,7 +13,11 @@ from nodegate.common.model import (
     Check,
     Mismatch,
 )
+from nodegate.common.model.trust import Trust
 from nodegate.core.health.formats import format_heights, format_number
+
+FORGED = "forged"
+"""In place of a hash: the node has returned the hash of another header."""
 
 FINALITY_FACTOR = 2
 FINALITY_SLACK_BLOCKS = 32
@@ -39,24 +44,44 @@ class Electorate(NamedTuple):
 
     nodes: Collection[str]
     ejected: Collection[str] = ()
+    trust: Trust = Trust()
 
     def elect(self, values: Mapping[str, str]) -> str | None:
-        """The value that is unopposed, or that more than half of the nodes returned; None without one. Ejected nodes
-        vote, so that a wrong majority can be corrected, but they cannot cause a tie."""
-        trusted = [name for name in self.nodes if name not in self.ejected]
-        for voters in (self.nodes, trusted):
-            counts = Counter(values[name] for name in voters if name in values)
-            for value, count in counts.most_common(1):
-                unopposed = len(counts) == 1 and any(name in values for name in trusted)
-                if unopposed or 2 * count > max(2, len(voters)):
-                    return value
-        return None
+        """`Trust.elect`. Ejected nodes vote, so that a wrong majority can be corrected. But they cannot cause a tie,
+        and do not decide alone."""
+        sound = [name for name in self.nodes if name not in self.ejected]
+        if not any(name in values for name in sound) and 2 * len(values) <= max(2, len(self.nodes)):
+            return None
+        return self.trust.elect(values, self.nodes) or self.trust.elect(values, sound)
+
+
+def with_forgeries(reports: Mapping[str, BlockReport], trust: Trust) -> Mapping[str, BlockReport]:
+    """Mark third parties' headers whose bloom differs from that of a copy which matches the same hash. A mismatch alone
+    proves nothing: some node software omits fields, or the bloom."""
+    if not trust.owners:
+        return reports
+    blooms = {
+        each.block: each.bloom
+        for report in reports.values()
+        for each in report.samples.values()
+        if each.is_proven
+    }
+    marked = dict(reports)
+    for name, report in reports.items():
+        forged = {
+            height: FORGED
+            for height, each in report.samples.items()
+            if each.bloom and each.bloom != blooms.get(each.block, each.bloom)
+        }
+        if forged and not trust.is_trusted(name):
+            marked[name] = replace(report, hashes={**report.hashes, **forged})
+    return marked
 
 
 def agreed_hashes(reports: Mapping[str, BlockReport], electorate: Electorate) -> dict[int, str]:
     """The majority's hash by height, where there is one."""
     elected = ((height, electorate.elect(hashes)) for height, hashes in _by_height(reports).items())
-    return {height: found for height, found in elected if found is not None}
+    return {height: found for height, found in elected if found is not None and found != FORGED}
 
 
 def _by_height(reports: Mapping[str, BlockReport]) -> dict[int, dict[str, str]]:
@@ -68,10 +93,12 @@ def _by_height(reports: Mapping[str, BlockReport]) -> dict[int, dict[str, str]]:
 
 
 def compare_blocks(
-    reports: Mapping[str, BlockReport], agreed: Mapping[int, str], unit: str
+    reports: Mapping[str, BlockReport], agreed: Mapping[int, str], unit: str, trust: Trust
 ) -> Iterator[Result]:
     """A result for each node at each height that at least two nodes have, lowest first."""
-    for height, hashes in _by_height(reports).items():
+    for height, reported in _by_height(reports).items():
+        # A node without a vote can fail against the agreed hash, but cannot start a dispute.
+        hashes = {name: each for name, each in reported.items() if height in agreed or trust.has_vote(name)}
         if len(hashes) < min(2, len(reports)):
             continue
         shown = {name: short_hash(each) for name, each in hashes.items()}
@@ -83,6 +110,8 @@ def compare_blocks(
                 if (contrast := contrast_of(name, hashes, shown, agreed.get(height))) is None:
                     continue
                 cause = "on a minority fork" if decided else "on a fork, and no majority decides"
+                if own == FORGED:
+                    cause = "header does not match its hash"
                 mismatch = Mismatch(check=Check.FORK, text=f"{cause}: {block} is {contrast}", decided=decided)
             expected = agreed.get(height) or _rival(name, hashes)
             yield Result(name, Check.FORK, height, mismatch, expected, actual=own)
@@ -114,16 +143,25 @@ def short_hash(text: str) -> str:
     return f"{text[:10]}…{text[-8:]}"
 
 
-def majority_block(blocks: Iterable[BlockRef | None]) -> BlockRef | None:
-    """The highest of the nodes' tagged blocks that more than half of them have reached; None if no node has the tag."""
-    ordered = sorted((block for block in blocks if block is not None), key=lambda block: block.height)
-    if not ordered:
+def majority_block(
+    tagged: Mapping[str, BlockRef | None], agreed: Mapping[int, BlockRef], trust: Trust
+) -> BlockRef | None:
+    """The highest of the nodes' `tagged` blocks that more than half of the votes have reached; None if none has the tag."""
+    blocks = trust.deciding(
+        {name: block for name, block in tagged.items() if block}, lambda block: block.height
+    )
+    if not blocks:
         return None
-    return ordered[(len(ordered) - 1) // 2]
+    name = sorted(blocks, key=lambda name: blocks[name].height)[(len(blocks) - 1) // 2]
+    if trust.is_trusted(name):
+        return blocks[name]
+    # The majority has reached its height, but that one owner may be the only witness of its hash.
+    reached = [block for block in agreed.values() if block.height <= blocks[name].height]
+    return max(reached, key=lambda block: block.height, default=None)
 
 
 def compare_finality(
-    reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str
+    reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str, trust: Trust
 ) -> Iterator[Result]:
     """A result for each node with a finalized block, which may be much further below its head than on other nodes, or
     much closer. Finality advances in jumps that nodes see minutes apart, so that is only a doubt. A node fails if it
@@ -134,9 +172,11 @@ def compare_finality(
         if report.finalized is not None and heads[name] in report.hashes
     }
     depths = {name: max(0, heads[name] - height) for name, height in heights.items()}
-    ordered = sorted(depths, key=lambda name: depths[name])
+    ordered = sorted(trust.deciding(depths, float), key=lambda name: depths[name])
+    if not ordered:
+        return
     for name, own in heights.items():
-        decided = len(ordered) > 2
+        decided = len(ordered) > 2 or (name not in ordered and trust.is_trusted(ordered[0]))
         if decided:
             other = ordered[len(ordered) // 2]
             whose = "the pool's"

@@ -26,6 +26,7 @@ from nodegate.common.model import (
 from nodegate.common.model.blooms import bloom_of, entries_of, lacks_logs, parse_bloom
 from nodegate.nodes.kinds.adapter import Conversation, is_on
 from nodegate.nodes.kinds.checks.documents import dig
+from nodegate.nodes.kinds.evm_proofs import header_matches
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.nodes.kinds.jsonrpc import Call, Reply, batch, parse_batch, parse_single, single
 
@@ -40,8 +41,8 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     replies = yield from send(node, [_block_call(name) for name in names])
     *numbered, latest, safe, finalized = (sample_of(reply.result) for reply in replies)
     samples = {
-        height: each
-        for height, each in zip(heights, numbered, strict=True)
+        height: replace(each, is_proven=header_matches(reply.result))
+        for height, each, reply in zip(heights, numbered, replies, strict=False)
         if each and each.block.height == height
     }
     hashes = {

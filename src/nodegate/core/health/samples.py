@@ -1,0 +1,48 @@
+"""A node's height as one probe has found it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from nodegate.common.model import Failure, Instant, NodeHealth, Observation, Seconds
+from nodegate.core.health.rules import MAX_CLOCK_SKEW, plausible_height
+
+BLOCK_TIMESTAMP_TOLERANCE = Seconds(300.0)
+"""Tolerance for block timestamps: clocks differ, and blocks arrive in bursts."""
+
+
+class Sample(NamedTuple):
+    """A reading with a height. `tip` is the highest height that the node knows of (None if it is syncing without
+    one), `at` the probe's time, `since` when it reached `height`, and `head_time` its latest block's timestamp."""
+
+    node_id: str
+    height: int
+    tip: int | None
+    chain: str | None
+    at: Instant
+    since: Instant
+    head_time: Instant | None
+
+
+def sample_of(observation: Observation, old: NodeHealth | None) -> Sample | None:
+    """The height sample of an observation; None without a plausible height. `old` is the node's previous health."""
+    reading = observation.outcome
+    if isinstance(reading, Failure) or (height := plausible_height(reading.height)) is None:
+        return None
+    tip = plausible_height(reading.claimed_tip)
+    if tip is None or tip <= height:
+        tip = None if reading.syncing else height
+    since = observation.at
+    if old is not None and old.height == height and old.height_at is not None:
+        since = old.height_at
+    return Sample(observation.node_id, height, tip, reading.chain, observation.at, since, reading.head_time)
+
+
+def is_outdated(head_time: Instant | None, others: Iterable[Sample]) -> bool:
+    """True if another node's latest block is newer than `head_time` by more than bursts or clock skew can explain."""
+    return head_time is not None and any(
+        other.head_time is not None
+        and head_time + BLOCK_TIMESTAMP_TOLERANCE < other.head_time <= other.at + MAX_CLOCK_SKEW
+        for other in others
+    )
