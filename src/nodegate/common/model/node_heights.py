@@ -25,6 +25,7 @@ class NodeHeight:
     height: int
     preferred: bool
     head: ProbedHead | None = None
+    trusted: bool = True
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -92,6 +92,9 @@ class PoolSettings(Section):
     takes about three calls per node and block, so if unset it is on, except in pools with a provider."""
     degraded_weight: float = Field(0.1, ge=0, le=1)
     """Fraction of its weight that a degraded node keeps."""
+    probation_share: float = Field(0.25, gt=0, le=1)
+    """Largest fraction of the pool's weight that third parties on [probation](concepts/trust.md#probation) have
+    together."""
     tier_min_healthy: int = Field(1, ge=1)
     """Minimum number of healthy nodes in the preferred [tiers](guides/fallback-provider.md#failover-tiers). With
     fewer, the next tier serves too."""

@@ -28,6 +28,7 @@ from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
     HISTORY_FEATURES,
+    HISTORY_LANE,
     LONGEST_HISTORY,
     OLD_BLOCKS,
     OLD_RECEIPTS,
@@ -41,6 +42,7 @@ from nodegate.common.model.runtime_maps import ISSUERS, issuer_key
 from nodegate.common.model.validators import VALIDATORS_FEATURE
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.methods import nodes_for_lane
+from nodegate.core.planner.third_parties import within_share
 from nodegate.core.planner.validators import validator_nodes
 
 PRUNING_TOLERANCE_HEIGHTS = 20
@@ -67,9 +69,10 @@ def nodes_with_history(
     able = _honouring(serving, facts) if feature == OLD_STATE else serving
     observations = {node.id: facts.observations.get(node.id) for node in able}
     pruned = {node.id: _pruned_height(feature, node, facts) for node in able}
-    known = {name: upto for name, upto in pruned.items() if upto is not None}
+    known = _confirmed({name: upto for name, upto in pruned.items() if upto is not None}, able, facts)
     lost = {name for name in pruned.keys() - known.keys() if name in present}
-    best = _least({name: _unindexed_height(feature, observations[name]) for name in _least(known)})
+    unindexed = {name: _unindexed_height(feature, observations[name]) for name in _least(known)}
+    best = _least(_confirmed(unindexed, able, facts))
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
     nodes_differ = len(best) < len(known) or len(able) < len(serving)
@@ -78,9 +81,22 @@ def nodes_with_history(
     return frozenset()
 
 
+def _confirmed(gaps: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
+    """What each of the `nodes` lacks. A third party would get the old reads of all clients by claiming the smallest
+    gap. So its claim counts only as far as it is confirmed, or if the operator has declared it an archive node."""
+    if not gaps or not (trust := facts.trust_of(nodes[0].pool)).owners:
+        return gaps
+    declared = {node.id for node in nodes if ARCHIVE_FEATURE in node.declared_features}
+    best = trust.greatest_confirmed({name: -gap for name, gap in gaps.items()})
+    least = max(gaps.values()) if best is None else -best
+    return {name: gap if name in declared else max(gap, least) for name, gap in gaps.items()}
+
+
 def _honouring(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
     """The nodes that are best at honouring the block parameter. The others would return the latest state."""
-    ranks = {node.id: _PARAMETER_RANKS[_block_parameter(node, facts)] for node in nodes}
+    ranks = _confirmed(
+        {node.id: _PARAMETER_RANKS[_block_parameter(node, facts)] for node in nodes}, nodes, facts
+    )
     best = min(ranks.values(), default=0)
     return [node for node in nodes if ranks[node.id] == best]
 
@@ -130,7 +146,7 @@ def _retention(
     pool = nodes[0].pool
     able = _honouring(nodes, facts) if feature == OLD_STATE else nodes
     # The history of a node that does not respond is unknown.
-    pruned = {node.id: _pruned_height(feature, node, facts) or 0 for node in able}
+    pruned = _confirmed({node.id: _pruned_height(feature, node, facts) or 0 for node in able}, able, facts)
     unindexed = [_unindexed_height(feature, facts.observations.get(node.id)) for node in able]
     in_all = max((upto + 1 for upto in (*pruned.values(), *unindexed) if upto), default=0)
     if feature == OLD_STATE:  # how much state a node has is only known roughly
@@ -203,6 +219,7 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
     eligible = {}
     for pool, own in lanes.items():
         nodes = pools.get(pool, ())
+        trust = facts.trust_of(pool)
         is_limited = any(node.provider is not None and node.provider.methods for node in nodes)
         for lane, config in own.items():
             feature = config.feature
@@ -220,6 +237,11 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
                 eligible[backend] = _feature_lane(members, config, backend, facts)
             elif len(members) < len(nodes):
                 eligible[backend] = frozenset(node.id for node in members)
+            if trust.owners and lane == HISTORY_LANE:  # its results replace another node's "not found"
+                eligible.setdefault(backend, trust.trusted)
+            elif trust.owners and feature is not None and eligible[backend]:
+                declared = {node.id for node in members if feature in node.declared_features}
+                eligible[backend] &= declared | within_share(eligible[backend], nodes, facts)
     return eligible
 
 
@@ -230,6 +252,8 @@ def _feature_lane(
     a node that does not report its features is eligible, and all are if none has the feature: their own error best
     explains what is missing."""
     found = [node for node in nodes if _has_feature(node, config, lane, facts)]
+    if found and not facts.trust_of(found[0].pool).confirms([node.id for node in found]):
+        found = [node for node in found if config.feature in node.declared_features]
     if not found and not config.feature_only:
         found = list(nodes)
     least_pruned = config.history and nodes_with_history(config.history, found, lane, facts)
@@ -237,11 +261,14 @@ def _feature_lane(
 
 
 def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) -> frozenset[str]:
-    """The least-pruned serving nodes; empty if all have the same history, so that no retry is needed."""
+    """The least-pruned of the trusted nodes that serve; empty if all have the same history, so that no retry is needed."""
     begins: dict[str, int] = {}
     objects: dict[str, int] = {}
     lost: set[str] = set()
+    third_parties: set[str] = set()
     for node in nodes:
+        if node.is_third_party:
+            third_parties.add(node.id)
         observation = facts.observations.get(node.id)
         if observation is None or not isinstance(observation.outcome, Reading):
             if (lane, node.id) in facts.running.servers:
@@ -251,8 +278,14 @@ def _longest_history(nodes: Iterable[Node], lane: str, facts: ReconcileFacts) ->
             if server is not None and server.is_up:
                 begins[node.id] = observation.outcome.pruned
                 objects[node.id] = observation.outcome.first_object or 0
-    longest = _least({name: objects[name] for name in _least(begins)})
-    if len(longest) < len(begins):
+    lost -= third_parties
+    trusted = {name: first for name, first in begins.items() if name not in third_parties}
+    longest = _least({name: objects[name] for name in _least(trusted)})
+    # Compared with the best trusted node, a third party needs no retries unless it has less.
+    first = min(trusted.values(), default=0)
+    level = _least({name: max(each, first) for name, each in begins.items()})
+    first_object = min((objects[name] for name in longest), default=0)
+    if len(_least({name: max(objects[name], first_object) for name in level})) < len(begins):
         return frozenset(lost | longest)
     return frozenset(lost)
 

@@ -117,6 +117,10 @@ def _update_tier(
         return {}
     # The median, so that at most half of the nodes are slow by probes.
     usual = median_low(best.values())
+    trust = facts.trust_of(nodes[0].pool)
+    if trust.owners:  # one owner's many fast nodes must not make all others look slow
+        voters = trust.deciding(best, float) | trust.delegates(best, float)
+        usual = max(usual, median_low((voters or best).values()))
     limit = SLOW_FACTOR * usual + SLOW_MARGIN
     total = ClientVotes.sum_of(votes[node.id] for node in nodes if node.id in votes)
     reasons = {
@@ -131,6 +135,8 @@ def _update_tier(
     peers = [
         node for node in nodes if not (reasons[node.id] or states[node.id].reason) and _serves(node, facts)
     ]
+    if not trust.confirms([node.id for node in peers]):
+        peers = []
     load = _load(peers, facts.running.servers.values())
     updated = {name: replace(states[name], pending_since=None) for name in reasons}
     for node in suspects:
@@ -175,7 +181,7 @@ def _deprioritise(state: Slowness, now: Instant, reason: str, is_safe: bool) -> 
 
 
 def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: float) -> Slowness:
-    """A deprioritised node has too little traffic to be measured, so it gets its clients back on probation."""
+    """A deprioritised node has too little traffic to be measured, so it gets its clients back on trial."""
     assert state.changed_at is not None
     busy_since = None
     if load > MAX_LOAD_TO_KEEP:

@@ -28,6 +28,7 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
                     server=replace(server, sessions=0),
                     height=health.height or 0,
                     preferred=preferred,
+                    trusted=not node.is_third_party,
                     head=_probed_head(facts.observations.get(node.id)),
                 )
             )

@@ -43,6 +43,8 @@ UNREADABLE_RECORD = "unreadable record"
 WRONG_CHAIN = "chain"
 """The health rule that panic mode never overrides: data from another network is worse than no response."""
 
+_FALSE_CLAIMS = WRONG_DATA_RULES | {"ahead"}
+
 _PROBE_FAILURES = frozenset(str(kind) for kind in FailureKind)
 _LAG_BUCKET_BITS = 3
 """Lags are compared in powers of 2³: nodes within a factor of 8 rank equally, so that they do not flap."""
@@ -174,6 +176,8 @@ def _kept_on_health(
         health = after.health.get(key[1])
         if health and (health.standing in {Standing.STANDBY, Standing.WAITS} or health.rests_until):
             continue  # it does not carry a share of the pool's requests
+        if health and _is_discredited(node, health):
+            continue
         tallies = backups if server.backup else primaries
         tally = tallies[key[0]]
         tally.total += 1
@@ -190,6 +194,11 @@ def _kept_on_health(
         if tally.out:
             kept |= _choose_kept(backend, tally, after, settings)
     return kept
+
+
+def _is_discredited(node: Node, health: NodeHealth) -> bool:
+    """True for a third party that is down for a false claim. It never serves, however many nodes its owner has."""
+    return health.status is Status.DOWN and node.is_third_party and not _FALSE_CLAIMS.isdisjoint(health.rules)
 
 
 def _responsible_group(primaries: _Tally, backups: _Tally, after: _Outcome) -> _Tally:

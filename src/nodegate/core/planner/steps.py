@@ -16,6 +16,7 @@ from nodegate.core.planner.providers import rewritten_nodes, with_key_errors, wi
 from nodegate.core.planner.quotas import with_cooldowns
 from nodegate.core.planner.reserve import with_reserve
 from nodegate.core.planner.safety import withhold_unsafe
+from nodegate.core.planner.third_parties import with_probation_cap
 from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
 
 
@@ -35,6 +36,7 @@ def plan_changes(facts: ReconcileFacts, topology: Topology) -> Plan:
     """Plan the changes that bring HAProxy to `topology` with the right servers. Health, intents and safety checks count
     each node once, in the main lane; the other lanes mirror it."""
     wanted = desired_routing(facts, topology, rewritten_nodes(facts, topology))
+    wanted = with_probation_cap(wanted, facts)
     wanted = with_standby(with_issuers(wanted, facts.inventory.nodes), facts.main)
     plan = withhold_unsafe(diff(facts.main, wanted), facts)
     lanes = topology.lanes

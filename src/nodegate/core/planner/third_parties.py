@@ -1,0 +1,78 @@
+"""Keeps third parties to their share of the clients, in the pool and in the lanes that only some nodes serve."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from nodegate.common.model import Intent, Node, Routing, Server, ServerState, by_pool
+from nodegate.common.model.lanes import backend_name
+from nodegate.common.model.trust import Trust
+from nodegate.core.facts import ReconcileFacts
+from nodegate.core.planner.plan import Key, weight_divisor
+
+MAX_SHARE_FACTOR = 2
+"""In a lane, a third party may have this multiple of its share of the pool."""
+
+
+def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
+    """Reduce the weights of the nodes on probation to their pool's `probation_share`, unless only they serve."""
+    capped: dict[Key, Server] = {}
+    mixed = {pool for pool, view in facts.health.pools.items() if view.trust.owners}
+    if not mixed:
+        return wanted
+    for pool, nodes in by_pool(node for node in facts.inventory.nodes if node.pool in mixed).items():
+        trust = facts.trust_of(pool)
+        share = facts.settings.pool(pool).probation_share
+        backend = backend_name(pool)
+        servers = {node.id: wanted.servers.get((backend, node.id)) for node in nodes}
+        serving = {
+            name: server
+            for name, server in servers.items()
+            if server and server.state is ServerState.READY and server.weight and not server.backup
+        }
+        # The declared weights: a node that is degraded must be able to shed its clients.
+        others: float = sum(node.weight for node in nodes if node.id in serving and trust.has_vote(node.id))
+        if not others or share == 1:
+            continue
+        if pool in facts.affine:
+            others /= weight_divisor(len(nodes))
+        weights = {name: server.weight for name, server in serving.items() if not trust.has_vote(name)}
+        for name, weight in _scaled(weights, int(others * share / (1 - share)), trust).items():
+            capped[backend, name] = replace(serving[name], weight=weight)
+    return replace(wanted, servers={**wanted.servers, **capped})
+
+
+def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, int]:
+    """Whole weights within the `budget`; empty if these fit. If it does not reach all nodes, the owners take turns."""
+    total = sum(weights.values())
+    if total <= budget:
+        return {}
+    scaled = {name: weight * budget // total for name, weight in weights.items()}
+    turns: Counter[str] = Counter()
+    queue = []
+    for name, weight in scaled.items():
+        if not weight:
+            turns[trust.owners[name]] += 1
+            queue.append((turns[trust.owners[name]], name))
+    spare = budget - sum(scaled.values())
+    return scaled | {name: 1 for _, name in sorted(queue)[:spare]}
+
+
+def within_share(members: frozenset[str], nodes: Sequence[Node], facts: ReconcileFacts) -> frozenset[str]:
+    """Those of a lane's `members` that may serve it. A lane with few of the pool's `nodes` gets the clients of all
+    others, so it is left to its most trusted members that are healthy."""
+    trust = facts.trust_of(nodes[0].pool)
+    weights = {
+        node.id: node.weight
+        for node in nodes
+        if node.intent is Intent.SERVE and facts.health.nodes[node.id].status.is_healthy
+    }
+    if MAX_SHARE_FACTOR * sum(weights.get(name, 0) for name in members) >= sum(weights.values()):
+        return members
+    for qualifies in (trust.is_trusted, trust.has_vote):
+        chosen = frozenset(filter(qualifies, members))
+        if any(map(weights.get, chosen)):
+            return chosen
+    return members
