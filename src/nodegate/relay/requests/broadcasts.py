@@ -9,9 +9,11 @@ from http import HTTPStatus
 from pathlib import Path
 
 from nodegate.common.model.node_errors import ErrorClass
+from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import NO_ID, Decision
 from nodegate.haproxy.contract.headers import RESENT
 from nodegate.relay.jsonrpc import OVER_BUDGET, result_of
+from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.reads import NodeClient
 from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES, HttpResponse, failure
@@ -27,7 +29,8 @@ MAX_ATTEMPTS_PER_NODE = 4
 class Broadcasts:
     """`path` is HAProxy's socket for calls to a specific node."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, members: MembersFile) -> None:
+        self._members = members
         self._socket_path = path
         self._reads: dict[str, NodeClient] = {}
         self._copies = BackgroundTasks()
@@ -38,7 +41,7 @@ class Broadcasts:
             await reads.session.close()
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
-        """Send an allowed call to the decided number of nodes; the first success wins, else the client's own node."""
+        """Send an allowed call to the decided number of nodes; the first confirmed success wins, else the client's own node."""
         decision = admitted(request.decision, sender.request)
         body = request.body
         if (reads := self._reads.get(sender.pool)) is None:
@@ -51,7 +54,8 @@ class Broadcasts:
         reached: set[str] = set()
         if reservation.try_grow(len(body) + nodes * REQUEST_BYTES):
             send = partial(reads.send, body, once=True, extra=trace_headers(sender.request))
-            copies = self._copies.start(_send_copies(send, decision.id, nodes, accepted, reached))
+            trust = self._members.of(sender.pool).trust
+            copies = self._copies.start(_send_copies(send, decision.id, nodes, trust, accepted, reached))
             copies.add_done_callback(lambda _: reservation.release())
         else:
             accepted.set_result(b"")
@@ -102,17 +106,24 @@ async def _send_copies(
     send: Callable[[int], Awaitable[tuple[str, bytes]]],
     call_id: str,
     nodes: int,
+    trust: Trust,
     accepted: asyncio.Future[bytes],
     reached: set[str],
 ) -> None:
-    """`send` a transaction to up to `nodes` distinct nodes. `accepted` gets the first success, or else b"". `reached` gets
-    the nodes that have responded, and "" for a copy without a response."""
+    """`send` a transaction to up to `nodes` distinct nodes. `accepted` gets the first confirmed success, or else b"".
+    `reached` gets the nodes that have responded, and "" for a copy whose fate is in doubt."""
+    senders: dict[bytes, list[str]] = {}
 
     async def send_to(number: int) -> None:
         node, response = await send(number)
         reached.add(node)
-        if _is_accepted(response, call_id) and not accepted.done():
+        if not _is_accepted(response, call_id) or accepted.done():
+            return
+        senders.setdefault(response, []).append(node)
+        if trust.confirms(senders[response]):
             accepted.set_result(response)
+        else:
+            reached.add("")
 
     try:
         number = 1

@@ -19,6 +19,7 @@ from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import parse_batch, parse_call, parsed_size
+from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
 from nodegate.relay.memory.uploads import read_body
 from nodegate.relay.requests.batches import Batches
@@ -61,7 +62,8 @@ class Dispatcher:
         finality = FinalityTags()
         self._finalized = FinalizedRequests(paths, self._validator, ranges)
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
-        self._broadcasts = Broadcasts(paths.reads_socket)
+        members = MembersFile(paths.members)
+        self._broadcasts = Broadcasts(paths.reads_socket, members)
         self._rest_broadcasts = RestBroadcasts(gateway)
         self._validators = ValidatorRequests(paths.directory.parent, gateway)
         self._handlers: dict[Route, Handler] = {
@@ -71,7 +73,7 @@ class Dispatcher:
             Route.FINALIZED: self._finalized.handle,
             Route.BLOCK_RANGE: ranges.handle,
             Route.FINALITY: finality.handle,
-            Route.QUORUM: partial(handle_quorum_read, paths.reads_socket),
+            Route.QUORUM: partial(handle_quorum_read, paths.reads_socket, members),
             Route.BROADCAST: self._broadcasts.handle,
             Route.NOTIFICATION: _notify,
             Route.IRI_TRANSACTIONS: handle_get_trytes,

@@ -12,11 +12,13 @@ from pathlib import Path
 
 from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
+from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM, RULE
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
+from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of, requiring
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
@@ -38,6 +40,9 @@ HEAD_TIMEOUT = 2.0
 SPARE_NODES = 2
 """How many nodes that fail are replaced by others."""
 
+MAX_NAMED_PICKS = 32
+"""Nodes that are tried in a pool with third parties. The call's lane may have only a few of them."""
+
 OUTVOTED, FAILED = "outvoted", "failed"
 """The first word of a report in the header `QUORUM`. A sentence for the operator follows."""
 
@@ -57,6 +62,7 @@ class _Round:
     response to one of the calls, if it has refused any for a limit."""
 
     needed: int
+    trust: Trust
     groups: dict[bytes, list[str]] = field(default_factory=dict)
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
@@ -69,12 +75,17 @@ class _Round:
     @property
     def lacking(self) -> int:
         """The votes that the largest group still needs."""
-        return self.needed - max(map(len, self.groups.values()), default=0)
+        if self.winner is not None:
+            return 0
+        return max(1, self.needed - max(map(len, self.groups.values()), default=0))
 
     @property
     def winner(self) -> HttpResponse | None:
-        agreed = (vote for vote, nodes in self.groups.items() if len(nodes) >= self.needed)
-        return next((self.responses[vote] for vote in agreed), None)
+        """Third parties add to a quorum, but only for the result that the rule of trust elects."""
+        vote = self.trust.elect({node: vote for vote, nodes in self.groups.items() for node in nodes})
+        if vote is None or len(self.groups[vote]) < self.needed:
+            return None
+        return self.responses[vote]
 
     @property
     def majority(self) -> list[str]:
@@ -93,7 +104,9 @@ class _Round:
             self.responses.setdefault(vote, response)
 
 
-async def handle_quorum_read(reads_socket: Path, sender: Sender, request: ParsedRequest) -> None:
+async def handle_quorum_read(
+    reads_socket: Path, members: MembersFile, sender: Sender, request: ParsedRequest
+) -> None:
     """Respond with what `decision.allowed.nodes` nodes agree on, or with an error. The call is charged once."""
     decision = admitted(request.decision, sender.request)
     assert decision.allowed is not None
@@ -102,7 +115,7 @@ async def handle_quorum_read(reads_socket: Path, sender: Sender, request: Parsed
     # HAProxy must not move a call to a node that votes anyway.
     decision = decision.without_retries()
     try:
-        votes, shown = await _decide(sender, decision, request.calls[0], needed)
+        votes, shown = await _decide(sender, decision, request.calls[0], needed, members.of(sender.pool))
         if shown is not None:
             hashes = hash_prefix(shown.hash)
             clients = [sender.request.headers[CLIENT]]
@@ -133,16 +146,15 @@ async def handle_quorum_read(reads_socket: Path, sender: Sender, request: Parsed
 
 
 async def _decide(
-    sender: Sender, decision: Decision, call: Call, needed: int
+    sender: Sender, decision: Decision, call: Call, needed: int, members: Members
 ) -> tuple[_Round, BlockRef | None]:
     """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
     if is_evm:
         decision = _no_older_than(decision, floor_of(sender.request), at_latest=at_latest)
-    seed = random.randrange(1000)
-    picks = [f"{seed} {index}" for index in range(2 * needed - 1 + SPARE_NODES)]
-    votes = await _vote(sender, decision, call.text, needed, picks)
+    picks = _picks(members, 2 * needed - 1 + SPARE_NODES)
+    votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     decision = decision.without_cost()
     if votes.winner is None and len(votes.groups) > 1:
         heads = await _heads(sender, decision, votes.picks.values()) if at_latest else {}
@@ -152,7 +164,7 @@ async def _decide(
         if common is not None and (at_common := at_block(call, common.height)) is not call:
             call = at_common
             picks = [pick for pick, head in heads.items() if head.height >= common.height]
-        votes = await _vote(sender, decision, call.text, needed, picks)
+        votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     if votes.winner is None or not is_evm:
         return votes, None
     shown = await block_in_response(sender, votes.winner)
@@ -160,6 +172,18 @@ async def _decide(
         heads = await _heads(sender, decision, [votes.picks[node] for node in votes.majority])
         shown = min(heads.values(), key=lambda head: head.height, default=None)
     return votes, shown
+
+
+def _picks(members: Members, count: int) -> list[str]:
+    """The `PICK` of each node to ask, in order. Trusted nodes come first, then one node of each owner with a vote."""
+    trust = members.trust
+    if not trust.owners:
+        seed = random.randrange(1000)
+        return [f"{seed} {index}" for index in range(count)]
+    nodes = random.sample(list(members.servers), len(members.servers))
+    delegates = {names[0] for names in trust.by_owner(nodes).values()}
+    nodes.sort(key=lambda node: (not trust.is_trusted(node), node not in delegates))
+    return [f"0 0 ={members.servers[node]}" for node in nodes[:MAX_NAMED_PICKS]]
 
 
 def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decision:
@@ -184,11 +208,12 @@ async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> 
     return {pick: head for pick, head in zip(picks, heads, strict=True) if head is not None}
 
 
-async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int, picks: Sequence[str]) -> _Round:
-    """Call `needed` of the nodes in `picks`, and more while they fail, are slow or disagree. At most `2 * needed - 1`
+async def _vote(
+    sender: Sender, decision: Decision, body: bytes, votes: _Round, picks: Sequence[str]
+) -> _Round:
+    """Call `votes.needed` of the nodes in `picks`, and more while they fail, are slow or disagree. At most `2 * needed - 1`
     vote, so that two results cannot both have a quorum. Raises OverBudget."""
-    votes = _Round(needed)
-    max_voters = 2 * needed - 1
+    max_voters = 2 * votes.needed - 1
     calls: dict[asyncio.Task[HttpResponse | None], str] = {}  # with their picks
     started = 0
     max_calls = len(picks)
@@ -212,10 +237,10 @@ async def _vote(sender: Sender, decision: Decision, body: bytes, needed: int, pi
                 if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
                     votes.refusal = response
                     return votes  # only the first call is charged, so the others must not serve the client
-                if PICK in response.headers:  # the lane has no further node
-                    max_calls = started
-                else:
+                if PICK not in response.headers:
                     await _count(votes, pick, response, sender)
+                elif not votes.trust.owners:  # the lane has no further node
+                    max_calls = started
     finally:
         await cancel_all(calls)
     return votes
