@@ -69,6 +69,7 @@ class Var(StrEnum):
     TRIED = "txn.tried"  # the servers whose responses were discarded, each with its fault
     REPLACED = "txn.replaced"  # the last of these, and the status of its response
     LOOKUPS = "txn.lookups"  # what the request looks up (`Request` in guard/failover/lookups.zig)
+    OWN_NODE = "txn.own_node"  # `ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties
     PICK = "txn.pick"  # which node of its lane the relay wants
     PINNED = "txn.pinned"  # that node's server
 

@@ -9,6 +9,7 @@
 --   lua.nodegate_lacks_block            a sample: 1 if the responding node is not known to have that block
 --   lua.nodegate_serving_node           an action: sets txn.ahead to one of the servers in txn.serving
 --   nodegate nodes POOL REPORT          a command on the runtime socket
+--   nodegate trusted POOL REPORT        another one
 
 local has_block -- (txn, server): false if the request requires a block that the server is not known to have
 
@@ -42,8 +43,24 @@ local function is_unindexed(txn, server)
   return string.find(txn:get_var(Var.UNINDEXED) or "", " " .. server .. " ", 1, true) ~= nil
 end
 
+-- trust.zig has the rule that the following apply.
+local function is_trusted(txn, id) return guard.is_trusted(txn:get_var(Var.POOL), tonumber(id)) end
+local function has_third_parties(txn) return not is_trusted(txn, 0) end
+
+-- What load balancing hashes for a sticky client; nil for one that is spread over the nodes.
+local function sticky_key(txn) return match(tostring(txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") end
+
+-- The node that `find_own_node` has found, if any.
+local function own_node(txn)
+  local id, height, server = match(txn:get_var(Var.OWN_NODE) or "", "^(%d+) (%d+) (.+)$")
+  return id and { id = id, height = tonumber(height), server = server }
+end
+
+local function set_own_node(txn, node, height) txn:set_var(Var.OWN_NODE, concat({ node.id, height or 0, node.server }, " ")) end
+
 -- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept` and
--- `traceparent`. Returns the node's response, or nil if it has not responded or has failed.
+-- `traceparent`. Returns the node's response, or nil if it has not responded or has failed. A node with only a `client` is
+-- left to load balancing, and gets its `id` and `server` here.
 local function call_node(socket, pool, node, request, timeout_ms)
   local client = core.httpclient()
   local response = client[request.body and "post" or "get"](client, {
@@ -51,7 +68,7 @@ local function call_node(socket, pool, node, request, timeout_ms)
     headers = {
       ["content-type"] = { "application/json" }, ["accept"] = { request.accept or "application/json" },
       ["x-iota-api-version"] = guard.form(pool) == "command" and { "1" } or nil, [Header.POOL] = { pool },
-      [Header.CLIENT] = { "127.0.0.1" }, [Header.SERVER] = { node.server },
+      [Header.CLIENT] = { node.client or "127.0.0.1" }, [Header.SERVER] = node.server and { node.server },
       ["traceparent"] = request.traceparent and { request.traceparent },
       ["content-length"] = request.body and { tostring(#request.body) }, -- not every server accepts a chunked body
     },
@@ -59,7 +76,12 @@ local function call_node(socket, pool, node, request, timeout_ms)
   local status = response and response.status or 0
   local has_responded = status == 200 or (request.target and status >= 400 and status < 500)
   local responder = has_responded and response.headers and response.headers[Header.ANSWERED]
-  if responder and match(responder[0] or "", " (.*)") == node.server then return response end
+  local id, server = match(responder and responder[0] or "", "^(%d+) (.+)")
+  if not node.server then
+    node.id, node.server = id, server
+    return server and response
+  end
+  if server == node.server then return response end
   guard.report_unreachable(pool, node.server)
 end
 
@@ -88,14 +110,22 @@ local function ask_for_block(socket, pool, node, height, timeout_ms)
   local requests, field, evidence = block_requests(pool, height)
   local body
   for _, request in ipairs(requests) do
-    local input = concat({ pool, node.id, node.server, guard.stamp(pool), evidence, field }, "|")
+    local started = guard.stamp(pool)
     local response = call_node(socket, pool, node, request, timeout_ms or DEFAULT_TIMEOUT_MS)
     if not response then return end
     body = response.body or ""
-    local found = guard.learn_block(input, body)
+    local found = guard.learn_block(concat({ pool, node.id, node.server, started, evidence, field }, "|"), body)
     if found then return tonumber(found), body end
   end
   return nil, body
+end
+
+-- Find out which node load balancing gives the request, by asking that node for its head. No other third party may serve it.
+local function find_own_node(txn, socket)
+  if not has_third_parties(txn) or txn:get_var(Var.PINNED) or txn:get_var(Var.OWN_NODE) then return end
+  local node = { client = sticky_key(txn) or tostring(math.random(1 << 30)) }
+  local height = ask_for_block(socket, txn:get_var(Var.POOL), node)
+  if node.server then set_own_node(txn, node, height) end
 end
 
 local probe -- (socket, pool, node, block): ask a node for the block or its head, unless it has just been asked. True if it has it
@@ -121,12 +151,24 @@ do
     if not guard.set_node_heights(words[#words - 1], words[#words]) then applet:send("invalid node heights\n") end
   end)
 
+  core.register_cli({ "nodegate", "trusted" }, "nodegate trusted POOL REPORT: set a pool's trusted nodes", function(applet, ...)
+    local words = { ... }
+    if not guard.set_trusted(words[#words - 1], words[#words]) then applet:send("invalid trusted nodes\n") end
+  end)
+
   -- The usable nodes of the request's lane, which are backups only if there is no other; and whether the block is plausible.
   function lane_nodes(txn, pool, block)
     local lines, is_plausible = guard.nodes_by_block(pool, block)
     local preferred, others, pinned = {}, {}, txn:get_var(Var.PINNED) -- a quorum read has chosen its node
+    local own = own_node(txn)
+    if own and is_up(txn, own.server) then -- in a large pool, the guard may not know it
+      own.has_block = own.height >= block
+      table.insert(preferred, own)
+    end
     for id, is_preferred, has, server in string.gmatch(lines, "(%d+) (%d) (%d) ([^\n]+)") do
-      if (not pinned or server == pinned) and is_up(txn, server) then
+      if own and server == own.server then
+        own.has_block = has == "1"
+      elseif (server == pinned or (not pinned and is_trusted(txn, id))) and is_up(txn, server) then
         table.insert(is_preferred == "1" and preferred or others, { id = id, server = server, has_block = has == "1" })
       end
     end
@@ -136,6 +178,8 @@ do
   -- A server that is known to have the block: the client's last one if possible.
   local function known_server(txn, nodes)
     local last = txn:get_var(Var.HASH_KEY) and tostring(guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION)))
+    local own = own_node(txn)
+    if own then last = own.id end
     local servers = {}
     for _, node in ipairs(nodes) do
       if node.has_block and node.id == last then return node.server end
@@ -175,6 +219,9 @@ do
     txn:set_var(Var.NO_BLOCK, is_batch and "[" .. errors .. "]" or errors)
     -- Without any node, HAProxy's own error says more.
     if txn.f:nbsrv() == 0 then return txn:unset_var(Var.AHEAD) end
+    find_own_node(txn, socket)
+    -- In a lane of other third parties, load balancing chooses, and the response is checked.
+    if has_third_parties(txn) and #lane_nodes(txn, pool, block) == 0 then return txn:unset_var(Var.AHEAD) end
     txn:set_var(Var.AHEAD, await_block(txn, socket, pool, block) or "?")
   end, 1)
 

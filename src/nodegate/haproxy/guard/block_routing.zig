@@ -79,6 +79,10 @@ fn serverWith(request: Request, at: i64) []const u8 {
         // A probe alone diverts only calls that need the block: the client's own node may just not be probed yet.
         const trusts_probe = is_own or ((is_named or needs_newest) and node.preferred);
         if (reported < height and !(trusts_probe and node.probedHeight() >= height)) continue;
+        if (!pool.trust.includes(node.id)) {
+            if (is_own) return ""; // only load balancing knows whether it still is
+            continue;
+        }
         found[count] = node;
         count += 1;
     }
@@ -89,9 +93,11 @@ fn serverWith(request: Request, at: i64) []const u8 {
     return copy(candidates[hash % candidates.len].name());
 }
 
-/// An API key's account does not tell: its last server may be that of another address, or in another pool.
+/// An API key's account does not tell: its last server may be that of another address, or in another pool. Nor does
+/// that of a third party's client, after a detour.
 fn ownServer(pool: *node_heights.Pool, request: Request, at: i64) u64 {
-    if (request.last_server != 0 and !accounts.hasKey(request.decision)) return request.last_server;
+    const is_known = request.last_server != 0 and !pool.trust.has_third_parties;
+    if (is_known and !accounts.hasKey(request.decision)) return request.last_server;
     return homeOf(pool, request.pool, request.client, at);
 }
 
@@ -224,7 +230,20 @@ fn luaSetNodeHeights(lua: *Lua) callconv(.c) c_int {
     return api.pushBoolean(lua, true);
 }
 
+/// set_trusted(POOL, REPORT): see `Trust.update`; false if the report is invalid.
+fn luaSetTrusted(lua: *Lua) callconv(.c) c_int {
+    node_heights.setTrust(api.toString(lua, 1), api.toString(lua, 2)) catch return api.pushBoolean(lua, false);
+    return api.pushBoolean(lua, true);
+}
+
+/// is_trusted(POOL, SERVER_ID): see `node_heights.isTrusted`.
+fn luaIsTrusted(lua: *Lua) callconv(.c) c_int {
+    const id: u64 = @intCast(@max(0, api.toInteger(lua, 2)));
+    return api.pushBoolean(lua, node_heights.isTrusted(api.toString(lua, 1), id));
+}
+
 pub const functions = .{
+    .{ "set_trusted", luaSetTrusted },       .{ "is_trusted", luaIsTrusted },
     .{ "block_server", luaBlockServer },     .{ "own_node", luaOwnNode },
     .{ "required_block", luaRequiredBlock }, .{ "nodes_by_block", luaNodesByBlock },
     .{ "home_of", luaHomeOf },               .{ "set_node_heights", luaSetNodeHeights },

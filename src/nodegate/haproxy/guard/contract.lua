@@ -79,6 +79,7 @@ local Var = {
   TRIED = "txn.tried",
   REPLACED = "txn.replaced",
   LOOKUPS = "txn.lookups",
+  OWN_NODE = "txn.own_node",
   PICK = "txn.pick",
   PINNED = "txn.pinned",
   TRANSACTION = "txn.transaction",

@@ -59,6 +59,12 @@ pub const Floor = struct {
         }
     }
 
+    /// False if only a third party has shown a block of this height.
+    pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
+        if (pool.trust.includes(self.node)) return true;
+        return self.block.height <= @max(pool.height orelse 0, pool.greatestHeight(now));
+    }
+
     fn moveTo(self: *Floor, other: Floor) void {
         const keeps_hash = other.block.hash == 0 and other.block.height == self.block.height;
         const hash = if (keeps_hash) self.block.hash else other.block.hash;
@@ -142,6 +148,7 @@ pub const Floor = struct {
         self.advance(pool, .{ .block = node.history.top(), .node = read.node, .at = read.ended });
         const at = pool.stamp(now);
         for (pool.nodes()) |*other| {
+            if (!pool.trust.includes(other.id)) continue;
             const block = other.history.highest(at);
             if (!other.listed or block.height <= self.block.height or self.isMissedBy(pool, other.id)) continue;
             self.* = .{ .block = block, .node = other.id, .at = at };

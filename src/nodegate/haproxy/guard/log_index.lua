@@ -67,6 +67,17 @@ do
     return string.find("\n" .. guard.nodes_by_block(pool, newest_checked(lines) + 1), "\n%d+ %d 1 ") ~= nil
   end
 
+  -- A late node makes the checks stricter for all clients, so a third party does not count.
+  local function is_trusted_node_late(pool, lines)
+    if not string.find("\n" .. lines, "\nlate ") then return false end
+    if guard.is_trusted(pool, 0) then return true end
+    local servers = core.backends["pool_" .. pool].servers
+    for state, _, _, server in string.gmatch(lines, STATE_LINE) do
+      if state == "late" and servers[server] and guard.is_trusted(pool, tonumber(servers[server].puid)) then return true end
+    end
+    return false
+  end
+
   -- The relay's lines `STATE HEIGHT HASH SERVER` for the query `BLOCK SERVER...`; nil if it does not respond.
   local function ask_relay(pool, query)
     local started = now_ms()
@@ -80,7 +91,7 @@ do
       return nil
     end
     local lines = response.body or ""
-    guard.record_log_check(pool, string.find("\n" .. lines, "\nlate ") ~= nil)
+    guard.record_log_check(pool, is_trusted_node_late(pool, lines))
     return lines
   end
 
@@ -120,6 +131,10 @@ do
     for _, server in ipairs(indexed) do
       if server == txn:get_var(Var.AHEAD) then return end
     end
+    local own = own_node(txn)
+    for _, server in ipairs(indexed) do
+      if own and server == own.server then return txn:set_var(Var.AHEAD, server) end
+    end
     txn:set_var(Var.AHEAD, indexed[math.random(#indexed)])
   end
 
@@ -158,6 +173,7 @@ do
     if not block then return end
     local range_end = range_end_of(txn, block, is_final)
     relay_socket = relay
+    find_own_node(txn, reads)
     for _, delay in ipairs(RETRY_DELAYS_MS) do
       local is_routed
       is_routed, block = route(txn, reads, pool, block, range_end)

@@ -18,6 +18,7 @@ local has_complete_logs -- (txn, socket, node, text): false if the node's last r
 
 do
   local MAX_ASKS = 3 -- nodes per look
+  local THIRD_PARTY_LOOKS = 6 -- until a trusted node serves in place of a third party that lags: 0.4 s
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_FAILED_RESENDS = 2
   local CLOSE_ROUNDS = 2 -- a head does not count if a reorg of its node is found meanwhile, and the chosen node may change
@@ -60,13 +61,17 @@ do
     local ticket, height, held, writing = match(text, "^([^\n]*)\n(%d+) (%d) (%d)\n")
     local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", is_writing = writing == "1", open = {}, nodes = {} }
     local pinned = txn:get_var(Var.PINNED) -- a quorum read has chosen its node
+    local own = own_node(txn)
     for id, preferred, has, open, home, usable, newest, server in string.gmatch(text, NODE_LINE) do
       local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
       node.is_on_newest_branch = newest == "1"
       if node.is_open then table.insert(state.open, node) end
-      if usable == "1" and (not pinned or server == pinned) and is_up(txn, server) and not is_unindexed(txn, server) then
+      local is_home = home == "1"
+      if own then is_home = id == own.id end
+      local may_serve = server == pinned or (not pinned and (is_home or is_trusted(txn, id)))
+      if usable == "1" and may_serve and is_up(txn, server) and not is_unindexed(txn, server) then
         table.insert(state.nodes, node)
-        if home == "1" then state.home = node end
+        if is_home then state.home = node end
       end
     end
     return state
@@ -146,6 +151,7 @@ do
       state = read_state(txn)
       -- Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up.
       local needs_home = state.is_writing and state.home and look < #LOOK_DELAYS_MS
+      needs_home = needs_home or (state.home and look < THIRD_PARTY_LOOKS and not is_trusted(txn, state.home.id))
       -- If the floor is an orphan, only a higher head shows that a node has passed it.
       local asks_for_head = look > 2 and look % 2 == 1
       for _, node in ipairs(nodes_to_ask(state, turn + look, look == 1 or needs_home)) do
@@ -179,6 +185,10 @@ do
 
   core.register_action("nodegate_await_floor", { "http-req" }, function(txn, socket)
     if txn.f:nbsrv() == 0 then return end -- HAProxy's own error says more
+    if has_third_parties(txn) then
+      if not read_state(txn).home then find_own_node(txn, socket) end
+      if #read_state(txn).nodes == 0 then return end -- load balancing chooses, and the response is checked
+    end
     local node, state = await_floor(txn, socket)
     txn:set_var(Var.FLOOR, state.ticket)
     if #state.nodes == 0 then return end -- none responds, which HAProxy is about to find out
@@ -187,7 +197,7 @@ do
       local calls, is_batch = calls_of(txn, pool)
       return txn:set_var(Var.NO_FLOOR, error_body(pool, calls, is_batch, string.format(NO_FLOOR, state.height)))
     end
-    local is_balanced = node == state.home or (not state.home and #state.open == 0 and all_have_floor(state))
+    local is_balanced = (node == state.home and sticky_key(txn)) or (not state.home and #state.open == 0 and all_have_floor(state))
     if not is_balanced then txn:set_var(Var.AHEAD, node.server) end
   end, 1)
 
@@ -373,6 +383,7 @@ do
     local responder = current_copy(txn).node
     close_reads(socket, txn:get_var(Var.POOL), read_state(txn), responder)
     if not is_older(txn) then return end
+    if not is_trusted(txn, responder.id) then set_own_node(txn, responder) end
     replace_response(txn, resent_reply(txn, socket, tonumber(max_bytes), is_from_finder(txn) and responder))
   end, 2)
 

@@ -28,6 +28,8 @@ const assert = @import("assertions.zig").assert;
 
 /// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
 const hold_ms = 5000;
+/// The same for a block that a third party may have invented. A request waits longer, so it gets no error.
+const unconfirmed_hold_ms = 1400;
 /// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
 const ask_interval_ms = 100;
 /// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by
@@ -365,12 +367,14 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
             continue;
         }
         const is_candidate = if (open_reads == 0) node.preferred else !ticket.isOpenElsewhere(node.id);
-        if (!is_candidate or !node.isReachable(now)) continue;
+        if (!is_candidate or !node.isReachable(now) or !pool.trust.includes(node.id)) continue;
         found[count] = node;
         count += 1;
     }
     if (all_have_it and open_reads == 0) return;
-    const must_ask = all_have_it or count == 0 or now < client.writing_until;
+    // Otherwise the few trusted nodes would collect the clients of all third parties.
+    const needs_home = now < client.writing_until or (ticket.options().is_sticky and !pool.trust.includes(home_id));
+    const must_ask = all_have_it or count == 0 or needs_home;
     if (must_ask or now -| pool.asked_at >= ask_interval_ms) {
         pool.asked_at = now;
         ticket.route = .ask;
@@ -411,9 +415,11 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         const store = cache.lock();
         defer cache.unlock();
         const source: storage.Node = .{ .id = response.node, .server = response.server };
-        const is_trusted = store.learn(ticket.pool, source, named, ticket.started, now);
+        const is_accepted = store.learn(ticket.pool, source, named, ticket.started, now);
         const names_head_hash = named.evidence == .head and named.block.hash != 0;
-        if (is_trusted and names_head_hash) markAsNew(ticket.pool, response.body, now);
+        if (is_accepted and names_head_hash and node_heights.isTrusted(ticket.pool, id)) {
+            markAsNew(ticket.pool, response.body, now);
+        }
     }
     const in_batch = if (options.is_batch) readBatch(ticket.pool, id, response, now) else null;
     defer node_heights.unlock();
@@ -586,7 +592,8 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     ticket.route = .any;
     ticket.routed = pool.stamp(now);
     try lines.writeFields(out, &ticket);
-    const is_held = ticket.at > history.stampAt(now -| hold_ms);
+    const held_ms: i64 = if (client.floor.isConfirmed(pool, now)) hold_ms else unconfirmed_hold_ms;
+    const is_held = ticket.at > history.stampAt(now -| held_ms);
     const is_writing = now < client.writing_until;
     try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(is_held), @intFromBool(is_writing) });
     const is_sticky = ticket.options().is_sticky;

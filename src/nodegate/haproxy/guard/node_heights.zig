@@ -11,6 +11,7 @@ const Block = block_history.Block;
 const Branches = @import("branches.zig").Branches;
 const Heights = @import("blocks.zig").Heights;
 const Stamp = block_history.Stamp;
+const Trust = @import("trust.zig").Trust;
 const assert = @import("assertions.zig").assert;
 const is_fuzzing = @import("assertions.zig").is_fuzzing;
 const verify = @import("assertions.zig").verify;
@@ -125,6 +126,20 @@ pub const Node = struct {
         return self.uncompared_at != 0 and self.history.headAfter(self.uncompared_at, self.has_hashes) == null;
     }
 
+    /// `Pool.learn` for a third party, whose blocks and reorgs say nothing about the other nodes.
+    fn learnUnconfirmed(self: *Node, shown: floors.Shown, started: Stamp, ended: Stamp) void {
+        if (self.history.hasRivalSince(shown.block, started)) return;
+        const has_dropped_blocks = self.history.add(shown.block, shown.evidence == .head, started, ended);
+        if (has_dropped_blocks) self.reported = @min(self.reported, shown.block.height);
+    }
+
+    /// True if the node is not known to have changed its head since `read`, which has `shown` that block, if any.
+    pub fn isUnchangedSince(self: *const Node, read: floors.Read, shown: ?floors.Shown, now: i64) bool {
+        const named = if (shown) |each| each.block.height else 0;
+        const had = @max(named, self.history.highest(read.started).height);
+        return read.started >= self.history.reorg_at and self.mayHave(now) <= had;
+    }
+
     pub fn isReachable(self: *const Node, now: i64) bool {
         return now >= self.unreachable_until;
     }
@@ -152,6 +167,7 @@ pub const Pool = struct {
     /// The daemon's last report. `pools.zig` has a copy that needs no lock.
     heights: Heights = .{},
     log_checks: log_index.Checks = .{},
+    trust: Trust = .{},
     branches: Branches = .{},
     /// When a node was last found to have dropped blocks, and when to have gone back to the lower height `rewound_to`.
     reorg_at: Stamp = 0,
@@ -250,6 +266,7 @@ pub const Pool = struct {
         if (block.hash != 0) node.has_hashes = true;
         const ended = self.stamp(now);
         verify(ended > node.history.reorg_at); // stamps increase, so `rewound_at == ended` below means this response
+        if (!self.trust.includes(node.id)) return node.learnUnconfirmed(shown, started, ended);
         if (node.history.hasRivalSince(block, started)) return self.learnUnordered(node, block, ended, now);
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
         const was_doubted = node.history.isDoubted();
@@ -269,6 +286,7 @@ pub const Pool = struct {
             self.doubtOthers(node, block.height, ended);
         }
         if (is_new) for (self.nodes()) |*other| {
+            if (!self.trust.includes(other.id)) continue;
             if (other.history.blockAt(block.height).conflictsWith(block)) self.forked_until = now +| fork_ms;
         };
     }
@@ -282,7 +300,7 @@ pub const Pool = struct {
     }
 
     fn learnClaim(self: *Pool, node: *Node, block: Block, started: Stamp, now: i64) void {
-        if (block.hash == 0) return node.guessed.raise(block.height, now);
+        if (block.hash == 0 or !self.trust.includes(node.id)) return node.guessed.raise(block.height, now);
         self.recordIfUncompared(node, block, now);
         // A block of a height that the node has already had is not preconfirmed, so it reveals a reorg.
         const has_had_height = block.height <= node.history.highest(started).height;
@@ -339,45 +357,48 @@ pub const Pool = struct {
         return null;
     }
 
-    /// The listed node with the highest block, even if that is doubted.
+    /// The listed, trusted node with the highest block, even if that is doubted.
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
         for (self.nodes()) |*node| {
-            if (!node.listed) continue;
+            if (!node.listed or !self.trust.includes(node.id)) continue;
             if (highest == null or node.history.top().height > highest.?.history.top().height) highest = node;
         }
         return highest;
     }
 
-    /// A listed node that has dropped blocks at `rewound_at` or since.
+    /// A listed, trusted node that has dropped blocks at `rewound_at` or since.
     pub fn rewoundNode(self: *Pool) ?*Node {
         for (self.nodes()) |*node| {
-            if (node.listed and node.history.reorg_at >= self.rewound_at) return node;
+            if (node.listed and self.trust.includes(node.id) and node.history.reorg_at >= self.rewound_at) return node;
         }
         return null;
     }
 
-    /// Of all nodes, without the blocks that are doubted.
+    /// Of the trusted nodes, without the blocks that are doubted.
     pub fn greatestHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
-        for (self.nodes()) |*node| greatest = @max(greatest, node.height(now));
-        return greatest;
-    }
-
-    /// Of the nodes that can take requests.
-    pub fn greatestClaimedHeight(self: *Pool, now: i64) u64 {
-        var greatest: u64 = 0;
         for (self.nodes()) |*node| {
-            if (node.isReachable(now)) greatest = @max(greatest, node.claimedHeight(now));
+            if (self.trust.includes(node.id)) greatest = @max(greatest, node.height(now));
         }
         return greatest;
     }
 
-    /// The highest block that a node which can take requests has proved.
+    /// Of the trusted nodes that can take requests.
+    pub fn greatestClaimedHeight(self: *Pool, now: i64) u64 {
+        var greatest: u64 = 0;
+        for (self.nodes()) |*node| {
+            if (!node.isReachable(now) or !self.trust.includes(node.id)) continue;
+            greatest = @max(greatest, node.claimedHeight(now));
+        }
+        return greatest;
+    }
+
+    /// The highest block that a trusted node which can take requests has proved.
     pub fn greatestReachableHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
         for (self.nodes()) |*node| {
-            if (!node.listed or !node.isReachable(now)) continue;
+            if (!node.listed or !node.isReachable(now) or !self.trust.includes(node.id)) continue;
             greatest = @max(greatest, node.history.highest(self.last_stamp).height);
         }
         return greatest;
@@ -448,6 +469,18 @@ pub fn client(pool: *Pool, key: u64, now: i64) *floors.Client {
     const found = locked_state.clients.getOrAdd(key, now);
     found.update(pool, now);
     return found;
+}
+
+/// Whether the server with this id is trusted. With the id 0, whether all are.
+pub fn isTrusted(name: []const u8, id: u64) bool {
+    defer unlock();
+    return (lock(name) orelse return false).trust.includes(id);
+}
+
+/// See `Trust.update`.
+pub fn setTrust(name: []const u8, text: []const u8) error{Invalid}!void {
+    defer unlock();
+    try (lock(name) orelse return).trust.update(text);
 }
 
 /// Record that a response of this server names a block. Its request `started` then, or else just now. False if the

@@ -28,6 +28,7 @@ from nodegate.common.errors import (
 from nodegate.common.model import Change, ChangeKind, Heights, Plan, Routing, Running, Server
 from nodegate.common.model.node_heights import PoolHeights
 from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.common.model.trust import Trust
 from nodegate.common.offload import offload
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
@@ -257,6 +258,12 @@ class HaproxyDriver:
         """Send each pool's heights to the guard. Raises as `MapChanges.set_heights`."""
         if GUARD in self._static.maps:
             await self._maps.set_heights(heights, self.pid)
+
+    async def set_trust(self, pools: Mapping[str, Trust]) -> None:
+        """Tell the guard which nodes are trusted. Raises as `NodeHeights.update`."""
+        guarded = {name: trust for name, trust in pools.items() if self._static.guarded.of(name) is not None}
+        with self._tolerating_old_guard():
+            await self._node_heights.update_trust(self.pid, guarded, self._servers.ids)
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
         """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""

@@ -5,13 +5,18 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
+from nodegate.common.model import Server
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
+from nodegate.common.model.trust import Trust
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.protocol.wire import check_reply, command_word
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 MAX_LISTED_NODES = 48
 """Per pool: a command with this many of the longest names fits into HAProxy's buffer."""
+
+MAX_TRUSTED = 1000
+"""Per pool with third parties (`guard/trust.zig`). Further nodes are treated like those."""
 
 CLOCK_MARGIN = 0.05
 """Seconds by which a probe may have started earlier than its record says: another gateway may have shared it."""
@@ -52,8 +57,17 @@ def encode_heads(pool: PoolHeights) -> str:
     return "|".join(records)
 
 
+def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
+    """`all`, or the ids of the trusted ones among the `servers`, each after a comma."""
+    if not trust.owners:
+        return "all"
+    ids = [str(number) for number, server in servers.items() if trust.is_trusted(server.node_id)]
+    return "," + ",".join(ids[:MAX_TRUSTED])
+
+
 def _best_nodes(pool: PoolHeights) -> list[NodeHeight]:
-    return sorted(pool.nodes, key=lambda node: (not node.preferred, -node.height))[:MAX_LISTED_NODES]
+    ordered = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
+    return ordered[:MAX_LISTED_NODES]
 
 
 def _commands(name: str, pool: PoolHeights) -> Iterator[str]:
@@ -67,6 +81,20 @@ class NodeHeights:
         self._runtime = runtime
         self._process: int | None = None
         self._sent: Mapping[str, PoolHeights] = {}
+        self._sent_trust: tuple[int | None, list[str]] = (None, [])
+
+    async def update_trust(
+        self, process: int | None, pools: Mapping[str, Trust], servers: Mapping[int, Server]
+    ) -> None:
+        """Send the pools' trusted nodes if they changed. `servers` are by numeric id. Raises as `update`."""
+        commands = [
+            f"nodegate trusted {command_word(name)} {encode_trusted(trust, servers)}"
+            for name, trust in pools.items()
+        ]
+        if commands and (process, commands) != self._sent_trust:
+            for reply in await self._runtime.send(commands):
+                check_reply(reply)
+            self._sent_trust = (process, commands)
 
     async def update(self, process: int | None, pools: Mapping[str, PoolHeights]) -> None:
         """Send the pools that changed to HAProxy's `process`. Raises Refused, Unavailable."""

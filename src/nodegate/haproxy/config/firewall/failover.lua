@@ -25,6 +25,9 @@ do
   -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
   local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6, behind = 3 }
   local BLAMELESS = { elsewhere = true, behind = true }
+  -- A correct node may respond like this, so a third party's result would be an unconfirmed claim. After other faults, the
+  -- client needs a new node, as if its own were dead.
+  local NEEDS_TRUST = { missing = true, pruned = true, unsupported = true, behind = true }
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
   local MAX_UNCACHED_PICK = 16 -- servers in a lane
@@ -75,10 +78,13 @@ do
   end
 
   -- These servers, best first: primaries, then deprioritised nodes (weight 1), then backups. `seed` rotates each group.
-  local function ranked(servers, seed, accepts)
-    local groups, all = { {}, {}, {} }, {}
+  -- Among those that are no backups, third parties come last.
+  local function ranked(txn, servers, seed, accepts)
+    local groups, all = { {}, {}, {}, {}, {} }, {}
     for _, server in ipairs(servers) do
-      if accepts(server) then table.insert(groups[server.is_backup and 3 or server.weight == 1 and 2 or 1], server) end
+      local group = server.weight == 1 and 2 or 1
+      if not is_trusted(txn, server.id) then group = group + 2 end
+      if accepts(server) then table.insert(groups[server.is_backup and #groups or group], server) end
     end
     for _, group in ipairs(groups) do
       for index = 1, #group do all[#all + 1] = group[(seed + index) % #group + 1] end
@@ -130,18 +136,20 @@ do
     if attempts >= MAX_NODES[fault] then return end
     -- Even then an untried node may be left, because a tried one may have been ejected while it had the request.
     local seems_exhausted = attempts >= f:nbsrv(backend)
-    if count > 0 or accepts or seems_exhausted then -- otherwise HAProxy's own choice will do: it avoids the previous node
+    if count > 0 or accepts or seems_exhausted or has_third_parties(txn) then -- otherwise HAProxy's own choice will do: it avoids the previous node
       -- A lookup needs one particular node, which may have returned to service since the list was cached.
       local needs_fresh_list = seems_exhausted or fault == "behind"
       local servers = servers_of(backend, needs_fresh_list and MAX_UNCACHED_PICK or nil)
       local uses_backups = not has_primary(servers)
-      local others = ranked(servers, f:rand(1000), function(server)
+      local others = ranked(txn, servers, f:rand(1000), function(server)
         if server.name == current or tried[server.name] then return false end
         if server.is_backup and not uses_backups then return false end
+        if NEEDS_TRUST[fault] and not is_trusted(txn, server.id) then return false end
         return not accepts or accepts(server)
       end)
       if #others == 0 then return end
-      txn:set_var(Var.HASH_KEY, hash_key_for(others[1].id))
+      -- Among third parties, HAProxy's own choice follows the weights.
+      if count > 0 or accepts or is_trusted(txn, others[1].id) then txn:set_var(Var.HASH_KEY, hash_key_for(others[1].id)) end
     end
     txn:set_var(Var.TRIED, (txn:get_var(Var.TRIED) or "") .. " " .. current .. "=" .. fault)
     txn:set_var(Var.REPLACED, current .. " " .. f:status())
@@ -230,11 +238,12 @@ do
     return false
   end
 
-  -- `ids`, followed by those of the pool's other nodes, apart from the dead and the current one.
+  -- `ids`, followed by those of the pool's other trusted nodes, apart from the dead and the current one.
   local function with_other_nodes(txn, ids, dead_id)
     for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL))) do
       local is_listed = string.find(" " .. ids, " " .. server.id .. " ", 1, true)
-      if not is_listed and server.id ~= dead_id and server.id ~= txn.f:srv_id() then ids = ids .. server.id .. " " end
+      local is_other = server.id ~= dead_id and server.id ~= txn.f:srv_id()
+      if not is_listed and is_other and is_trusted(txn, server.id) then ids = ids .. server.id .. " " end
     end
     return ids
   end
@@ -276,14 +285,18 @@ do
   end)
 
   -- txn.pick is `SEED INDEX`, or `SEED INDEX primary` to leave out backups while there are other nodes. Sets txn.pinned; if
-  -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead.
+  -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead. `0 0 =SERVER` names
+  -- the node.
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
-    local seed, index, tier = string.match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%a*)$")
+    local seed, index, tier = string.match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%S*)$")
+    local named = string.match(tier, "^=(.+)")
     local main, tried = "pool_" .. txn:get_var(Var.POOL), tried_by(txn)
     local lane = main .. ":" .. (guard.cut(txn:get_var(Var.DECISION), "lane") or "")
     -- Each thread has its own cache, so after a change an index would mean different nodes to different threads.
     local servers = servers_of(core.backends[lane] and lane or main, MAX_UNCACHED_PICK)
-    local untried = ranked(servers, tonumber(seed), function(each) return not tried[each.name] end)
+    local untried = ranked(txn, servers, tonumber(seed), function(each)
+      return not tried[each.name] and (not named or each.name == named)
+    end)
     while tier == "primary" and #untried > 0 and untried[#untried].is_backup and not untried[1].is_backup do
       table.remove(untried)
     end

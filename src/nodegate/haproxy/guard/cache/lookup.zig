@@ -61,13 +61,14 @@ pub const Requester = struct {
     headers: []const u8 = "",
 };
 
-fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u64, action: Action, now: i64) Miss {
+fn missOf(requester: *const Requester, pool: *storage.Pool, generation: u64, action: Action, now: i64) Miss {
+    const fence, pool.has_third_parties = sharedStateOf(requester.pool);
     return .{
         .action = action,
         .encoding = if (gzip.isAccepted(requester.headers)) .gzip else .identity,
         .generation = generation,
         .head = pool.head,
-        .fence = fenceOf(requester.pool),
+        .fence = fence,
         .client = if (pool.state.sticky) floors.keyOf(requester.pool, requester.client) else 0,
         .at = @bitCast(now),
         .scope = scopeOf(requester, pool, now),
@@ -81,13 +82,22 @@ fn missOf(requester: *const Requester, pool: *const storage.Pool, generation: u6
 fn scopeOf(requester: *const Requester, pool: *const storage.Pool, now: i64) []const u8 {
     if (!pool.state.sticky) return "";
     if (!eql(u8, requester.last_server, "0")) return requester.last_server;
+    if (pool.has_third_parties) return requester.client;
     if (pool.state.in_sync or allNodesHave(requester.pool, pool.head, now)) return new_client_scope;
     return requester.client;
 }
 
-fn fenceOf(pool: []const u8) u64 {
+/// The pool's fence, and whether it has third parties.
+fn sharedStateOf(name: []const u8) struct { u64, bool } {
     defer node_heights.unlock();
-    return (node_heights.lock(pool) orelse return 0).fence;
+    const pool = node_heights.lock(name) orelse return .{ 0, true };
+    return .{ pool.fence, pool.trust.has_third_parties };
+}
+
+/// Whether all clients share the results of this call, and wait for each other's. A third party could forge or delay
+/// them.
+fn isShared(pool: *const storage.Pool, call: *const keys.Call) bool {
+    return call.method.final and !pool.has_third_parties;
 }
 
 fn stampOf(pool: []const u8, now: i64) u64 {
@@ -201,10 +211,10 @@ pub const Cache = struct {
         if (bypass) {
             if (!request.namesBlock()) return;
         } else if (request.isFinal() or !writes.isWriter(requester.pool, requester.client, self.now)) {
-            var served = self.serve(store, &miss, request, .hit, out);
+            var served = self.serve(store, pool, &miss, request, .hit, out);
             if (!served and request.calls.len == 1) {
                 const leader = self.coalesce(store, &miss, null);
-                served = miss.action == .later and self.serve(store, &miss, request, .stale, out);
+                served = miss.action == .later and self.serve(store, pool, &miss, request, .stale, out);
                 if (!served and miss.action == .later) self.followIfUseful(&miss, request, leader);
             }
             if (served) {
@@ -261,7 +271,7 @@ pub const Cache = struct {
     }
 
     fn isFresh(self: *const Cache, store: *storage.Store, miss: *const Miss, call: *const keys.Call) !bool {
-        const key = try keyOf(miss, call, miss.scope);
+        const key = try keyOf(store.pools.getPtr(miss.pool).?, miss, call, miss.scope);
         const entry = store.get(key, miss.generation, miss.head) orelse return false;
         if (entry.validity.fresh_until <= self.now) return false;
         // One entry that the client may not get would send all cached calls of its batch to the node.
@@ -284,7 +294,7 @@ pub const Cache = struct {
         defer unlock();
         const pool = store.pools.getPtr(miss.pool) orelse return;
         // Even if there is a leader: one that it replaced may have finished.
-        if (self.serve(store, &miss, request, .hit, out)) {
+        if (self.serve(store, pool, &miss, request, .hit, out)) {
             pool.stats.coalesced += 1;
             return;
         }
@@ -318,12 +328,13 @@ pub const Cache = struct {
     fn serve(
         self: *const Cache,
         store: *storage.Store,
+        pool: *const storage.Pool,
         miss: *Miss,
         request: Request,
         action: Action,
         out: *Writer,
     ) bool {
-        self.writeResponse(store, miss, request, action, out) catch {
+        self.writeResponse(store, pool, miss, request, action, out) catch {
             out.end = 0;
             return false;
         };
@@ -333,6 +344,7 @@ pub const Cache = struct {
     fn writeResponse(
         self: *const Cache,
         store: *storage.Store,
+        pool: *const storage.Pool,
         miss: *Miss,
         request: Request,
         action: Action,
@@ -342,7 +354,7 @@ pub const Cache = struct {
         verify(action == .hit or action == .stale);
         var pieces: std.ArrayList(Piece) = .initBuffer(&buffers.pieces);
         for (request.calls, 0..) |*call, index| {
-            const key = try keyOf(miss, call, miss.scope);
+            const key = try keyOf(pool, miss, call, miss.scope);
             if (request.calls.len == 1) miss.key_hash = coalescingHash(miss, call, key);
             const entry = store.get(key, miss.generation, miss.head) orelse return error.Missing;
             const validity = &entry.validity;
@@ -394,6 +406,13 @@ pub const Cache = struct {
         const pool = node_heights.lock(miss.pool) orelse return false;
         const client = node_heights.client(pool, miss.client, self.now);
         for (request.calls, entries) |call, entry| {
+            if (!pool.trust.includes(entry.read.node)) {
+                // The scope does not suffice: the users of an API key share its last server.
+                if (entry.read.node != client.home) return false;
+                // A third party moves neither the head nor the fence, which outdate the entries of other nodes.
+                const node = pool.byId(client.home) orelse return false;
+                if (!call.method.final and !node.isUnchangedSince(entry.read, entry.shown, self.now)) return false;
+            }
             if (call.method.final) continue;
             // What a waiter's client has read since the waiter arrived does not precede it.
             const is_awaited = miss.action == .later and miss.started > 0 and entry.read.started >= miss.started;
@@ -432,9 +451,9 @@ pub const Cache = struct {
         return if (named.evidence == .head) named.block else null;
     }
 
-    fn keyOf(miss: *const Miss, call: *const keys.Call, scope: []const u8) ![]const u8 {
+    fn keyOf(pool: *const storage.Pool, miss: *const Miss, call: *const keys.Call, scope: []const u8) ![]const u8 {
         var out: Writer = .fixed(&buffers.key);
-        try append(&out, &.{ miss.pool, "|", if (call.method.final) "" else scope, "|", miss.path, "\n", call.key });
+        try append(&out, &.{ miss.pool, "|", if (isShared(pool, call)) "" else scope, "|", miss.path, "\n", call.key });
         return out.buffered();
     }
 
@@ -505,6 +524,8 @@ pub const Cache = struct {
         const height = if (shown) |named| named.block.height else null;
         const blob = value orelse return;
         if (pool.distrusted.contains(node.number())) return;
+        const is_trusted = !pool.has_third_parties or node_heights.isTrusted(miss.pool, node.number());
+        if (!is_trusted and !pool.state.sticky) return;
         const may_be_preconfirmed = !call.method.final and shown != null and shown.?.evidence == .claim;
         if ((call.method.state != null or may_be_preconfirmed) and !self.hadHead(pool, miss, node)) return;
         const limits: storage.Limits = .{
@@ -527,7 +548,7 @@ pub const Cache = struct {
             // Do not cache a response whose height is missing, behind the head, or perhaps preconfirmed.
             if (call.method.height != null) {
                 const named = height orelse return;
-                if (named < miss.head or named > pool.head) return;
+                if (named < miss.head or (named > pool.head and (is_trusted or may_be_preconfirmed))) return;
                 validity.head = named;
             }
             if (pool.state.block_ms > 0) ttl_ms = @min(ttl_ms, pool.state.block_ms);
@@ -536,18 +557,18 @@ pub const Cache = struct {
         validity.stale_until = validity.fresh_until + call.method.stale * 1000;
         // An entry is never older than the head that its request had to see.
         verify(call.method.final or validity.head >= miss.head);
-        if (call.method.final or miss.scope.len == 0) {
-            return store.put(limits, try keyOf(miss, call, ""), blob, validity);
+        if (isShared(pool, call) or miss.scope.len == 0) {
+            return store.put(limits, try keyOf(pool, miss, call, ""), blob, validity);
         }
         // Store it for the node's clients, and for the requester if it has no node yet.
-        try store.put(limits, try keyOf(miss, call, node.id), blob, validity);
+        try store.put(limits, try keyOf(pool, miss, call, node.id), blob, validity);
         const has_server = std.ascii.isDigit(miss.scope[0]) and std.mem.findNone(u8, miss.scope, "0123456789") == null;
         if (has_server) return;
         const unnamed_block = if (call.method.state != null) miss.head else 0;
         const block = height orelse unnamed_block;
         const on_all_nodes = block <= pool.state.height or allNodesHave(miss.pool, block, self.now);
         if (!on_all_nodes and eql(u8, miss.scope, new_client_scope)) return;
-        try store.put(limits, try keyOf(miss, call, miss.scope), blob, validity);
+        try store.put(limits, try keyOf(pool, miss, call, miss.scope), blob, validity);
     }
 
     /// The block that the response `item` names, if its method has a height.

@@ -45,6 +45,8 @@ pub const Pool = struct {
     /// The server ids of the nodes whose responses must not be cached.
     distrusted: std.AutoHashMapUnmanaged(u64, void) = .empty,
     distrusted_hash: u64 = 0,
+    /// A copy from `trust.zig`, as of the last lookup.
+    has_third_parties: bool = false,
     stats: Stats = .{},
 
     /// `node` has reported `height`; 0 stands for the daemon.
@@ -196,7 +198,7 @@ pub const Store = struct {
         const pool = self.pools.getPtr(name) orelse return false;
         if (pool.distrusted.contains(node.number())) return false;
         const height = shown.block.height;
-        if (height <= pool.head) return true;
+        if (height <= pool.head or !node_heights.isTrusted(name, node.number())) return true;
         if (shown.evidence != .claim) {
             pool.setHead(height, node.number());
         } else if (height != pool.claimed) {

@@ -1,5 +1,5 @@
-//! Which nodes may have what a lookup has not found: one that has returned or created the same thing, or one that is
-//! ahead.
+//! Which trusted nodes may have what a lookup has not found: one that has returned or created the same thing, or one
+//! that is ahead.
 //! A pending transaction is on no node's chain, so each lookup is retried only once for each new height. Times are in
 //! ms.
 
@@ -49,7 +49,7 @@ pub const Response = struct {
         return sighting;
     }
 
-    /// Remember what the node has and what it lacks. Repeating this changes nothing.
+    /// Remember what a trusted node has and what it lacks. Repeating this changes nothing.
     pub fn record(self: Response) void {
         for (self.request.all(), self.results) |item, result| {
             if (result == .unknown or result == .unread) continue;
@@ -57,7 +57,10 @@ pub const Response = struct {
             if (result.isMissing() and self.request.shape == .list) continue;
             var sighting = self.sightingOf(item);
             if (sighting.at == 0) sighting.at = self.now;
-            if (result.isMissing()) {
+            if (!self.pool.trust.includes(self.server)) {
+                if (self.request.shape != .write or result.isMissing()) continue;
+                self.recordWritten(&sighting);
+            } else if (result.isMissing()) {
                 // The node may have got the item while this response was on its way.
                 if (sighting.found_on == self.server and sighting.at < self.request.at) sighting.found_on = 0;
                 self.recordAbsent(&sighting);
@@ -75,7 +78,10 @@ pub const Response = struct {
         sighting.at = self.now;
         sighting.found_on = self.server;
         sighting.absent_at = 0;
-        if (self.request.shape != .write) return;
+        if (self.request.shape == .write) self.recordWritten(sighting);
+    }
+
+    fn recordWritten(self: Response, sighting: *Sighting) void {
         sighting.written_to = self.server;
         sighting.written_at = self.now;
     }
@@ -127,7 +133,7 @@ pub const Response = struct {
         var ahead: [node_heights.max_nodes]*const Node = undefined;
         var count: usize = 0;
         for (self.pool.nodes()) |*node| {
-            if (node == own) continue;
+            if (node == own or !self.pool.trust.includes(node.id)) continue;
             const is_untried = node.mayHave(self.now) > floor or !self.wasOnNewestBranch(own);
             if (!self.mayHaveOtherBranch(node, own) and !(is_untried and self.isAhead(node, own))) continue;
             ahead[count] = node;

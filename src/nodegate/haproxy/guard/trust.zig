@@ -1,0 +1,41 @@
+//! A pool's trusted nodes, as the daemon has decided (`common/model/trust.py`). The guard cannot confirm a claim, so:
+//!
+//! - What a third party shows changes only its own record, and the floors of the clients that have seen it.
+//! - A third party serves the clients that load balancing gives it. Any detour goes to a trusted node.
+
+const std = @import("std");
+
+const max_trusted = 1000;
+
+/// Instead of a list: the pool has no third parties.
+const everybody = "all";
+
+pub const Trust = struct {
+    has_third_parties: bool = false,
+    /// Server ids, in ascending order.
+    ids: [max_trusted]u32 = undefined,
+    count: usize = 0,
+
+    pub fn includes(self: *const Trust, id: u64) bool {
+        if (!self.has_third_parties) return true;
+        return std.sort.binarySearch(u32, self.ids[0..self.count], id, order) != null;
+    }
+
+    /// Apply the daemon's report, in the format of `nodegate.haproxy.runtime.node_heights`.
+    pub fn update(self: *Trust, text: []const u8) error{Invalid}!void {
+        self.has_third_parties = !std.mem.eql(u8, text, everybody);
+        self.count = 0;
+        if (!self.has_third_parties) return;
+        defer std.mem.sortUnstable(u32, self.ids[0..self.count], {}, std.sort.asc(u32));
+        var ids = std.mem.tokenizeScalar(u8, text, ',');
+        while (ids.next()) |id| {
+            if (self.count == max_trusted) return error.Invalid;
+            self.ids[self.count] = std.fmt.parseInt(u32, id, 10) catch return error.Invalid;
+            self.count += 1;
+        }
+    }
+};
+
+fn order(id: u64, other: u32) std.math.Order {
+    return std.math.order(id, other);
+}
