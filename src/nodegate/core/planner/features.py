@@ -71,7 +71,8 @@ def nodes_with_history(
     pruned = {node.id: _pruned_height(feature, node, facts) for node in able}
     known = _confirmed({name: upto for name, upto in pruned.items() if upto is not None}, able, facts)
     lost = {name for name in pruned.keys() - known.keys() if name in present}
-    unindexed = {name: _unindexed_height(feature, observations[name]) for name in _least(known)}
+    intact = _without_gaps(_least(known), _with_gaps(feature, able, facts), facts)
+    unindexed = {name: _unindexed_height(feature, observations[name]) for name in intact}
     best = _least(_confirmed(unindexed, able, facts))
     if lost:
         best = {name for name in best if name in present or known[name] == 0}
@@ -81,15 +82,26 @@ def nodes_with_history(
     return frozenset()
 
 
-def _confirmed(gaps: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
-    """What each of the `nodes` lacks. A third party would get the old reads of all clients by claiming the smallest
-    gap. So its claim counts only as far as it is confirmed, or if the operator has declared it an archive node."""
-    if not gaps or not (trust := facts.trust_of(nodes[0].pool)).owners:
-        return gaps
+def _confirmed(lacking: Mapping[str, int], nodes: Sequence[Node], facts: ReconcileFacts) -> Mapping[str, int]:
+    """What each of the `nodes` lacks. A third party would get the old reads of all clients by claiming to lack
+    least. So its claim counts only as far as it is confirmed, or if the operator has declared it an archive node."""
+    if not lacking or not (trust := facts.trust_of(nodes[0].pool)).owners:
+        return lacking
     declared = {node.id for node in nodes if ARCHIVE_FEATURE in node.declared_features}
-    best = trust.greatest_confirmed({name: -gap for name, gap in gaps.items()})
-    least = max(gaps.values()) if best is None else -best
-    return {name: gap if name in declared else max(gap, least) for name, gap in gaps.items()}
+    best = trust.greatest_confirmed({name: -amount for name, amount in lacking.items()})
+    least = max(lacking.values()) if best is None else -best
+    return {name: amount if name in declared else max(amount, least) for name, amount in lacking.items()}
+
+
+def _with_gaps(feature: str, nodes: Iterable[Node], facts: ReconcileFacts) -> set[str]:
+    return {node.id for node in nodes if feature in facts.consensus_of(node.pool).gaps.get(node.id, ())}
+
+
+def _without_gaps(names: set[str], with_gaps: set[str], facts: ReconcileFacts) -> set[str]:
+    """A node with a gap is right about most blocks, so it keeps serving them if no healthy node can replace it."""
+    if with_gaps and any(facts.health.nodes[name].status.is_healthy for name in names - with_gaps):
+        return names - with_gaps
+    return names
 
 
 def _honouring(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Node]:
@@ -164,6 +176,12 @@ def _retention(
         return Retention(old=ALL_BLOCKS, first=first)
     if feature == OLD_STATE and in_all:
         in_all += _extra_lead(pool, facts)
+    if any(
+        (backend_name(pool, lane), name) not in outcome.servers for name in _with_gaps(feature, nodes, facts)
+    ):
+        # Nobody knows where the gap ends.
+        finalized = facts.consensus_of(pool).finalized
+        in_all = max(in_all, finalized.height + 1 if finalized else head)
     return Retention(old=in_all, first=first)
 
 

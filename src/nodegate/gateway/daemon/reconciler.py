@@ -287,6 +287,7 @@ class Reconciler:
             }
         self._evaluated = facts.health
         facts = self.consensus.apply(facts)
+        facts = self.cache.with_verdicts(facts)
         return with_memory_rules(facts, before.nodes)
 
     async def _apply(self, known: Snapshot, facts: ReconcileFacts) -> Snapshot:

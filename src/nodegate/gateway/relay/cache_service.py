@@ -19,6 +19,8 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.active import ActivePolicy
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.gateway.relay import cache_sources
+from nodegate.gateway.relay.cache_disputes import Disputes
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.monitoring.telemetry.events import Event, Kind, event
 from nodegate.relay.cache import logs, reports
 from nodegate.relay.cache.backend import Backend, Selection, Usage, node_id_of
@@ -68,6 +70,8 @@ class CacheService:
         self._pools = dict(previous.pools)
         self._nodes = previous.nodes
         self._purging = previous.purging
+        paths = Paths(directory=state_directory.absolute() / "haproxy")
+        self._disputes = Disputes(paths.evidence_socket, previous.verdicts)
         self._wrong: frozenset[str] = frozenset()
         self._deletions: dict[Selection, str] = {}  # each with its reason
         self._mismatches: Counter[str] = Counter()  # by pool
@@ -78,6 +82,17 @@ class CacheService:
     @property
     def fault(self) -> str:
         return self._backend_fault or self._file_fault
+
+    def with_verdicts(self, facts: ReconcileFacts) -> ReconcileFacts:
+        """Add to each pool's consensus what is known from the differences that the cache has seen."""
+        if not self._disputes.verdicts:
+            return facts
+        views = dict(facts.health.pools)
+        for each in self._policies():
+            for pool in views.keys() & each.pools:
+                consensus = self._disputes.apply(pool, each.loaded.policy, views[pool].consensus)
+                views[pool] = replace(views[pool], consensus=consensus)
+        return replace(facts, health=replace(facts.health, pools=views))
 
     async def update(self, facts: ReconcileFacts, heights: Mapping[str, Heights]) -> dict[str, Heights]:
         """Publish the state after a reconciliation. Returns `heights` with the blocks that are cacheable."""
@@ -101,11 +116,12 @@ class CacheService:
                 trust_providers=self._settings.trust_single_node,
             )
             if state is not None:
-                pools[pool] = state
+                pools[pool] = self._disputes.restrict(state)
                 self._plan_deletions(pool, before, state)
         self._pools = pools
         self._now = facts.now
         self._track_nodes([node for nodes in members.values() for node in nodes], facts)
+        self._disputes.retain(pools, self._nodes)
         await asyncio.to_thread(self._publish, self._state())
         finalized: dict[str, int | None] = {}
         if not self.fault:
@@ -118,12 +134,30 @@ class CacheService:
                 await self.maintain()
             await asyncio.sleep(MAINTENANCE_INTERVAL)
 
+    async def run_disputes(self) -> None:
+        """Apart from `run`, because a slow node must not delay deletions."""
+        while True:
+            await asyncio.sleep(MAINTENANCE_INTERVAL)
+            if self._pools and self._now:
+                await self.settle()
+
+    async def settle(self) -> None:
+        """Settle the reported disputes. A wrong node may have confirmed entries of another one with the same fault."""
+        reported = await asyncio.to_thread(reports.take, self._directory, reports.Dispute)
+        for verdict in await self._disputes.settle(reported, self._pools, self._now):
+            dispute = verdict.dispute
+            text = f"{', '.join(sorted(map(node_id_of, verdict.wrong)))}: {verdict.text}"
+            log.warning("pool %s: %s", dispute.pool, text)
+            self._deletions[
+                Selection(pool=dispute.pool, method=dispute.query.method, nodes=verdict.wrong)
+            ] = text
+
     def close(self) -> None:
         self._backend.close()
 
     async def maintain(self) -> None:
         """Report failed rechecks, delete untrustworthy entries, and shrink the cache if space has become short."""
-        for mismatch in await asyncio.to_thread(reports.take, self._directory):
+        for mismatch in await asyncio.to_thread(reports.take, self._directory, reports.Mismatch):
             self._report(mismatch)
         try:
             await asyncio.to_thread(self._backend.shrink)
@@ -225,6 +259,7 @@ class CacheService:
             pools=dict(self._pools),
             nodes=self._nodes,
             purging=self._purging,
+            verdicts=self._disputes.verdicts,
             trust_single_node=self._settings.trust_single_node,
             combine_log_ranges=self._settings.combine_log_ranges,
         )

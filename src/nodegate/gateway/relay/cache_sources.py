@@ -109,6 +109,7 @@ def pool_state(
         block_request=msgspec.convert(chain["block_request"], BlockRequest | None),
         header_request=msgspec.convert(chain["header_request"], HeaderRequest | None),
         jsonrpc_1=policy.body.jsonrpc_1,
+        has_third_parties=any(node.is_third_party for node in nodes),
     )
 
 

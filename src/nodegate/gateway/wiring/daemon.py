@@ -430,6 +430,7 @@ class Daemon:
                 lambda why: self.alerting.emit(event(self.clock.now(), Kind.RELAY_RESTARTED, "gateway", why))
             ),
             "persistent cache": self.cache.run,
+            "cache disputes": self.cache.run_disputes,
             "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
             **self.api_keys.jobs(),

@@ -59,6 +59,19 @@ def receipts_match(block: Mapping[str, Any], receipts: object) -> bool:
         return False
 
 
+def are_standard(items: object) -> bool:
+    """Whether this is a list of transactions or receipts without a chain's own types and system transactions. Those are
+    encoded differently or left out of the roots, even where the chain's other blocks pass."""
+    try:
+        # A system transaction has no signature, and uses no gas.
+        return all(
+            _type_of(each) in _TRANSACTIONS and _number(each.get("r") or each["gasUsed"])
+            for each in _items(items)
+        )
+    except _MALFORMED:
+        return False
+
+
 # RLP (Yellow Paper, appendix B). Importing the `rlp` package would cost each process 18 MB.
 
 

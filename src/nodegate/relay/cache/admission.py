@@ -1,20 +1,26 @@
 """Decides which responses enter the cache, and has their evidence collected in the background.
 
 A result is stored once a second node has returned the same. A pool that has no second node of its own stores only blocks
-whose body fits their header. Small results wait briefly for each other, and are confirmed and stored as a group."""
+that pass the checks of `roots`. Nodes that differ are reported to the daemon.
+
+Small results wait briefly for each other, and are confirmed and stored as a group."""
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
+import logging
+import time
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import groupby
 from operator import attrgetter
+from pathlib import Path
 
 from msgspec import Raw, structs
 
-from nodegate.relay.cache import evidence, logs
+from nodegate.relay.cache import disputes, evidence, logs, reports, roots
 from nodegate.relay.cache.calls import (
     CacheableCall,
     Finding,
@@ -28,9 +34,11 @@ from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.store import Entry, PoolCache
-from nodegate.relay.cache.witnesses import Candidate, Witnesses
+from nodegate.relay.cache.witnesses import Candidate, Testimony, Witnesses
 from nodegate.relay.jsonrpc import result_of, unparsed_result
 from nodegate.relay.tasks import BackgroundTasks
+
+log = logging.getLogger("nodegate.cache")
 
 MAX_PENDING = 10_000
 """Results that wait for evidence. Further ones are not cached."""
@@ -53,6 +61,12 @@ MAX_LOOKUPS = 16
 """Hashes per request whose height is looked up."""
 
 MAX_KNOWN_HEIGHTS = 10_000
+
+REPORT_INTERVAL = 10.0
+"""Seconds between two reports that the same nodes differ in the same method."""
+
+MAX_REPORTED_CHARS = 65_536
+"""A call with longer arguments is not reported."""
 
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 """The endings of methods whose hash names a transaction and whose result lacks its block."""
@@ -80,7 +94,12 @@ class _Group:
 
 
 class Admission:
-    def __init__(self, nodes: Nodes) -> None:
+    """`directory` is the cache's."""
+
+    def __init__(self, directory: Path, nodes: Nodes) -> None:
+        self._directory = directory
+        self._checks: defaultdict[tuple[str, str], roots.ChainChecks] = defaultdict(roots.ChainChecks)
+        self._reported_at: dict[str, float] = {}  # by the dispute's key
         self._nodes = nodes
         self._witnesses = Witnesses(nodes)
         self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()  # of final hashes
@@ -198,19 +217,56 @@ class Admission:
         undecided = group.candidates
         try:
             for witness in self._witnesses.choose(group.witnesses, group.method):
-                agreements = await self._witnesses.ask(cache, witness, undecided)
-                asked = list(zip(undecided, agreements, strict=True))
-                await self._store(cache, [group.node, witness], [each for each, agrees in asked if agrees])
-                undecided = [each for each, agrees in asked if agrees is None]
+                found: defaultdict[Testimony, list[Candidate]] = defaultdict(list)
+                testimonies = await self._witnesses.ask(cache, witness, undecided)
+                for candidate, testimony in zip(undecided, testimonies, strict=True):
+                    found[testimony].append(candidate)
+                await self._store(cache, [group.node, witness], found[Testimony.CONFIRMS])
+                if differing := found[Testimony.DIFFERS]:
+                    await self._report(cache, [group.node, witness], differing[0])
+                undecided = found[Testimony.NO_RESULT]
                 if not undecided:
                     return
-            await self._store(
-                cache, [group.node], [each for each in undecided if _needs_no_witness(cache, each)]
-            )
+            alone = [each for each in undecided if _needs_no_witness(cache, each)]
+            await self._store(cache, [group.node], [each for each in alone if await self._fits(group, each)])
         finally:
             for candidate in group.candidates:
                 del self._pending[cache.name, candidate.entry.key]
             self._pending_bytes -= group.size
+
+    async def _fits(self, group: _Group, candidate: Candidate) -> bool:
+        """Whether a result passes the checks against its block's hashes that work on this chain."""
+        if group.method not in roots.METHODS or _claims_empty_block(candidate):
+            return True
+        cache = group.cache
+        height = candidate.span.last
+        fetch = None
+        if not cache.state.sources[group.node].is_provider:
+            fetch = partial(self._fetch, cache, group.node, height)
+        checks = self._checks[cache.name, cache.state.identity]
+        return await checks.accepts(group.method, height, candidate.entry.value, fetch)
+
+    async def _fetch(self, cache: PoolCache, node: str, height: int, query: Query) -> bytes | None:
+        return await _cached(cache, height, query) or await self._witnesses.fetch(cache, node, query)
+
+    async def _report(self, cache: PoolCache, nodes: Sequence[str], candidate: Candidate) -> None:
+        """Tell the daemon that these nodes differ."""
+        query = candidate.query
+        if not disputes.is_comparable(query.method) or len(candidate.entry.request) > MAX_REPORTED_CHARS:
+            return
+        labels = frozenset(cache.state.sources[node].label for node in nodes)
+        dispute = reports.Dispute(
+            pool=cache.name, identity=cache.state.identity, nodes=labels, query=query, span=candidate.span
+        )
+        now = time.monotonic()
+        self._reported_at = {key: at for key, at in self._reported_at.items() if now - at < REPORT_INTERVAL}
+        if dispute.key in self._reported_at:
+            return
+        self._reported_at[dispute.key] = now
+        try:
+            await asyncio.to_thread(reports.write, self._directory, dispute)
+        except OSError as error:
+            log.error("nodes differ in %s; that cannot be reported: %s", dispute.subject, error.strerror)
 
     async def _store(self, cache: PoolCache, nodes: Sequence[str], candidates: Sequence[Candidate]) -> None:
         """Store results of one method that all these `nodes` have returned, if the nodes are still trusted."""
@@ -232,11 +288,8 @@ class Admission:
 
     async def _is_empty_block(self, cache: PoolCache, node: str, height: int) -> bool:
         """Nodes that have pruned a block's receipts or traces may all return an empty list."""
-        method = "eth_getBlockByNumber"
-        block = await _cached(cache, height, Query(method=method, params=[hex(height), True]))
-        header = Query(method=method, params=[hex(height), False])
-        block = block or await _cached(cache, height, header)
-        block = block or await self._witnesses.fetch(cache, node, header)
+        block = await _cached(cache, height, roots.block_query(height, is_full=True))
+        block = block or await self._fetch(cache, node, height, roots.block_query(height, is_full=False))
         return block is not None and evidence.transaction_count(block) == 0
 
     async def _look_up(self, cache: PoolCache, node: str, call: CacheableCall) -> int | Finding:

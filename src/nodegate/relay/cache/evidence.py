@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -80,8 +81,9 @@ def unpack_document(value: Buffer) -> tuple[dict[str, str], memoryview]:
     return msgspec.json.decode(line), memoryview(value)[len(line) + 1 :]
 
 
-def is_same(query: Query, first: Buffer, second: Buffer) -> bool:
-    """Whether two results of `query` have the same meaning. Of a beacon node's JSON, only `data` counts."""
+def is_same(query: Query, first: Buffer, second: Buffer, *, in_essence: bool = False) -> bool:
+    """Whether two results of `query` have the same meaning. Of a beacon node's JSON, only `data` counts.
+    `in_essence`: of blocks, transactions, receipts and logs, only the fields that all node software has."""
     if query.target:
         first = unpack_document(first)[1]
         second = unpack_document(second)[1]
@@ -91,25 +93,27 @@ def is_same(query: Query, first: Buffer, second: Buffer) -> bool:
         values = [msgspec.json.decode(each) for each in (first, second)]
         if query.target:
             values = [each["data"] for each in values]
-        return _is_equivalent(*values)
+        return _is_equivalent(values[0], values[1], in_essence)
     except (ValueError, RecursionError, KeyError, TypeError):
         return False
 
 
-def _is_equivalent(first: Any, second: Any) -> bool:
+def _is_equivalent(first: Any, second: Any, in_essence: bool) -> bool:
     if first == second:
         return True
     if isinstance(first, str) and isinstance(second, str):
         return first.startswith("0x") and first.lower() == second.lower()
     if isinstance(first, list) and isinstance(second, list):
-        return len(first) == len(second) and all(map(_is_equivalent, first, second))
+        return len(first) == len(second) and all(map(_is_equivalent, first, second, repeat(in_essence)))
     if not isinstance(first, dict) or not isinstance(second, dict):
         return False
     names = first.keys() | second.keys()
-    if names & _RECORD_IDS:
+    if names & _RECORD_IDS and in_essence:
+        names &= _ESSENTIAL
+    elif names & _RECORD_IDS:
         common = {name for name in names if first.get(name) is not None and second.get(name) is not None}
         names = (common - _NOT_COMPARED) | (names & _ESSENTIAL)
-    return all(_is_equivalent(first.get(name), second.get(name)) for name in names)
+    return all(_is_equivalent(first.get(name), second.get(name), in_essence) for name in names)
 
 
 # Logs
@@ -129,12 +133,18 @@ def widened(span: Span, count: int, retained: Span) -> Span:
 def confirms_complete(query: Query, span: Span, result: bytes, wider: bytes) -> bool:
     """Whether another node's logs for a `wider` range prove the `result` for `span`. They must be the same in that span
     and have more outside it, which shows that the node's limit is higher."""
+    inside, has_more = logs_within(span, wider)
+    return has_more and is_same(query, result, inside)
+
+
+def logs_within(span: Span, wider: bytes) -> tuple[bytes, bool]:
+    """The part of a result for a `wider` range that is in `span`, and whether there are further logs."""
     heights = logs.heights_of(wider)
     if heights is None:
-        return False
+        return wider, False
     located = zip(heights, logs.logs_of(wider), strict=True)
     inside = [log for height, log in located if span.first <= height <= span.last]
-    return len(inside) < len(heights) and is_same(query, result, msgspec.json.encode(inside))
+    return msgspec.json.encode(inside), len(inside) < len(heights)
 
 
 # Blocks

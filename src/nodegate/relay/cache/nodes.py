@@ -34,11 +34,18 @@ class Nodes:
         self._client.close()
 
     async def fetch(
-        self, pool: str, state: PoolState, node: str, query: Query, expected: bytes = b""
+        self,
+        pool: str,
+        state: PoolState,
+        node: str,
+        query: Query,
+        expected: bytes = b"",
+        *,
+        spare_bytes: int = SPARE_BYTES,
     ) -> bytes | None:
         """The result from one of the pool's sources, as it would be stored. None after any error, and for `null`.
         `expected` is what another node has returned."""
-        max_bytes = 3 * len(expected) + SPARE_BYTES
+        max_bytes = 3 * len(expected) + spare_bytes
         if query.target:
             headers = _headers(pool, state, node)
             if query.accept:

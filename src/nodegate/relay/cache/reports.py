@@ -1,15 +1,18 @@
-"""Failed rechecks, which the relay's processes report to the daemon as files in the cache's directory."""
+"""Failed rechecks and differences between nodes, which the relay's processes report to the daemon as files in the cache's directory."""
 
 from __future__ import annotations
 
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
 from nodegate.relay.cache.backend import node_id_of
 from nodegate.relay.cache.calls import key_of
+from nodegate.relay.cache.evidence import Query
+from nodegate.relay.cache.logs import Span
 
 
 class Mismatch(msgspec.Struct, frozen=True, kw_only=True):
@@ -19,6 +22,10 @@ class Mismatch(msgspec.Struct, frozen=True, kw_only=True):
     method: str
     entry_nodes: tuple[str, ...]
     node: str
+
+    @property
+    def key(self) -> str:
+        return key_of(self.pool, self.method, self.node, *self.entry_nodes)
 
     @property
     def is_retraction(self) -> bool:
@@ -31,20 +38,65 @@ class Mismatch(msgspec.Struct, frozen=True, kw_only=True):
         return f"a cached result of {self.method} from {sources} differs from what {node_id_of(self.node)} returns now"
 
 
-def write(directory: Path, mismatch: Mismatch) -> None:
-    """Equal reports share a file, which bounds their number. Raises OSError."""
-    content = msgspec.json.encode(mismatch)
-    draft = directory / f"report-{os.getpid()}-{id(mismatch)}.new"
-    draft.write_bytes(content)
-    draft.replace(directory / f"mismatch-{key_of(content.decode())}.json")
+class Dispute(msgspec.Struct, frozen=True, kw_only=True):
+    """Two `nodes`, by label, have returned different results of `query`, about the blocks in `span` of the chain `identity`."""
+
+    pool: str
+    identity: str
+    nodes: frozenset[str]
+    query: Query
+    span: Span
+
+    @property
+    def key(self) -> str:
+        return key_of(self.pool, self.query.method, *sorted(self.nodes))
+
+    @property
+    def subject(self) -> str:
+        first, last = self.span
+        if first == last:
+            return f"{self.query.method} for block {first}"
+        return f"{self.query.method} for blocks {first} to {last}"
 
 
-def take(directory: Path) -> list[Mismatch]:
-    """Read and delete the reports."""
+class Verdict(msgspec.Struct, frozen=True, kw_only=True):
+    """A dispute that the daemon has reproduced, last at `seen_at`. `wrong` and `evidence` are as in `disputes.Ruling`."""
+
+    dispute: Dispute
+    since: float
+    seen_at: float
+    reviewed_at: float
+    wrong: frozenset[str] = frozenset()
+    evidence: str = ""
+
+    @property
+    def parties(self) -> frozenset[str]:
+        return self.dispute.nodes | self.wrong
+
+    @property
+    def text(self) -> str:
+        if self.wrong:
+            return f"its result of {self.dispute.subject} contradicts {self.evidence}"
+        nodes = " and ".join(sorted(map(node_id_of, self.dispute.nodes)))
+        return f"{nodes} differ in {self.dispute.subject}, and nothing shows which is right"
+
+
+Report = TypeVar("Report", Mismatch, Dispute)
+
+
+def write(directory: Path, report: Mismatch | Dispute) -> None:
+    """Reports with one key share a file, which bounds their number. Raises OSError."""
+    draft = directory / f"report-{os.getpid()}-{id(report)}.new"
+    draft.write_bytes(msgspec.json.encode(report))
+    draft.replace(directory / f"{type(report).__name__.lower()}-{report.key}.json")
+
+
+def take(directory: Path, kind: type[Report]) -> list[Report]:
+    """Read and delete the reports of one kind."""
     found = []
-    for path in sorted(directory.glob("mismatch-*.json")):
+    for path in sorted(directory.glob(f"{kind.__name__.lower()}-*.json")):
         with suppress(OSError, ValueError):
             content = path.read_bytes()
             path.unlink()
-            found.append(msgspec.json.decode(content, type=Mismatch))
+            found.append(msgspec.json.decode(content, type=kind))
     return found

@@ -13,6 +13,7 @@ from nodegate.common.model import BlockRef
 from nodegate.relay.cache.calls import MethodRules
 from nodegate.relay.cache.logs import METHOD as LOGS
 from nodegate.relay.cache.logs import Span
+from nodegate.relay.cache.reports import Verdict
 
 MAX_AGE = 15.0
 """Seconds after the daemon's last reconciliation. Then nobody checks the nodes, and the cache is bypassed."""
@@ -36,7 +37,8 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     """A node whose responses may be stored. `label` identifies it in entries, and `server` in HAProxy.
 
     It has the final blocks from `first_block` to `last_block`, and their logs and state from `first_logs` and
-    `first_state` on. None means that it is not trusted with these. Calls to a provider may cost money."""
+    `first_state` on. None means that it is not trusted with these. Calls to a provider may cost money.
+    It has lost a dispute about each of the `wrong_methods`."""
 
     label: str
     server: str
@@ -45,6 +47,7 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     first_logs: int | None = 0
     first_state: int | None = 0
     is_provider: bool = False
+    wrong_methods: frozenset[str] = frozenset()
 
 
 class BlockRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,6 +86,7 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     block_request: BlockRequest | None = None
     header_request: HeaderRequest | None = None
     jsonrpc_1: bool = False
+    has_third_parties: bool = False
 
     def depth_of(self, method: str) -> int:
         """The number of later blocks on which a result of `method` depends."""
@@ -95,6 +99,10 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
         return sum(not source.is_provider for source in self.sources.values()) > 1
 
     def has_data(self, node: str, method: str, span: Span) -> bool:
+        """Whether `node` `retains` this data, and is not known to return it wrongly."""
+        return self.retains(node, method, span) and method not in self.sources[node].wrong_methods
+
+    def retains(self, node: str, method: str, span: Span) -> bool:
         """Whether `node` is a source that has what `method` reads in these blocks. All have the genesis block."""
         source = self.sources.get(node)
         if source is None or span.last + self.depth_of(method) > source.last_block:
@@ -111,12 +119,13 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
 
 class CacheState(msgspec.Struct, frozen=True, kw_only=True):
     """`nodes` has the labels of all cached pools' nodes. The entries of those in `purging` are not served, and are about
-    to be deleted. The other fields are the settings of that name."""
+    to be deleted. `verdicts` are kept for the daemon's next run. The other fields are the settings of that name."""
 
     location: Location
     pools: dict[str, PoolState]
     nodes: frozenset[str] = frozenset()
     purging: frozenset[str] = frozenset()
+    verdicts: tuple[Verdict, ...] = ()
     trust_single_node: bool = False
     combine_log_ranges: bool = False
 

@@ -7,13 +7,14 @@ import math
 import random
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from collections.abc import Iterable, Sequence
+from enum import Enum, auto
 
 import msgspec
 
 from nodegate.common.offload import offload
 from nodegate.relay.cache import evidence, logs
+from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
 from nodegate.relay.cache.nodes import SPARE_BYTES, Nodes
@@ -29,6 +30,13 @@ MAX_WITNESSES = 2
 FAILURE_MEMORY = 60.0
 """Seconds for which a node that has returned an error is asked last for that method, and for which one that has failed a
 batch gets single calls."""
+
+
+class Testimony(Enum):
+    CONFIRMS = auto()
+    DIFFERS = auto()
+    INCONCLUSIVE = auto()  # the same logs, but both nodes may have truncated them
+    NO_RESULT = auto()
 
 
 class Candidate(msgspec.Struct, frozen=True, kw_only=True):
@@ -61,8 +69,8 @@ class Witnesses:
         count = 1 if method == logs.METHOD else MAX_WITNESSES
         return ordered[:count]
 
-    async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[bool | None]:
-        """Whether `node` confirms each candidate; None where it returns no result. Several candidates go in one batch."""
+    async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[Testimony]:
+        """What `node` says about each candidate. Several candidates go in one batch."""
         takes_batches = self._batch_failed_at.get(node, -math.inf) < time.monotonic() - FAILURE_MEMORY
         agreements = None
         if len(candidates) > 1 and takes_batches:
@@ -71,18 +79,18 @@ class Witnesses:
             agreements = [await self._ask_alone(cache, node, candidates[0])]
         if agreements is None:
             agreements = await asyncio.gather(*(self._ask_alone(cache, node, each) for each in candidates))
-        if None in agreements:
+        if Testimony.NO_RESULT in agreements:
             self._failed_at[node, candidates[0].query.method] = time.monotonic()
         return agreements
 
     async def fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:
         """`Nodes.fetch`, within the node's limit."""
         async with self._slots[node]:
-            return await self._nodes.fetch(cache.name, cache.state, node, query)
+            return await self._nodes.fetch(cache.name, cache.state, node, query, spare_bytes=MAX_VALUE_BYTES)
 
     async def _ask_in_batch(
         self, cache: PoolCache, node: str, candidates: Sequence[Candidate]
-    ) -> list[bool | None] | None:
+    ) -> list[Testimony] | None:
         """None if the node does not respond to each call of the batch."""
         body = encode_batch((each.query.method, each.query.params) for each in candidates)
         values = [each.entry.value for each in candidates]
@@ -91,44 +99,44 @@ class Witnesses:
             content = await self._nodes.post(cache.name, cache.state, node, body, max_bytes)
         ids = list(map(str, range(len(candidates))))
         if content and content.rstrip() == join_batch(map(result_response, ids, values)):
-            return [True] * len(candidates)  # the usual case needs no parsing
+            return [Testimony.CONFIRMS] * len(candidates)  # the usual case needs no parsing
         responses = parse_responses(content or b"", ids)
         if responses is None:
             self._batch_failed_at[node] = time.monotonic()
             return None
-        agreements: list[bool | None] = []
+        agreements = []
         for candidate, response in zip(candidates, responses, strict=True):
-            value = candidate.entry.value
-            if response.result is None:
-                agreements.append(None)
-            elif (other := bytes(response.result)) == value:
-                agreements.append(True)
-            else:
-                agreements.append(
-                    await self._compare(partial(evidence.is_same, candidate.query, value), other)
-                )
+            other = None if response.result is None else bytes(response.result)
+            agreements.append(await self._compare(candidate, other))
         return agreements
 
-    async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> bool | None:
-        value = candidate.entry.value
+    async def _ask_alone(self, cache: PoolCache, node: str, candidate: Candidate) -> Testimony:
         query = candidate.query
-        needs_more_logs = evidence.may_be_truncated(candidate.log_count)
-        compare: Callable[[bytes], bool] = partial(evidence.is_same, query, value)
-        if needs_more_logs:
+        if evidence.may_be_truncated(candidate.log_count):
             if candidate.log_query is None:  # one block by hash, which cannot be widened
-                return None
+                return Testimony.NO_RESULT
             source = cache.state.sources[node]
             retained = Span(max(source.first_block, source.first_logs or 0), source.last_block)
             query = query.for_span(evidence.widened(candidate.span, candidate.log_count, retained))
-            compare = partial(evidence.confirms_complete, query, candidate.span, value)
         async with self._slots[node]:
-            other = await self._nodes.fetch(cache.name, cache.state, node, query, value)
-            if other is None:
-                return None
-            if other == value and not needs_more_logs:
-                return True
-            return await self._compare(compare, other)
+            other = await self._nodes.fetch(cache.name, cache.state, node, query, candidate.entry.value)
+            return await self._compare(candidate, other)
 
-    async def _compare(self, compare: Callable[[bytes], bool], other: bytes) -> bool:
+    async def _compare(self, candidate: Candidate, other: bytes | None) -> Testimony:
+        if other is None:
+            return Testimony.NO_RESULT
+        if other == candidate.entry.value and not evidence.may_be_truncated(candidate.log_count):
+            return Testimony.CONFIRMS
         async with self._comparing:
-            return await offload(len(other), compare, other)
+            return await offload(len(other), _testimony, candidate, other)
+
+
+def _testimony(candidate: Candidate, other: bytes) -> Testimony:
+    query = candidate.query
+    value = candidate.entry.value
+    if not evidence.may_be_truncated(candidate.log_count):
+        return Testimony.CONFIRMS if evidence.is_same(query, value, other) else Testimony.DIFFERS
+    if evidence.confirms_complete(query, candidate.span, value, other):
+        return Testimony.CONFIRMS
+    inside, _ = evidence.logs_within(candidate.span, other)
+    return Testimony.INCONCLUSIVE if evidence.is_same(query, value, inside) else Testimony.DIFFERS

@@ -58,8 +58,10 @@ class CacheAccess(Struct):
     def hit(self, call: Call, result: Buffer) -> bytes:
         return b"".join((self.hit_start(call), result, b"}"))
 
-    def learn_envelope(self, call: Call, response: Buffer) -> None:
-        if self.cache.state.jsonrpc_1:
+    def learn_envelope(self, node: str, call: Call, response: Buffer) -> None:
+        """Other clients' hits get this envelope, so a third party must not choose it."""
+        state = self.cache.state
+        if state.jsonrpc_1 and (node in state.sources or not state.has_third_parties):
             self.envelopes.learn(self.cache.name, call, response)
 
     async def load(self, call: CacheableCall, reservation: Reservation) -> Buffer | None:
@@ -117,7 +119,7 @@ class CacheAccess(Struct):
         """`Admission.offer` for the response to a single call, unless that is incomplete."""
         if response.rest is not None or response.status != HTTPStatus.OK:
             return {}
-        self.learn_envelope(call, response.body)
+        self.learn_envelope(source_of(response), call, response.body)
         return await self.admission.offer_response(self.cache, source_of(response), call, response.body)
 
 
@@ -147,9 +149,10 @@ def miss_headers(sender: Sender, unfinalized: Mapping[str, int | None]) -> dict[
     """For a response from a node. `unfinalized` is what `Admission.offer` returns."""
     headers = {"x-cache": "miss"}
     if unfinalized:
-        # A hash that no node knows can only be in a future block.
+        # A hash that no node knows can only be in a future block. A false height must not keep a hash out of
+        # the cache for longer than that.
         future = (heights_of(sender.request).head or 0) + 1
-        pairs = [f"{block}={height or future}" for block, height in unfinalized.items()]
+        pairs = [f"{block}={min(height or future, future)}" for block, height in unfinalized.items()]
         headers[UNFINALIZED] = " ".join(pairs[:MAX_REPORTED_HASHES])
     return headers
 

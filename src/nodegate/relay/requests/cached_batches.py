@@ -129,7 +129,7 @@ class CachedBatch:
         # Must not refer to `self`: that cycle would keep the response until the next garbage collection.
         async def offer_streamed(index: int, text: bytearray) -> None:
             if isinstance(call := calls[index], CacheableCall):
-                access.learn_envelope(call, text)
+                access.learn_envelope(node, call, text)
                 await admission.offer(cache, node, [(call, result_of(text, call.id))])
 
         ids = [call.id for call in calls]
@@ -140,7 +140,7 @@ class CachedBatch:
         self._misses = NodePart(response, ids, sender.reservation, offer_streamed)
         if cache.state.jsonrpc_1:
             for call, parsed in zip(calls, self._misses.parsed or (), strict=False):
-                access.learn_envelope(call, parsed.text)
+                access.learn_envelope(node, call, parsed.text)
         results = [
             (call, parsed.result)
             for call, parsed in zip(calls, self._misses.parsed or (), strict=False)

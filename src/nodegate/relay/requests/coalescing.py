@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from contextlib import suppress
 from typing import Self
 
 from nodegate.haproxy.contract.headers import UNITS
@@ -13,6 +14,9 @@ from nodegate.relay.http.server import Request
 
 LIGHT_CLIENT_UNITS = 200
 """A call waits for an identical one only if that one's client has used at most this many units more than twice its own."""
+
+THIRD_PARTY_WAIT = 0.5
+"""Seconds that a call waits in a pool with third parties: the identical one may be at a node that withholds its response."""
 
 _Name = tuple[str, str]
 """A pool, and the key of an entry."""
@@ -63,7 +67,9 @@ class Coalescer:
         leader = self._leaders.get(name)
         node_seconds = 0.0
         if leader and _is_worth_waiting_for(leader, request) and is_likely_stored(cache, method):
-            await leader.wait()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(THIRD_PARTY_WAIT if cache.state.has_third_parties else None):
+                    await leader.wait()
             node_seconds = time.monotonic() - leader.started
         else:
             self._leaders[name] = flight

@@ -54,7 +54,7 @@ class FinalizedRequests:
         self._nodes = Nodes(paths.evidence_socket)
         self._anchors = Anchors(self._nodes)
         self._store = Store(directory, self._anchors)
-        self._admission = Admission(self._nodes)
+        self._admission = Admission(directory, self._nodes)
         self._rechecks = Rechecks(directory, self._nodes)
         self._coalescer = Coalescer(self._admission)
         self._envelopes = Envelopes()

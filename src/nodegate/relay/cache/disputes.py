@@ -1,0 +1,150 @@
+"""Decides which nodes are wrong when their results about finalized blocks differ: by a hash, or else by a majority.
+
+Only the cache's sources take part, so no third party does."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from nodegate.common.errors import Malformed
+from nodegate.common.model.trust import Trust
+from nodegate.nodes.kinds import evm_proofs
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.relay.cache import evidence, logs, roots
+from nodegate.relay.cache.calls import is_empty
+from nodegate.relay.cache.evidence import Query
+from nodegate.relay.cache.roots import Fetch, Part
+from nodegate.relay.subscriptions.topics import is_log, parse_filter
+
+_EXECUTES = re.compile(r"trace|_call|estimate|simulate|accesslist|proof", re.IGNORECASE)
+
+_Log = tuple[int, str]
+"""A log's height, and its hashed fields."""
+
+
+class Ruling(NamedTuple):
+    """The `wrong` nodes, and what shows that. Both are empty if nothing does."""
+
+    wrong: frozenset[str] = frozenset()
+    evidence: str = ""
+
+
+def is_comparable(method: str) -> bool:
+    """False for methods whose results depend on a node's software and settings, such as its gas cap."""
+    return _EXECUTES.search(method) is None
+
+
+async def settle(
+    query: Query, height: int, results: Mapping[str, bytes], nodes: Mapping[str, Fetch]
+) -> Ruling | None:
+    """Judge the `nodes`' `results` of a query about the block at `height`. None if they agree."""
+    if len(set(results.values())) == 1:
+        return None
+    if query.method == logs.METHOD and (lacking := await _lacking_logs(query, results, nodes)):
+        return Ruling(lacking, "the block's receipts")
+    if query.method in roots.METHODS:
+        matches = {
+            node: await roots.check(query.method, height, results[node], nodes[node]) for node in results
+        }
+        if failing := _failing(matches):
+            return Ruling(failing, "the block's hashes")
+    votes = await asyncio.to_thread(_votes, query, results)
+    if len(set(votes.values())) == 1:
+        return None
+    winner = Trust().elect(votes)
+    if winner is None:
+        return Ruling()
+    wrong = frozenset(node for node, vote in votes.items() if vote != winner)
+    # Nodes that were restored from one snapshot share its gaps.
+    if await asyncio.to_thread(_has_less, results[winner], [results[node] for node in wrong]):
+        return Ruling()
+    return Ruling(wrong, "the other nodes")
+
+
+def _votes(query: Query, results: Mapping[str, bytes]) -> dict[str, str]:
+    """For each node, the first one with the same result. Fields that node software may format differently do not count."""
+    return {
+        node: next(
+            other for other in results if evidence.is_same(query, results[other], result, in_essence=True)
+        )
+        for node, result in results.items()
+    }
+
+
+def _has_less(result: bytes, others: Collection[bytes]) -> bool:
+    return is_empty(result) or _length(result) < max(map(_length, others))
+
+
+def _length(result: bytes) -> int:
+    """The items of a list, or the transactions of a block."""
+    items = roots.parse(result)
+    if isinstance(items, dict):
+        items = items.get("transactions")
+    return len(items) if isinstance(items, list) else 0
+
+
+def _failing(matches: Mapping[str, roots.Matches]) -> frozenset[str]:
+    """The nodes whose copy fails a check that another copy passes."""
+    passed = [part for part in Part if any(each.get(part) for each in matches.values())]
+    return frozenset(
+        node for node, each in matches.items() if any(each.get(part) is False for part in passed)
+    )
+
+
+# Logs
+
+
+async def _lacking_logs(
+    query: Query, results: Mapping[str, bytes], nodes: Mapping[str, Fetch]
+) -> frozenset[str]:
+    """The nodes that lack a log which provably exists. One log is tried for each node."""
+    counts = {
+        node: await asyncio.to_thread(_matching_logs, query, result) for node, result in results.items()
+    }
+    lacking = set()
+    for node, own in counts.items():
+        missing = next(((other, log) for other in counts for log in counts[other] - own), None)
+        if missing is not None:
+            holder, log = missing
+            if await _exceeds(log, own[log], nodes[node], nodes[holder]):
+                lacking.add(node)
+    return frozenset(lacking)
+
+
+async def _exceeds(log: _Log, count: int, suspect: Fetch, holder: Fetch) -> bool:
+    """Whether the block has this log more than `count` times, by the `suspect`'s own receipts or by their root."""
+    height = log[0]
+    query = Query(method=roots.RECEIPTS, params=[hex(height)])
+    receipts = await asyncio.to_thread(roots.parse, await suspect(query))
+    if _logs_in(receipts)[log] > count:
+        return True
+    receipts = await asyncio.to_thread(roots.parse, await holder(query))
+    header = roots.parse(await suspect(roots.block_query(height, is_full=False)))
+    is_proven = await asyncio.to_thread(evm_proofs.receipts_match, header, receipts)
+    return is_proven and _logs_in(receipts)[log] > count
+
+
+def _matching_logs(query: Query, result: bytes) -> Counter[_Log]:
+    """A node that ignores the filter must not make the others look incomplete."""
+    with suppress(Malformed, LookupError, TypeError):
+        wanted = parse_filter(query.params[0])
+        return Counter(_identify(log) for log in roots.parse(result) if is_log(log) and wanted.matches(log))
+    return Counter()
+
+
+def _logs_in(receipts: Any) -> Counter[_Log]:
+    with suppress(LookupError, TypeError):
+        return Counter(_identify(log) for receipt in receipts for log in receipt["logs"] if is_log(log))
+    return Counter()
+
+
+def _identify(log: Mapping[str, Any]) -> _Log:
+    fields = msgspec.json.encode([log["address"], log["topics"], log.get("data")])
+    return optional_quantity(log.get("blockNumber")) or 0, fields.decode().lower()

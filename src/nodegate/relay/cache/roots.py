@@ -1,0 +1,143 @@
+"""Checks EVM blocks and receipts against their hashes, and learns for each pool which of these checks its chain passes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from enum import StrEnum
+from typing import Any
+
+import msgspec
+
+from nodegate.common.offload import offload
+from nodegate.nodes.kinds import evm_proofs
+from nodegate.relay.cache.evidence import Query
+
+BLOCKS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash"})
+RECEIPTS = "eth_getBlockReceipts"
+METHODS = BLOCKS | {RECEIPTS}
+
+MAX_FAILURES = 100
+"""A check that has failed this often and has never passed does not fit the chain."""
+
+Fetch = Callable[[Query], Awaitable[bytes | None]]
+"""Returns one node's result, or None."""
+
+
+class Part(StrEnum):
+    HEADER = "header"
+    TRANSACTIONS = "transactions"
+    WITHDRAWALS = "withdrawals"
+    RECEIPTS = "receipts"
+
+
+Matches = dict[Part, bool]
+"""Whether each part matches its hash. Parts that cannot be checked are absent."""
+
+
+def block_query(height: int, *, is_full: bool) -> Query:
+    return Query(method="eth_getBlockByNumber", params=[hex(height), is_full])
+
+
+def parse(value: bytes | None) -> Any:
+    """None for a missing or malformed result."""
+    try:
+        return msgspec.json.decode(value or b"null")
+    except (ValueError, RecursionError):
+        return None
+
+
+async def check(method: str, height: int, value: bytes, fetch: Fetch) -> Matches:
+    """Check a result of one of the `METHODS`. `fetch` supplies the header of receipts, or the transactions of a block that
+    lists only their hashes."""
+    result = await offload(len(value), parse, value)
+    query = _further_query(method, height, result)
+    further = await fetch(query) if query else None
+    return await offload(len(value) + len(further or b""), _matches, result, further)
+
+
+def _further_query(method: str, height: int, result: Any) -> Query | None:
+    if method == RECEIPTS:
+        return block_query(height, is_full=False) if evm_proofs.are_standard(result) else None
+    if _lists_hashes(result) and "transactionsRoot" in result:
+        return block_query(height, is_full=True)
+    return None
+
+
+def _lists_hashes(block: Any) -> bool:
+    transactions = block.get("transactions") if isinstance(block, dict) else None
+    return isinstance(transactions, list) and any(isinstance(each, str) for each in transactions)
+
+
+def _matches(result: Any, further: bytes | None) -> Matches:
+    block = parse(further)
+    if isinstance(result, dict):
+        return _block_matches(result, block if isinstance(block, dict) else result)
+    if not isinstance(block, dict):
+        return {}
+    matches = {Part.HEADER: evm_proofs.header_matches(block)}
+    if result or block.get("transactions"):
+        matches[Part.RECEIPTS] = evm_proofs.receipts_match(block, result)
+    return matches
+
+
+def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches:
+    matches = {Part.HEADER: evm_proofs.header_matches(block)}
+    transactions: Any = full.get("transactions")
+    if evm_proofs.are_standard(transactions):
+        is_listed = full is block or block["transactions"] == [each.get("hash") for each in transactions]
+        whole = {**block, "transactions": transactions}
+        matches[Part.TRANSACTIONS] = is_listed and evm_proofs.transactions_match(whole)
+    matches[Part.WITHDRAWALS] = evm_proofs.withdrawals_match(block)
+    # An empty list that matches says nothing about the chain. OP Stack has later put another root beside its withdrawals.
+    for part in (Part.TRANSACTIONS, Part.WITHDRAWALS):
+        if matches.get(part) and not block.get(part):
+            del matches[part]
+    return matches
+
+
+class ChainChecks:
+    """Decides whether a result may be stored on one node's word, for one chain.
+
+    A failed check counts if other blocks have passed it. Until one has, a chain whose headers hash like Ethereum's is
+    assumed to have its roots too: the very first blocks may be the damaged ones."""
+
+    def __init__(self) -> None:
+        self._passed: set[Part] = set()
+        self._failures: Counter[Part] = Counter()  # which include results that could not be checked
+        self._header_heights: tuple[int, int] | None = None  # the lowest and highest that have passed
+
+    async def accepts(self, method: str, height: int, value: bytes, fetch: Fetch | None) -> bool:
+        """Without `fetch`, only what the result itself contains is checked."""
+        body = Part.RECEIPTS if method == RECEIPTS else Part.TRANSACTIONS
+        responses: list[bytes | None] = []
+
+        async def fetch_if_useful(query: Query) -> bytes | None:
+            if fetch is None or not self._may_fit(body):
+                return None
+            responses.append(await fetch(query))
+            return responses[-1]
+
+        matches = await check(method, height, value, fetch_if_useful)
+        if None in responses:
+            matches[body] = False
+        elif responses and body not in matches:
+            self._failures[body] += 1
+        return self._judge(height, matches)
+
+    def _may_fit(self, part: Part) -> bool:
+        return part in self._passed or self._failures[part] < MAX_FAILURES
+
+    def _judge(self, height: int, matches: Matches) -> bool:
+        has_header = matches.pop(Part.HEADER, None)
+        failed = [part for part, is_match in matches.items() if not is_match]
+        self._passed.update(matches.keys() - failed)
+        self._failures.update(failed)
+        low, high = self._header_heights or (height, height)
+        if has_header:
+            self._header_heights = min(low, height), max(high, height)
+            return not any(map(self._may_fit, failed))
+        # A fork can change the header's format, so that a failure counts only between blocks that have passed.
+        if has_header is False and low < height < high:
+            return False
+        return self._passed.isdisjoint(failed)
