@@ -11,10 +11,12 @@ from nodegate.common.model.trust import Trust
 
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
-    """One pool. `servers` has HAProxy's name for each node in service, by id. The default has no third parties."""
+    """One pool. `servers` has HAProxy's name for each node in service, by id, and `backups` are those of them on standby.
+    The default has no third parties."""
 
     trust: Trust = msgspec.field(default_factory=Trust)
     servers: dict[str, str] = {}
+    backups: frozenset[str] = frozenset()
 
     def node_of(self, server: str) -> str:
         """The id of the node that has this name in HAProxy; "" if it is not in service."""

@@ -43,6 +43,12 @@ MAX_SOURCES = 64
 MAX_RESPONSE_BYTES = 32 * 2**20
 """Limit for a block or its logs. A larger response counts as none."""
 
+MAX_MESSAGE_BYTES = 4 * 2**20
+"""The default limit for a message on a node's WebSocket."""
+
+HEARTBEAT_INTERVAL = 10.0
+"""Seconds of silence on a WebSocket after which the node is pinged."""
+
 
 async def first_result(
     attempt: Callable[[int], Coroutine[Any, Any, T | None]], number: int, hedge_delay: float
@@ -64,12 +70,20 @@ async def first_result(
             task.cancel()
 
 
-class _Response(NamedTuple):
+class Response(NamedTuple):
     """`node` is the node's id, and `server` the id and name of its server in HAProxy. All are empty on failure."""
 
     node: str = ""
     server: str = ""
     body: bytes = b""
+
+
+async def _require_server(response: aiohttp.ClientResponse) -> None:
+    """Raises ClientError if HAProxy has failed over from the server that the request names."""
+    wanted = response.request_info.headers.get(SERVER)
+    if wanted is not None and response.headers.get(ANSWERED, "").partition(" ")[2] != wanted:
+        response.close()
+        raise aiohttp.ClientConnectionError(f"{wanted} is not available")
 
 
 class NodeClient:
@@ -85,16 +99,24 @@ class NodeClient:
             connector=aiohttp.UnixConnector(str(path)),
             timeout=aiohttp.ClientTimeout(total=5),
             cookie_jar=aiohttp.DummyCookieJar(),  # a cookie could pin all calls to one node
+            raise_for_status=_require_server,
         )
 
-    def headers(self, number: int) -> dict[str, str]:
-        client = f"127.0.0.{number % NODE_NUMBERS + 1}"
+    def headers(self, node: int | str) -> dict[str, str]:
+        if isinstance(node, str):
+            return {**self.headers(0), SERVER: node}
+        client = f"127.0.0.{node % NODE_NUMBERS + 1}"
         return {CLIENT: client, POOL: self.pool, "content-type": "application/json"}
 
-    async def connect(self, number: int) -> aiohttp.ClientWebSocketResponse:
-        """Open a WebSocket to the node with this number. Raises aiohttp.ClientError, OSError or TimeoutError."""
+    async def connect(self, node: int | str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
+        """Open a WebSocket to a node, as in `send`. Raises aiohttp.ClientError, OSError or TimeoutError."""
+        headers = self.headers(node)
+        if isinstance(node, str):
+            headers[ONCE] = "1"
         closing = aiohttp.ClientWSTimeout(ws_close=1)
-        return await self.session.ws_connect(URL, headers=self.headers(number), heartbeat=10, timeout=closing)
+        return await self.session.ws_connect(
+            URL, headers=headers, heartbeat=HEARTBEAT_INTERVAL, max_msg_size=max_bytes, timeout=closing
+        )
 
     async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
         """(number, result) of the first node with a result, starting at `number`. Raises Unavailable."""
@@ -147,11 +169,8 @@ class NodeClient:
 
     async def _post(
         self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
-    ) -> _Response:
-        if isinstance(node, int):
-            headers = self.headers(node)
-        else:
-            headers = {**self.headers(0), SERVER: node}
+    ) -> Response:
+        headers = self.headers(node)
         if once:
             headers[ONCE] = "1"
         if extra:
@@ -162,14 +181,15 @@ class NodeClient:
                 while len(content) <= MAX_RESPONSE_BYTES and (chunk := await response.content.readany()):
                     content += chunk
             if response.status != HTTPStatus.OK or len(content) > MAX_RESPONSE_BYTES:
-                return _Response()
+                return Response()
             responder = response.headers.get(ANSWERED, "")
             if isinstance(node, int):
-                self._servers[node % NODE_NUMBERS] = responder
-            elif responder.partition(" ")[2] != node:  # HAProxy has failed over
-                return _Response()
-            return _Response(response.headers.get(NODE, ""), responder, bytes(content))
-        return _Response()
+                self._remember_server(node, responder)
+            return Response(response.headers.get(NODE, ""), responder, bytes(content))
+        return Response()
+
+    def _remember_server(self, number: int, server: str) -> None:
+        self._servers[number % NODE_NUMBERS] = server
 
     async def _result(self, body: bytes, number: int) -> Any:
         """The call's result; None after an error or without a response."""

@@ -23,8 +23,12 @@ def members_of(health: FleetHealth, routing: Routing) -> dict[str, Members]:
             servers = (
                 routing.servers.get((backend_name(pool), name)) for name in (*trust.trusted, *trust.owners)
             )
-            names = {each.name: server_name(each) for each in servers if each and each.is_up}
-            pools[pool] = Members(trust=trust, servers=names)
+            serving = [each for each in servers if each and each.is_up]
+            pools[pool] = Members(
+                trust=trust,
+                servers={each.name: server_name(each) for each in serving},
+                backups=frozenset(each.name for each in serving if each.backup),
+            )
     return pools
 
 

@@ -144,6 +144,7 @@ _LATER_HEADER: Final = (
     "baseFeePerGas", "withdrawalsRoot", "blobGasUsed", "excessBlobGas", "parentBeaconBlockRoot", "requestsHash",
     "blockAccessListHash", "slotNumber",
 )  # fmt: skip
+HEADER_FIELDS: Final = (*_HEADER, *_LATER_HEADER)
 _WITHDRAWAL: Final = ("index", "validatorIndex", "address", "amount")
 _CALL: Final = ("gas", "to", "value", "input")
 _DYNAMIC_FEE: Final = ("chainId", "nonce", "maxPriorityFeePerGas", "maxFeePerGas", *_CALL, "accessList")

@@ -1,5 +1,7 @@
 """IRI's getTrytes, for lists whose responses exceed HAProxy's buffer. A node returns all nines for a transaction that
-it lacks; those are fetched from other nodes, as `history.lua` does for short lists."""
+it lacks; those are fetched from other nodes, as `history.lua` does for short lists.
+
+Another node's transaction has to satisfy the rule of trust. Its Curl hash would prove it, but is too slow in Python."""
 
 from __future__ import annotations
 
@@ -9,9 +11,11 @@ import re
 from contextlib import suppress
 
 from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.haproxy.contract.headers import PICK
+from nodegate.haproxy.contract.headers import PICK, SOURCE
 from nodegate.relay.jsonrpc import json_field, json_object, parsed_size, to_bytes
+from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import OverBudget
 from nodegate.relay.requests.bodies import BodyWriter
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
@@ -29,7 +33,7 @@ _TRANSACTION = re.compile(f"[9A-Z]{{{TRANSACTION_TRYTES}}}")
 _MISSING = "9" * TRANSACTION_TRYTES
 
 
-async def handle_get_trytes(sender: Sender, request: ParsedRequest) -> None:
+async def handle_get_trytes(members: MembersFile, sender: Sender, request: ParsedRequest) -> None:
     """Handle an allowed call. If the memory budget is short, return the first node's response as it is. Raises
     OverBudget and OSError."""
     decision = admitted(request.decision, sender.request)
@@ -44,7 +48,13 @@ async def handle_get_trytes(sender: Sender, request: ParsedRequest) -> None:
     found = dict(zip(hashes, transactions, strict=True))
     with suppress(TimeoutError):
         async with asyncio.timeout(REFETCH_TIMEOUT):
-            await _fill(sender, decision.without_cost().in_lane(HISTORY_LANE), call, found)
+            await _fill(
+                sender,
+                members.of(sender.pool).trust,
+                decision.without_cost().in_lane(HISTORY_LANE),
+                call,
+                found,
+            )
     merged = to_bytes(json_object(response.body) | {"trytes": [found[name] for name in hashes]})
     writer = BodyWriter(sender.request, RESPONSE_HEADERS)
     await writer.write(merged)
@@ -61,9 +71,14 @@ def _transactions(response: bytes | bytearray) -> list[str]:
     return items
 
 
-async def _fill(sender: Sender, decision: Decision, call: dict[str, object], found: dict[str, str]) -> None:
+async def _fill(
+    sender: Sender, trust: Trust, decision: Decision, call: dict[str, object], found: dict[str, str]
+) -> None:
     """Replace the missing transactions in `found` with those from other nodes."""
     seed = random.randrange(1000)
+    claims: dict[
+        tuple[str, str], set[str]
+    ] = {}  # the nodes that have returned each pair of hash and transaction
     for index in range(MAX_REFETCHES):
         missing = [name for name, each in found.items() if each == _MISSING]
         if not missing:
@@ -74,4 +89,8 @@ async def _fill(sender: Sender, decision: Decision, call: dict[str, object], fou
             response = await sender.fetch(body, decision, node)
             if PICK in response.headers:  # the lane has no further node
                 return
-            found.update(zip(missing, _transactions(response.body), strict=False))
+            for name, transaction in zip(missing, _transactions(response.body), strict=False):
+                nodes = claims.setdefault((name, transaction), set())
+                nodes.add(response.headers.get(SOURCE, ""))
+                if trust.confirms(nodes):
+                    found[name] = transaction

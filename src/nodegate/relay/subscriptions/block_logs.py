@@ -14,9 +14,10 @@ from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.haproxy.guard.library import Guard
 from nodegate.relay.jsonrpc import json_field, json_object
-from nodegate.relay.reads import MAX_ATTEMPTS, NodeClient, first_result
+from nodegate.relay.reads import MAX_ATTEMPTS, first_result
 from nodegate.relay.subscriptions.chain import Block, parse_block
 from nodegate.relay.subscriptions.evidence import Log, contradicts_bloom, logs_in_receipts
+from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.subscriptions.topics import is_log
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -58,7 +59,7 @@ class BlockLogs:
     have arrived: in both cases subscribers may have missed logs. `guard_of` returns the guard with a pool's error table."""
 
     def __init__(
-        self, reads: NodeClient, on_gap: Callable[[], None], guard_of: Callable[[str], Guard | None]
+        self, reads: Sources, on_gap: Callable[[], None], guard_of: Callable[[str], Guard | None]
     ) -> None:
         self._guard_of = guard_of
         self.trusts_evidence = True
@@ -67,6 +68,9 @@ class BlockLogs:
         self._incomplete: int | None = None  # the height of a block that no node has returned completely
         self._review_at = 0.0  # loop time
         self._has_receipts = False  # any node has returned some
+        self._late_at: dict[
+            str, int
+        ] = {}  # by third party's node: the height at which it was last found late
         self._no_receipts_until: dict[int | str, float] = {}
 
     async def complete(self, block: Block) -> list[Log]:
@@ -87,7 +91,7 @@ class BlockLogs:
         if indexed is None or not self.trusts_evidence:
             return indexed
         is_complete = not has_receipts and not await asyncio.to_thread(contradicts_bloom, block, indexed)
-        self._note(block, is_complete=is_complete)
+        self._note(block, node, is_complete=is_complete)
         if not is_complete:
             return None
         return indexed
@@ -100,7 +104,7 @@ class BlockLogs:
         if in_receipts == []:
             return IndexState.EMPTY
         if has_receipts and in_receipts is None:
-            self._note(block, is_complete=False)
+            self._note(block, node, is_complete=False)
             return IndexState.LATE
         if not has_receipts and not block.bloom:
             return IndexState.UNKNOWN
@@ -118,7 +122,7 @@ class BlockLogs:
             is_complete = len(indexed) >= len(in_receipts)
         else:
             is_complete = not await asyncio.to_thread(contradicts_bloom, block, indexed)
-        self._note(block, is_complete=is_complete)
+        self._note(block, node, is_complete=is_complete)
         return IndexState.INDEXED if is_complete else IndexState.LATE
 
     async def header(self, name: str, node: int | str) -> Block | None:
@@ -146,8 +150,11 @@ class BlockLogs:
         response = await self._reads.request("eth_getBlockReceipts", [block.hash], node)
         result = _result_of(response)
         if isinstance(result, list):
-            self._has_receipts = self._has_receipts or bool(result)
+            if result and self._reads.third_party_at(node) is None:
+                self._has_receipts = True
             return True, logs_in_receipts(block, result)
+        if isinstance(node, int) and self._reads.needs_panel:
+            return False, None  # a liar may be one of only two owners that offer receipts
         outcome = self._outcome(response, "eth_getBlockReceipts")
         if outcome is CallOutcome.UNSUPPORTED:
             self._no_receipts_until = {
@@ -157,15 +164,26 @@ class BlockLogs:
         has_failed = outcome is CallOutcome.INTERNAL
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 
-    def _note(self, block: Block, *, is_complete: bool) -> None:
+    def _note(self, block: Block, node: int | str, *, is_complete: bool) -> None:
         """Remember the first block that is found incomplete, until a node returns all of its logs."""
         if not self.trusts_evidence:
+            return
+        if (name := self._reads.third_party_at(node)) is not None and (
+            is_complete or not self._confirms_late(name, block)
+        ):
             return
         if is_complete and self._incomplete == block.number:
             self._incomplete = None
         elif not is_complete and self._incomplete is None:
             self._incomplete = block.number
             self._review_at = asyncio.get_running_loop().time() + MAX_INDEX_DELAY
+
+    def _confirms_late(self, name: str, block: Block) -> bool:
+        """One owner must not choose the block for the review: with one whose logs are pruned, that would end all checks."""
+        trust = self._reads.trust()
+        self._late_at = {node: height for node, height in self._late_at.items() if node in trust.voters}
+        self._late_at[name] = block.number
+        return trust.confirms([node for node, height in self._late_at.items() if height == block.number])
 
     async def review(self) -> None:
         """Check the block that was found incomplete again, if that is due, and update `trusts_evidence`."""

@@ -20,13 +20,13 @@ from nodegate.relay.announcements import announce_block
 from nodegate.relay.guards import Guards
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
-from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions.block_logs import BlockLogs
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
+from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.subscriptions.topics import Topic
 from nodegate.relay.tasks import cancel_all
 
@@ -65,9 +65,9 @@ class Follower:
     def __init__(self, pool: str, path: Path, budget: MemoryBudget, guards: Guards) -> None:
         self.feed = Feed()
         self.chain = Chain()
-        self.reads = NodeClient(pool, path)
+        self.reads = Sources(pool, path)
         self.logs = BlockLogs(self.reads, self.feed.lose_logs, guards.for_pool)
-        self.log_index = LogIndex(self.logs)
+        self.log_index = LogIndex(self.logs, self.reads)
         self._socket = NodeSocket(self.reads, self.feed, self._on_pushed_head)
         self._poller = PendingPoller(self.reads, self.feed, self._socket)
         self._forwarder = Forwarder(self.reads, self.feed)

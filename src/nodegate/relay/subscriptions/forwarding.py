@@ -14,9 +14,9 @@ import aiohttp
 import msgspec
 
 from nodegate.relay.jsonrpc import encode_call, json_field
-from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.node_socket import CHECK_INTERVAL, MAX_ATTEMPTS, SUBSCRIBE_TIMEOUT
+from nodegate.relay.subscriptions.sources import Socket, Sources
 from nodegate.relay.subscriptions.topics import Topic
 from nodegate.relay.tasks import BackgroundTasks
 
@@ -40,7 +40,7 @@ _NOTIFICATION = msgspec.json.Decoder(_Notification)
 class Forwarder:
     """Publishes the notifications of forwarded topics to `feed`."""
 
-    def __init__(self, reads: NodeClient, feed: Feed) -> None:
+    def __init__(self, reads: Sources, feed: Feed) -> None:
         self._reads = reads
         self._feed = feed
         self._subscribed: dict[Topic, asyncio.Future[bool]] = {}
@@ -72,7 +72,7 @@ class Forwarder:
                 self._feed.lose(topic, "the node of a subscription was lost: reconnect, and subscribe again")
                 await socket.close()
 
-    async def _find_node(self, topic: Topic) -> aiohttp.ClientWebSocketResponse | None:
+    async def _find_node(self, topic: Topic) -> Socket | None:
         """A WebSocket with the subscription. Nodes are tried in turn, because only some may offer the type."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + SEARCH_SECONDS
@@ -86,9 +86,9 @@ class Forwarder:
                 break
         return None
 
-    async def _subscribe(self, topic: Topic, number: int) -> aiohttp.ClientWebSocketResponse | None:
+    async def _subscribe(self, topic: Topic, number: int) -> Socket | None:
         """Subscribe at the node with this number; None if it refuses."""
-        socket = await self._reads.connect(number)
+        socket = await self._reads.open_socket(number)
         is_confirmed = False
         try:
             await socket.send_str(encode_call("eth_subscribe", topic.params).decode())
@@ -100,7 +100,7 @@ class Forwarder:
                 await socket.close()
         return socket if is_confirmed else None
 
-    async def _receive(self, socket: aiohttp.ClientWebSocketResponse, topic: Topic) -> None:
+    async def _receive(self, socket: Socket, topic: Topic) -> None:
         """Publish notifications until the node disconnects, or the last subscriber has left."""
         while self._feed.has_topic(topic):
             with suppress(TimeoutError, msgspec.DecodeError):

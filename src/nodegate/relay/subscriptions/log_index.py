@@ -5,14 +5,15 @@ Nodes index blocks in order. So one that returns all logs of the newest block wi
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.subscriptions.block_logs import HASH_LENGTH, BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import Block
+from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.tasks import cancel_all
 
 MAX_EMPTY_BLOCKS = 16
@@ -24,11 +25,14 @@ MAX_VERIFIED = 4096
 MAX_LOOKUPS = 256
 """In flight per pool. Beyond that, nodes count as slow."""
 
+MAX_OWNER_LOOKUPS = 32
+"""The same for each third party, whose nodes must not use up the others' lookups and connections by not responding."""
+
 NODE_TIMEOUT = 1.5
 """Seconds to wait for any node."""
 
 STRAGGLER_TIMEOUT = 0.1
-"""Seconds to wait for the other nodes once one has indexed the block. Their checks continue for later requests."""
+"""Seconds to wait for the other nodes once a trusted one has indexed the block. Their checks continue for later requests."""
 
 _USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
 
@@ -47,11 +51,14 @@ _SLOW = NodeIndex(IndexState.SLOW)
 class LogIndex:
     """The checks of one pool's nodes, which concurrent requests share."""
 
-    def __init__(self, logs: BlockLogs) -> None:
+    def __init__(self, logs: BlockLogs, sources: Sources) -> None:
+        self._sources = sources
         self._logs = logs
         self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()  # server and block hash
         self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}  # in flight, by the same
-        self._lookups: set[asyncio.Task[NodeIndex]] = set()
+        self._lookups: dict[
+            asyncio.Task[NodeIndex], str | None
+        ] = {}  # with the owner, if that is a third party
 
     async def close(self) -> None:
         await cancel_all([*self._lookups, *self._checks.values()])
@@ -60,22 +67,37 @@ class LogIndex:
         """The state of these servers for the block with this number, tag or hash. Empty if nothing can be known."""
         if not self._logs.trusts_evidence:
             return {}
-        if len(self._lookups) >= MAX_LOOKUPS:
-            return dict.fromkeys(servers, _SLOW)
-        lookups = {server: asyncio.create_task(self._look_up(server, name)) for server in servers}
+        owners = {server: self._owner_at(server) for server in servers}
+        lookups = self._start(name, owners)
         pending = set(lookups.values())
-        for lookup in pending:
-            self._lookups.add(lookup)
-            lookup.add_done_callback(self._lookups.discard)
+        # Otherwise the fastest claim would make honest nodes look slow, and get their clients.
+        trusted = {lookup for server, lookup in lookups.items() if owners[server] is None}
         has_result = False
         with suppress(TimeoutError):
             async with asyncio.timeout(NODE_TIMEOUT) as timeout:
                 while pending:
                     done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                    if not has_result and any(lookup.result().state in _USABLE for lookup in done):
+                    if not has_result and any(lookup.result().state in _USABLE for lookup in done & trusted):
                         has_result = True
                         timeout.reschedule(asyncio.get_running_loop().time() + STRAGGLER_TIMEOUT)
-        return {server: lookup.result() if lookup.done() else _SLOW for server, lookup in lookups.items()}
+        finished = {server: lookup.result() for server, lookup in lookups.items() if lookup.done()}
+        return dict.fromkeys(servers, _SLOW) | finished
+
+    def _owner_at(self, server: str) -> str | None:
+        node = self._sources.third_party_at(server)
+        return None if node is None else self._sources.trust().owners.get(node, "")
+
+    def _start(self, name: str, owners: Mapping[str, str | None]) -> dict[str, asyncio.Task[NodeIndex]]:
+        """The lookups at those servers whose owners have room for them."""
+        in_flight = Counter(self._lookups.values())
+        lookups = {}
+        for server, owner in owners.items():
+            limit = MAX_LOOKUPS if owner is None else MAX_OWNER_LOOKUPS
+            if in_flight[owner] < limit and in_flight.total() < MAX_LOOKUPS:
+                lookup = lookups[server] = asyncio.create_task(self._look_up(server, name))
+                self._lookups[lookup] = owner
+                lookup.add_done_callback(self._lookups.pop)
+        return lookups
 
     async def _look_up(self, server: str, name: str) -> NodeIndex:
         # The header is always fetched, because a reorg may have replaced the block.

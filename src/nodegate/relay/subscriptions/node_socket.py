@@ -14,9 +14,11 @@ import aiohttp
 
 from nodegate.common.errors import Malformed, Unavailable
 from nodegate.relay.jsonrpc import json_field, to_bytes
-from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions.chain import Block, parse_block
+from nodegate.relay.subscriptions.confirmation import MAX_REMEMBERED, Tally, canonical
 from nodegate.relay.subscriptions.feed import Feed
+from nodegate.relay.subscriptions.panel_socket import MAX_LOST
+from nodegate.relay.subscriptions.sources import Socket, Sources
 from nodegate.relay.subscriptions.topics import HEADS, PENDING, UPSTREAM_TOPICS, Topic
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -47,9 +49,7 @@ FILTER_RETRY_DELAY = 5.0
 class NodeSocket:
     """A WebSocket to one node. Publishes its notifications to `feed`, and passes its heads to `offer`."""
 
-    def __init__(
-        self, reads: NodeClient, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]
-    ) -> None:
+    def __init__(self, reads: Sources, feed: Feed, offer: Callable[[Block, int], Awaitable[object]]) -> None:
         self.missed = 0  # new blocks that came from elsewhere since the node's last one
         self._reads = reads
         self._feed = feed
@@ -99,7 +99,7 @@ class NodeSocket:
     async def _receive(self, number: int) -> None:
         """Receive a node's notifications until it disconnects, or falls behind the others."""
         requested: dict[int, Topic] = {}
-        async with await self._reads.connect(number) as socket:
+        async with await self._reads.open_socket(number) as socket:
             self.missed = 0
             self._unwanted = False
             subscribing = asyncio.create_task(self._subscribe(socket, requested))
@@ -115,7 +115,7 @@ class NodeSocket:
                 subscribing.cancel()
                 self._topics = {}
 
-    async def _subscribe(self, socket: aiohttp.ClientWebSocketResponse, requested: dict[int, Topic]) -> None:
+    async def _subscribe(self, socket: Socket, requested: dict[int, Topic]) -> None:
         while True:
             for topic in {Topic(HEADS), *self._feed.upstream_topics} - set(requested.values()):
                 call_id = len(requested)
@@ -145,21 +145,29 @@ class NodeSocket:
 
 
 class _NodeFilter(NamedTuple):
-    """A filter at `node`, which `number` leads to."""
+    """A filter at `node`, which the number or server name `route` leads to."""
 
     id: str
     node: str
-    number: int
+    route: int | str
+
+
+class _Filters(NamedTuple):
+    """A topic's filters, at first `installed` of them: one, or those of a panel with their `tally`."""
+
+    by_node: dict[str, _NodeFilter]
+    installed: int
+    tally: Tally | None
 
 
 class PendingPoller:
-    """Feeds pending transactions from a filter at one node, for the topics that `socket` does not deliver."""
+    """Feeds pending transactions from a filter at one node or panel, for the topics that `socket` does not deliver."""
 
-    def __init__(self, reads: NodeClient, feed: Feed, socket: NodeSocket) -> None:
+    def __init__(self, reads: Sources, feed: Feed, socket: NodeSocket) -> None:
         self._reads = reads
         self._feed = feed
         self._socket = socket
-        self._filters: dict[Topic, _NodeFilter] = {}
+        self._filters: dict[Topic, _Filters] = {}
         self._retry_at: dict[Topic, float] = {}  # after every node has refused, by the loop's clock
         self._installing = asyncio.Lock()
 
@@ -187,32 +195,61 @@ class PendingPoller:
                     if await self.offers(topic):
                         await self._poll(topic)
                 elif unused := self._filters.pop(topic, None):
-                    await self._call("eth_uninstallFilter", [unused.id], unused.number)
+                    await self._uninstall(unused)
 
-    async def _install(self, topic: Topic) -> _NodeFilter | None:
+    async def _install(self, topic: Topic) -> _Filters | None:
+        trust = self._reads.trust()
+        is_panel = self._reads.needs_panel
         for number in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
-            node, found = await self._call("eth_newPendingTransactionFilter", topic.params[1:], number)
-            if isinstance(found, str):
-                return _NodeFilter(found, node, number)
+            routes: list[int | str] = (
+                [*self._reads.servers_for(number).values()] if trust.owners else [number]
+            )
+            calls = (
+                self._call("eth_newPendingTransactionFilter", topic.params[1:], route) for route in routes
+            )
+            responses = zip(routes, await asyncio.gather(*calls), strict=True)
+            by_node = {
+                node: _NodeFilter(name, node, route)
+                for route, (node, name) in responses
+                if isinstance(name, str)
+            }
+            filters = _Filters(by_node, len(by_node), Tally(trust) if is_panel else None)
+            if trust.confirms(by_node):
+                return filters
+            await self._uninstall(filters)
         return None
 
+    async def _uninstall(self, filters: _Filters) -> None:
+        await asyncio.gather(
+            *(self._call("eth_uninstallFilter", [each.id], each.route) for each in filters.by_node.values())
+        )
+
     async def _poll(self, topic: Topic) -> None:
-        installed = self._filters[topic]
+        filters = self._filters[topic]
+        await asyncio.gather(*(self._poll_node(topic, filters, each) for each in filters.by_node.values()))
+        if len(filters.by_node) < filters.installed - MAX_LOST or not self._reads.trust().confirms(
+            filters.by_node
+        ):
+            del self._filters[topic]
+            await self.offers(topic)
+            await self._uninstall(filters)
+
+    async def _poll_node(self, topic: Topic, filters: _Filters, installed: _NodeFilter) -> None:
         # Where a pool has no affinity, the same number leads to one node after the other.
         for _ in range(MAX_ATTEMPTS):
-            node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.number)
+            node, changes = await self._call("eth_getFilterChanges", [installed.id], installed.route)
             if node in (installed.node, ""):
                 break
         if node != installed.node or not isinstance(changes, list):  # the node is gone, or has restarted
-            del self._filters[topic]
-            await self.offers(topic)
+            del filters.by_node[installed.node]
             return
-        for transaction in changes:
-            self._feed.publish(topic, to_bytes(transaction))
+        for transaction in changes if filters.tally is None else changes[:MAX_REMEMBERED]:
+            if filters.tally is None or filters.tally.confirms(node, canonical(transaction)):
+                self._feed.publish(topic, to_bytes(transaction))
             await asyncio.sleep(0)  # thousands of clients may want each one
 
-    async def _call(self, method: str, params: list[object], number: int) -> tuple[str, object]:
+    async def _call(self, method: str, params: list[object], route: int | str) -> tuple[str, object]:
         """The id of the node that responded, and its result; "" and None without a response."""
         call = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-        node, response = await self._reads.send(to_bytes(call), number)
+        node, response = await self._reads.send(to_bytes(call), route)
         return node, json_field(response, "result")

@@ -31,14 +31,16 @@ from nodegate.relay.jsonrpc import (
     result_response,
     text_frame,
 )
-from nodegate.relay.reads import MAX_ATTEMPTS, URL, NodeClient
+from nodegate.relay.reads import MAX_ATTEMPTS
 from nodegate.relay.subscriptions.channel import NO_MEMORY
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.subscriptions.sources import PANEL_OWNERS, Sources
 from nodegate.relay.tasks import BackgroundTasks
 
 MAX_QUERIES = 500
-"""Distinct queries of all pools. Each takes one of the 1,000 connections that HAProxy allows for the relay's own calls."""
+"""Distinct queries of all pools. Each takes one of the 1,000 connections that HAProxy allows for the relay's own calls.
+One that needs a panel counts for each of its nodes."""
 
 MAX_EVENT_BYTES = 32 * 2**20
 """A larger event ends its subscriptions."""
@@ -51,9 +53,6 @@ SOCKET_BYTES = 32_768
 
 SUBSCRIBE_TIMEOUT = 4.0
 """Seconds for one node to confirm a subscription."""
-
-HEARTBEAT_INTERVAL = 10.0
-"""Seconds of silence after which the node is pinged."""
 
 INTERRUPTED = "events may have been missed: reconnect, and search for them"
 
@@ -77,6 +76,7 @@ class _Upstream:
     """The subscription at a node. `error` is final once `decided` is set: None if a node has confirmed it."""
 
     query: str
+    sockets: int = 1
     subscriptions: dict[Connection, _Subscription] = field(default_factory=dict)
     decided: asyncio.Event = field(default_factory=asyncio.Event)
     error: object = field(default_factory=_NO_NODE.copy)
@@ -144,9 +144,12 @@ class QuerySubscriptions:
                 f"too many subscriptions: one client may have {max_subscriptions} (client.max_subscriptions)"
             )
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
-        if _key(connection, query) not in self._upstreams and len(self._upstreams) >= MAX_QUERIES:
-            text = f"too many subscriptions: the gateway serves {MAX_QUERIES} different queries"
+        if _key(connection, query) not in self._upstreams and self._sockets() >= MAX_QUERIES:
+            text = f"too many subscriptions: the gateway serves {len(self._upstreams)} different queries"
             raise CallFailed(error_object(LIMIT_EXCEEDED, text))
+
+    def _sockets(self) -> int:
+        return sum(each.sockets for each in self._upstreams.values())
 
     def _add(self, connection: Connection, query: str, call_id: str) -> _Upstream:
         upstream = self._upstreams.get(_key(connection, query))
@@ -196,7 +199,8 @@ class QuerySubscriptions:
 
     async def _follow(self, pool: str, upstream: _Upstream) -> None:
         """Try nodes in turn, since each limits its subscribers, and publish the events of the first that accepts."""
-        nodes = NodeClient(pool, self._reads)
+        nodes = Sources(pool, self._reads)
+        upstream.sockets = PANEL_OWNERS if nodes.needs_panel else 1
         async with nodes.session:
             for _ in range(MAX_ATTEMPTS):
                 with suppress(aiohttp.ClientError, OSError, TimeoutError):
@@ -205,17 +209,11 @@ class QuerySubscriptions:
                     return
 
 
-async def _receive(nodes: NodeClient, number: int, upstream: _Upstream) -> None:
+async def _receive(nodes: Sources, number: int, upstream: _Upstream) -> None:
     """Subscribe at one node, and publish its events until it disconnects or reports an error."""
     async with (
         asyncio.timeout(SUBSCRIBE_TIMEOUT) as deadline,
-        nodes.session.ws_connect(
-            URL,
-            headers=nodes.headers(number),
-            heartbeat=HEARTBEAT_INTERVAL,
-            max_msg_size=MAX_EVENT_BYTES,
-            timeout=aiohttp.ClientWSTimeout(ws_close=1),
-        ) as socket,
+        await nodes.open_socket(number, MAX_EVENT_BYTES) as socket,
     ):
         await socket.send_str(encode_call("subscribe", {"query": upstream.query}).decode())
         while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:

@@ -12,11 +12,11 @@ import pytest
 from nodegate.common.errors import Unavailable
 from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.relay.jsonrpc import to_bytes
-from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions import block_logs as module
 from nodegate.relay.subscriptions.block_logs import BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import parse_block
 from nodegate.relay.subscriptions.evidence import contradicts_bloom
+from nodegate.relay.subscriptions.sources import Sources
 from support.dataplane.error_tables import evm_guard
 
 LOGS = [{"address": "0x" + digit * 40, "topics": ["0x" + "f" * 64]} for digit in "112"]
@@ -66,7 +66,7 @@ def pool() -> Pool:
 
 @pytest.fixture
 async def logs(pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[BlockLogs]:
-    reads = NodeClient("main", tmp_path / "nobody")
+    reads = Sources("main", tmp_path / "nobody")
     monkeypatch.setattr(reads, "request", pool.request)
     yield BlockLogs(reads, pool.on_gap, lambda _: evm_guard())
     await reads.session.close()

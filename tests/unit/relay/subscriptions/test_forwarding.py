@@ -11,10 +11,10 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.contract.headers import CLIENT
-from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions import forwarding
 from nodegate.relay.subscriptions.feed import Feed, Subscription
 from nodegate.relay.subscriptions.forwarding import Forwarder
+from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.subscriptions.topics import NODE_SOCKET_BYTES, memory_of, parse_topic, subscription_id
 from support import until
 
@@ -26,7 +26,7 @@ class Pool:
     """Node 1 has no WebSockets, and only node 3 offers the types. `sockets` are its subscriptions, by type."""
 
     def __init__(self, path: Path) -> None:
-        self.reads = NodeClient("main", path)
+        self.reads = Sources("main", path)
         self.feed = Feed()
         self.forwarder = Forwarder(self.reads, self.feed)
         self.sockets: dict[str, web.WebSocketResponse] = {}

@@ -8,10 +8,10 @@ import pytest
 from aiohttp import web
 
 from nodegate.haproxy.contract.headers import CLIENT, NODE
-from nodegate.relay.reads import NodeClient
 from nodegate.relay.subscriptions import node_socket
 from nodegate.relay.subscriptions.feed import Feed, Filter
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
+from nodegate.relay.subscriptions.sources import Sources
 from nodegate.relay.subscriptions.topics import HEADS, PENDING, Topic
 from support import TEST_TIMEOUT, until
 
@@ -20,7 +20,7 @@ async def test_when_a_node_refuses_websockets_the_next_is_tried_and_its_notifica
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_socket, "SUBSCRIBE_TIMEOUT", TEST_TIMEOUT)
-    reads = NodeClient("main", tmp_path / "reads")
+    reads = Sources("main", tmp_path / "reads")
     feed = Feed()
     pending = Topic(PENDING)
 
@@ -57,7 +57,7 @@ async def test_a_notification_without_subscribers_marks_the_node_socket_as_unwan
     async def offer(*_: Any) -> None:
         """No head comes."""
 
-    reads = NodeClient("main", tmp_path / "reads")
+    reads = Sources("main", tmp_path / "reads")
     socket = NodeSocket(reads, Feed(), offer)
     socket._topics = {"0x1": Topic(PENDING)}
     for name, unwanted in (("0x2", False), ("0x1", True)):  # the first one was never subscribed to
@@ -72,7 +72,7 @@ async def test_without_a_websocket_pending_transactions_are_polled_from_a_nodes_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
 ) -> None:
     monkeypatch.setattr(node_socket, "POLL_INTERVAL", 0.01)
-    reads = NodeClient("main", tmp_path / "reads")
+    reads = Sources("main", tmp_path / "reads")
     feed = Feed()
     topic = Topic(PENDING, full=full)
     installed: dict[str, list[object]] = {}

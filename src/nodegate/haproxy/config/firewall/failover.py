@@ -47,10 +47,10 @@ def lane_lines(
 ) -> tuple[Words, ...]:
     """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules."""
     policy = gateway.guarded.of(pool)
-    if policy is None or lane == UPGRADE_LANE:
+    if policy is None:
         return tuple(slow)
     use_pinned = words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED))
-    if lane == HISTORY_LANE:
+    if lane in {HISTORY_LANE, UPGRADE_LANE}:
         return (*slow, use_pinned)
     failover = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found"))
     accept = words("tcp-response", "content", "accept", "if")

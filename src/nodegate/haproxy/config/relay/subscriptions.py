@@ -132,6 +132,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             set_var(Var.AHEAD, f"req.hdr({SERVER})"),
+            # Unlike the line above, this also works in pools that do not route by height.
+            set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
             _shown_node_line(gateway),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),

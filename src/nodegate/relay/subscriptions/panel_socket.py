@@ -1,0 +1,107 @@
+"""WebSockets to the nodes of several owners, which act as one that delivers only what enough of them have sent."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from typing import Any, Self
+
+import aiohttp
+from aiohttp import ClientWebSocketResponse, WSMessage, WSMsgType
+
+from nodegate.common.model.trust import Trust
+from nodegate.relay.subscriptions.confirmation import Tally, canonical
+from nodegate.relay.tasks import BackgroundTasks
+
+MAX_LOST = 1
+"""Open WebSockets that may end. One owner cannot disconnect the subscribers, and nor is it left with a veto for long."""
+
+MAX_SUBSCRIPTIONS = 16
+"""Per node. The relay makes fewer."""
+
+_CLOSED = WSMessage(WSMsgType.CLOSED, None, None)
+
+
+class PanelSocket:
+    """`trust` returns the pool's current rule. The socket ends when that no longer lets its `nodes` confirm anything."""
+
+    def __init__(self, nodes: Collection[str], trust: Callable[[], Trust]) -> None:
+        self._nodes = set(nodes)  # connected, or about to be
+        self._trust = trust
+        self._tally = Tally(trust())
+        self._sockets: dict[str, ClientWebSocketResponse] = {}
+        self._sent: list[str] = []  # for nodes that connect late
+        self._lost = 0
+        self._messages: asyncio.Queue[WSMessage] = asyncio.Queue(1)
+        self._opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._tasks = BackgroundTasks()
+
+    async def open(self, connect: Callable[[str], Awaitable[ClientWebSocketResponse]]) -> None:
+        """Returns once enough nodes are connected. Raises what `connect` does if too many fail."""
+        for node in self._nodes:
+            self._tasks.start(self._follow(node, connect))
+        try:
+            await self._opened
+        except BaseException:
+            await self.close()
+            raise
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    async def send_str(self, text: str) -> None:
+        self._sent.append(text)
+        for socket in list(self._sockets.values()):
+            with suppress(aiohttp.ClientError, OSError):
+                await socket.send_str(text)
+
+    async def receive(self, timeout: float | None = None) -> WSMessage:
+        """Raises TimeoutError."""
+        async with asyncio.timeout(timeout):
+            message = await self._messages.get()
+        return message if self._trust().confirms(self._nodes) else _CLOSED
+
+    async def _follow(self, node: str, connect: Callable[[str], Awaitable[ClientWebSocketResponse]]) -> None:
+        failure: Exception = ConnectionResetError()
+        try:
+            async with await connect(node) as socket:
+                await self._read(node, socket)
+        except (aiohttp.ClientError, OSError) as error:
+            failure = error
+        self._nodes.remove(node)
+        self._lost += self._sockets.pop(node, None) is not None
+        if self._lost > MAX_LOST or not self._trust().confirms(self._nodes):
+            if not self._opened.done():
+                self._opened.set_exception(failure)
+            await self._messages.put(_CLOSED)
+
+    async def _read(self, node: str, socket: ClientWebSocketResponse) -> None:
+        self._sockets[node] = socket
+        if not self._opened.done() and self._trust().confirms(self._sockets):
+            self._opened.set_result(None)
+        for text in list(self._sent):
+            await socket.send_str(text)
+        names: dict[str, str] = {}
+        while (message := await socket.receive()).type is WSMsgType.TEXT:
+            with suppress(AttributeError, LookupError, RecursionError, TypeError, ValueError):
+                text = canonical(_renamed(json.loads(message.data), names))
+                if self._tally.confirms(node, text):
+                    await self._messages.put(WSMessage(WSMsgType.TEXT, text, None))
+            await asyncio.sleep(0)  # buffered messages are received without yielding
+
+
+def _renamed(document: Any, names: dict[str, str]) -> Any:
+    """Each node chooses its own subscription ids. They are replaced by the id of the call, and remembered in `names`."""
+    if "params" in document:
+        document["params"]["subscription"] = names[document["params"]["subscription"]]
+    elif isinstance(name := document.get("result"), str) and len(names) < MAX_SUBSCRIPTIONS:
+        document["result"] = names[name] = hex(document["id"])
+    return document

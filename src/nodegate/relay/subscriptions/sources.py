@@ -1,0 +1,178 @@
+"""Where subscriptions get their data. It reaches all clients, so it has to satisfy the rule of trust.
+
+In a pool with third parties, a node number stands for a trusted node. While none serves, it stands for a *panel*: one node of
+each of several owners, whose common result counts as that number's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from aiohttp import ClientWebSocketResponse
+
+from nodegate.common.errors import Unavailable
+from nodegate.common.model.trust import Trust
+from nodegate.common.offload import offload
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.nodes.kinds.fields import optional_quantity
+from nodegate.relay.jsonrpc import encode_call, json_field, json_object, result_response
+from nodegate.relay.members import MembersFile
+from nodegate.relay.reads import MAX_MESSAGE_BYTES, NodeClient, Response
+from nodegate.relay.subscriptions.confirmation import Ballot, ballot_of, elect
+from nodegate.relay.subscriptions.panel_socket import PanelSocket
+
+PANEL_OWNERS = 5
+
+HEADER_TIMEOUT = 1.0
+VOTE_TIMEOUT = 4.0
+"""Seconds to wait for a panel that has not agreed yet: on a header, and on anything else."""
+
+Socket = ClientWebSocketResponse | PanelSocket
+
+_BY_NUMBER = "eth_getBlockByNumber"
+
+
+class Sources(NodeClient):
+    """Calls to a server by name are not confirmed: the caller has to know whose it is."""
+
+    def __init__(self, pool: str, path: Path) -> None:
+        super().__init__(pool, path)
+        self.members = partial(MembersFile(Paths(directory=path.parent).members).of, pool)
+
+    def trust(self) -> Trust:
+        return self.members().trust
+
+    def third_party_at(self, node: int | str) -> str | None:
+        """The id of the node with this server name, unless it is trusted. "" if it is not in service."""
+        if isinstance(node, int):
+            return None
+        members = self.members()
+        name = members.node_of(node)
+        return None if members.trust.is_trusted(name) else name
+
+    @property
+    def needs_panel(self) -> bool:
+        members = self.members()
+        return bool(members.trust.owners) and members.trust.trusted.isdisjoint(members.servers)
+
+    def servers_for(self, number: int) -> dict[str, str]:
+        """The servers that a number stands for in a pool with third parties, by node id. Empty if they could confirm nothing."""
+        members = self.members()
+        if trusted := members.trust.trusted.intersection(members.servers):
+            nodes = sorted(trusted - members.backups or trusted)
+            chosen = [nodes[number % len(nodes)]]
+        else:
+            owners = list(members.trust.by_owner(sorted(members.servers)).values())
+            turns = (divmod(number + seat, len(owners)) for seat in range(min(PANEL_OWNERS, len(owners))))
+            chosen = [owners[owner][lap % len(owners[owner])] for lap, owner in turns]
+        if not members.trust.confirms(chosen):
+            return {}
+        return {node: members.servers[node] for node in chosen}
+
+    async def open_socket(self, number: int, max_bytes: int = MAX_MESSAGE_BYTES) -> Socket:
+        """Like `connect`."""
+        if not self.trust().owners:
+            return await self.connect(number, max_bytes)
+        servers = self.servers_for(number)
+        if not servers:
+            raise ConnectionError(f"pool {self.pool} has no trusted node, and too few established owners")
+        if all(map(self.trust().is_trusted, servers)):
+            return await self.connect(servers.popitem()[1], max_bytes)
+        socket = PanelSocket(servers, self.trust)
+        await socket.open(lambda node: self.connect(servers[node], max_bytes))
+        return socket
+
+    async def call(self, method: str, params: list[Any], number: int) -> tuple[int, Any]:
+        if not self.needs_panel:
+            return await super().call(method, params, number)
+        if method == _BY_NUMBER and params[0] == "latest":
+            result = await self._head(number)
+        else:
+            result = await self._vote(encode_call(method, params), number, HEADER_TIMEOUT)
+        if result is None:
+            raise Unavailable(f"too few owners of pool {self.pool} agree on {method}")
+        self.node = ""
+        return number, json_object(result.encode())
+
+    async def survey(
+        self, method: str, params: list[Any], *, nodes: int, timeout: float, without: int | None = None
+    ) -> list[Any]:
+        """A panel has one result: that of its majority."""
+        if not self.needs_panel:
+            return await super().survey(method, params, nodes=nodes, timeout=timeout, without=without)
+        if without is not None:  # a panel's result has had its second opinion
+            return []
+        ballots = {
+            node: each async for node, each in self._ballots(encode_call(method, params), self.best, timeout)
+        }
+        result = elect(self.trust(), ballots)
+        return [] if result is None else [json_object(result.encode())]
+
+    async def _post(
+        self, body: bytes, node: int | str, *, once: bool = False, extra: Mapping[str, str] | None = None
+    ) -> Response:
+        if not self.trust().owners:
+            return await super()._post(body, node, once=once, extra=extra)
+        if isinstance(node, str):
+            return await super()._post(body, node, once=True, extra=extra)
+        servers = self.servers_for(node)
+        if len(servers) == 1:
+            response = await self._post(body, servers.popitem()[1], extra=extra)
+            if response.server:
+                self._remember_server(node, response.server)
+            return response
+        result = await self._vote(body, node, VOTE_TIMEOUT)
+        return Response() if result is None else Response(body=result_response("1", result.encode()))
+
+    async def _vote(self, body: bytes, number: int, timeout: float) -> str | None:
+        """The first result that enough owners confirm, so that none of them can delay it."""
+        ballots = {}
+        async with aclosing(self._ballots(body, number, timeout)) as arriving:
+            async for node, ballot in arriving:
+                ballots[node] = ballot
+                if (result := elect(self.trust(), ballots)) is not None:
+                    return result
+        return None
+
+    async def _head(self, number: int) -> str | None:
+        """The highest confirmed block. The first confirmed head would not do: a liar could side with a node that lags."""
+        by_height: dict[int, dict[str, Ballot]] = {}
+        async for node, ballot in self._ballots(
+            encode_call(_BY_NUMBER, ["latest", False]), number, HEADER_TIMEOUT
+        ):
+            if (height := optional_quantity(json_field(ballot.standard.encode(), "number"))) is not None:
+                by_height.setdefault(height, {})[node] = ballot
+        for height in sorted(by_height, reverse=True):
+            body = encode_call(_BY_NUMBER, [hex(height), False])
+            if result := elect(self.trust(), by_height[height]) or await self._vote(
+                body, number, HEADER_TIMEOUT
+            ):
+                return result
+        return None
+
+    async def _ballots(
+        self, body: bytes, number: int, timeout: float
+    ) -> AsyncGenerator[tuple[str, Ballot], None]:
+        """The results of a panel's nodes, as they arrive."""
+        is_list = json_field(body, "method") == "eth_getLogs"
+
+        async def ask(node: str, server: str) -> tuple[str, Ballot | None]:
+            _, response = await self.send(body, server)
+            return node, await offload(len(response), ballot_of, response, is_list=is_list)
+
+        tasks = {asyncio.create_task(ask(*each)) for each in self.servers_for(number).items()}
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + timeout
+        try:
+            while tasks and (left := deadline - clock()) > 0:
+                done, tasks = await asyncio.wait(tasks, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+                for node, ballot in (task.result() for task in done):
+                    if ballot is not None:
+                        yield node, ballot
+        finally:
+            for task in tasks:
+                task.cancel()
