@@ -10,16 +10,28 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import msgspec
 import pytest
 from aiohttp import web
 
 from nodegate.common.documents import parse
+from nodegate.common.model.trust import Trust
 from nodegate.enforcement.program import guard_entries
-from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT, CLIENT_NETWORK, HEIGHTS, ID, NODE, ROUTE
+from nodegate.haproxy.contract.headers import (
+    CACHED_CALLS,
+    CLIENT,
+    CLIENT_NETWORK,
+    HEIGHTS,
+    ID,
+    NODE,
+    ROUTE,
+    SOURCE,
+)
 from nodegate.haproxy.contract.paths import GUARD, Paths
 from nodegate.nodes.kinds.policies import load_policy
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import HttpServer
+from nodegate.relay.members import Members
 from nodegate.relay.memory.budget import TOTAL_BYTES, MemoryBudget
 from nodegate.relay.requests.dispatch import Dispatcher
 from support import remove_folder, until
@@ -37,6 +49,7 @@ async def service(
     divided: str = "",
     memory: int = TOTAL_BYTES,
     branch: Callable[[], str] = lambda: "a",
+    trust: Trust | None = None,
 ) -> AsyncIterator[Ask]:
     """The relay in front of nodes that `respond` to a call with a result, or raise ValueError with the message of an error, or
     ConnectionError to break off. To a command of IRI they respond with the whole response. `divided` has a 1 for each call that HAProxy has cached.
@@ -47,6 +60,9 @@ async def service(
     paths.map_file(GUARD).write_text(
         "".join(f"{key} {text}\n" for key, text in guard_entries(policy).items())
     )
+
+    if trust is not None:
+        paths.members.write_bytes(msgspec.json.encode({"main": Members(trust=trust)}))
 
     async def node(request: web.BaseRequest) -> web.StreamResponse:
         call = await request.json()
@@ -61,7 +77,8 @@ async def service(
         try:
             if "command" in call:
                 assert request.headers["X-IOTA-API-Version"] == "1"
-                return web.json_response(respond(call))
+                response = respond(call)
+                return web.json_response(response, headers={SOURCE: response.get("node", "")})
             result = respond({**call, "node": number})
             answer["result"] = await result if asyncio.iscoroutine(result) else result
         except ValueError as error:
@@ -272,6 +289,19 @@ async def test_transactions_that_one_node_lacks_are_requested_from_others() -> N
         answer = await ask({"command": "getTrytes", "hashes": hashes})
     assert answer == {"trytes": [letter * 2673 for letter in "ABCDEFG9"]}
     assert asked == ["ABCDEFGH", "ABCDEFGH", "BEFGH", "EFGH", "EFGH", "GH", "H"]
+
+
+async def test_a_third_partys_transaction_fills_a_gap_only_if_another_owner_has_the_same() -> None:
+    owners = {"liar-1": "liar", "liar-2": "liar", "ann": "ann", "bob": "bob"}
+    responses = iter([("own", "9"), ("liar-1", "X"), ("liar-2", "X"), ("ann", "A"), ("bob", "A")])
+
+    def respond(call: dict[str, Any]) -> dict[str, Any]:
+        node, letter = next(responses)
+        return {"trytes": [letter * 2673] * len(call["hashes"]), "node": node}
+
+    async with service(respond, kind="iri", trust=Trust(owners=owners, voters=frozenset(owners))) as ask:
+        response = await ask({"command": "getTrytes", "hashes": [letter * 81 for letter in "ABCDEFG"]})
+    assert response["trytes"] == ["A" * 2673] * 7
 
 
 async def test_a_list_of_which_a_node_has_all_is_passed_on_as_it_is() -> None:

@@ -82,10 +82,16 @@ def _prefixed(payload: bytes, offset: int) -> bytes:
     return (offset + 55 + len(length)).to_bytes() + length + payload
 
 
+_SHORT_PREFIXES: Final = tuple((0x80 + length).to_bytes() for length in range(56))
+
+
 def _string(value: bytes) -> bytes:
-    if len(value) == 1 and value[0] < 0x80:
+    length = len(value)
+    if length >= 56:
+        return _prefixed(value, 0x80)
+    if length == 1 and value[0] < 0x80:
         return value
-    return _prefixed(value, 0x80)
+    return _SHORT_PREFIXES[length] + value
 
 
 def _list(encoded: Iterable[bytes]) -> bytes:
@@ -100,7 +106,7 @@ def _big_endian(number: int) -> bytes:
 
 
 def _bytes(text: str) -> bytes:
-    if not text.startswith("0x"):
+    if text[:2] != "0x":
         raise ValueError("not hexadecimal")
     return unhexlify(text[2:])
 
@@ -123,7 +129,10 @@ def _data(text: str) -> bytes:
 
 
 def _quantity(text: str) -> bytes:
-    return _string(_big_endian(_number(text)))
+    if text[:2] != "0x" or text == "0x":
+        raise ValueError("not hexadecimal")
+    digits = text[2:].lstrip("0")
+    return _string(unhexlify("0" + digits if len(digits) % 2 else digits))
 
 
 def _list_of(encode: _Encoder) -> _Encoder:

@@ -1,0 +1,114 @@
+"""What may be stored on one node's word, and who is wrong when nodes differ."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from nodegate.relay.cache.disputes import Ruling, settle
+from nodegate.relay.cache.evidence import Query
+from nodegate.relay.cache.roots import MAX_FAILURES, ChainChecks, block_query
+from support.nodes.hashed_chain import HashedChain, HashedNode, truncated
+
+CHAIN = HashedChain(3)
+FULL = block_query(2, is_full=True)
+HASHES = block_query(2, is_full=False)
+RECEIPTS = Query(method="eth_getBlockReceipts", params=["0x2"])
+LOGS = Query(method="eth_getLogs", params=[{"fromBlock": "0x1", "toBlock": "0x2"}])
+BALANCE = Query(method="eth_getBalance", params=["0x" + "11" * 20, "0x2"])
+
+Fault = Callable[[Any], Any]
+
+
+def intact(result: Any) -> Any:
+    return result
+
+
+def shortened(items: list[Any]) -> list[Any]:
+    return items[:-1]
+
+
+def hashed_differently(block: dict[str, Any]) -> dict[str, Any]:
+    return {**block, "transactionsRoot": "0x" + "77" * 32}
+
+
+def with_deposit(block: dict[str, Any]) -> dict[str, Any]:
+    if isinstance(block["transactions"][0], dict):
+        block["transactions"][0]["type"] = "0x7e"
+    return block
+
+
+def node_with(query: Query, fault: Fault) -> HashedNode:
+    return HashedNode("node", CHAIN, **{query.method: fault})
+
+
+async def accepts(checks: ChainChecks, query: Query, node: HashedNode) -> bool:
+    return await checks.accepts(query.method, 2, await node.fetch(query), node.fetch)
+
+
+@pytest.mark.parametrize(("query", "fault"), [(FULL, truncated), (HASHES, truncated), (RECEIPTS, shortened)])
+async def test_an_incomplete_result_is_refused_from_the_start_and_for_good(
+    query: Query, fault: Fault
+) -> None:
+    checks = ChainChecks()
+    assert not await accepts(checks, query, node_with(query, fault))
+    assert await accepts(checks, query, node_with(query, intact))
+    for _ in range(MAX_FAILURES + 1):
+        assert not await accepts(checks, query, node_with(query, fault))
+
+
+@pytest.mark.parametrize("fault", [hashed_differently, with_deposit])
+async def test_another_kind_of_chain_keeps_its_caching_and_soon_costs_no_further_calls(fault: Fault) -> None:
+    checks = ChainChecks()
+    node = node_with(HASHES, fault)
+    for _ in range(2 * MAX_FAILURES):
+        assert await accepts(checks, HASHES, node)
+    assert len(node.calls) == 3 * MAX_FAILURES
+
+
+async def ruling_on(query: Query, *nodes: HashedNode) -> Ruling | None:
+    named = dict(zip("abc", nodes, strict=False))
+    results = {name: await node.fetch(query) for name, node in named.items()}
+    return await settle(query, 2, results, {name: node.fetch for name, node in named.items()})
+
+
+@pytest.mark.parametrize(
+    ("query", "faults", "wrong"),
+    [
+        (FULL, (truncated, intact), "a"),
+        (HASHES, (truncated, truncated, intact), "ab"),
+        (RECEIPTS, (intact, shortened), "b"),
+        (LOGS, (intact, shortened), "b"),
+        (LOGS, (lambda _: [], intact, lambda _: []), "ac"),
+        (LOGS, (intact, lambda logs: [{**each, "data": "0x01"} for each in logs]), "b"),
+        (LOGS, (intact, lambda logs: logs * 2), ""),
+        (BALANCE, (intact, lambda _: "0x0", intact), "b"),
+        (BALANCE, (intact, lambda _: "0x0"), ""),
+        (FULL, (hashed_differently, lambda block: truncated(hashed_differently(block))), ""),
+    ],
+)
+async def test_a_root_decides_before_the_majority_does(
+    query: Query, faults: tuple[Fault, ...], wrong: str
+) -> None:
+    ruling = await ruling_on(query, *(node_with(query, fault) for fault in faults))
+    assert ruling is not None
+    assert ruling.wrong == set(wrong)
+
+
+async def test_the_root_convicts_a_node_that_has_lost_the_receipts_too() -> None:
+    lacking = HashedNode("node", CHAIN, eth_getLogs=shortened, eth_getBlockReceipts=shortened)
+    assert await ruling_on(LOGS, lacking, node_with(LOGS, intact)) == Ruling(
+        frozenset("a"), "the block's receipts"
+    )
+
+
+async def test_a_node_that_ignores_the_filter_convicts_nobody() -> None:
+    query = Query(method=LOGS.method, params=[{**LOGS.params[0], "address": "0x" + "11" * 20}])
+    assert await ruling_on(query, node_with(query, lambda _: []), node_with(query, intact)) == Ruling()
+
+
+async def test_a_difference_in_format_is_no_dispute() -> None:
+    padded = node_with(FULL, lambda block: {**block, "difficulty": "0x00"})
+    assert await ruling_on(FULL, padded, node_with(FULL, intact), node_with(FULL, intact)) is None
