@@ -28,7 +28,7 @@ SIGNALS: Mapping[str, str] = {
     "pool-chain": "nodes of a pool that are out because of their chain",
     "pool-untrusted": "trusted nodes of a pool, while all are stalled or down and third parties serve",
     "pool-split": "nodes of a pool whose data is disputed, without a majority that shows which is right",
-    "pool-doubt": "nodes of a pool whose logs or finality differ from the others' in a way that may be correct",
+    "pool-doubt": "nodes of a pool whose data or finality differ from the others', and that stay in service",
     "pool-out": "share of a pool's nodes that are down or unknown, 0 to 1",
     "withheld": "changes to a pool that safety checks block",
     "registry-lost": "seconds since the last registry read, while it is unreadable",

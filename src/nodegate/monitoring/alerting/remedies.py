@@ -35,7 +35,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "pool-chain": Remedy("Give each chain its own pool, or set the pool's `chain`.", _POOL),
     "pool-untrusted": Remedy("Bring one of your own nodes back; until then the volunteers check each other.", _POOL),
     "pool-split": Remedy("Compare with a block explorer and drain the wrong node, or add a node to break the tie.", _POOL),
-    "pool-doubt": Remedy("Compare the nodes' versions and settings, and drain those whose data you do not want.", _POOL),
+    "pool-doubt": Remedy("Compare the nodes' versions and settings, and repair or drain those whose data you do not want.", _POOL),
     "pool-out": Remedy("Bring its nodes back, or add some.", _POOL),
     "withheld": Remedy("Bring nodes back, or drain those that should stop serving.", "nodegate plan"),
     "registry-lost": Remedy("Restart it; the last known nodes keep serving.", "nodegate status"),

@@ -217,7 +217,7 @@ def _splits(snapshot: Snapshot) -> Iterator[State]:
 
 
 def _doubts(snapshot: Snapshot) -> Iterator[State]:
-    """The pools with serving nodes that differ from the others, without proof that any of them is wrong."""
+    """The pools with serving nodes that differ from the others, and are not ejected for it."""
     serving = {node.id for node in snapshot.nodes if node.intent is Intent.SERVE}
     for pool, view in snapshot.health.pools.items():
         if names := [name for name in view.consensus.doubts if name in serving]:
