@@ -31,6 +31,9 @@ HEADER_TIMEOUT = 1.0
 VOTE_TIMEOUT = 4.0
 """Seconds to wait for a panel that has not agreed yet: on a header, and on anything else."""
 
+MAX_UNMATCHED_BYTES = 2**19
+"""A larger response is parsed only once another owner's has half its size."""
+
 Socket = ClientWebSocketResponse | PanelSocket
 
 _BY_NUMBER = "eth_getBlockByNumber"
@@ -159,19 +162,26 @@ class Sources(NodeClient):
     ) -> AsyncGenerator[tuple[str, Ballot], None]:
         """The results of a panel's nodes, as they arrive."""
         is_list = json_field(body, "method") == "eth_getLogs"
-
-        async def ask(node: str, server: str) -> tuple[str, Ballot | None]:
-            _, response = await self.send(body, server)
-            return node, await offload(len(response), ballot_of, response, is_list=is_list)
-
-        tasks = {asyncio.create_task(ask(*each)) for each in self.servers_for(number).items()}
+        servers = self.servers_for(number)
+        nodes = {asyncio.create_task(self.send(body, server)): node for node, server in servers.items()}
+        tasks = set(nodes)
+        sizes = [0]
+        unparsed: dict[str, bytes] = {}
         clock = asyncio.get_running_loop().time
         deadline = clock() + timeout
         try:
             while tasks and (left := deadline - clock()) > 0:
                 done, tasks = await asyncio.wait(tasks, timeout=left, return_when=asyncio.FIRST_COMPLETED)
-                for node, ballot in (task.result() for task in done):
-                    if ballot is not None:
+                for task in done:
+                    _, unparsed[nodes[task]] = task.result()
+                    sizes.append(len(unparsed[nodes[task]]))
+                # Parsing megabytes blocks the relay, so one owner alone must not cause it.
+                limit = max(MAX_UNMATCHED_BYTES, 2 * sorted(sizes)[-2:][0])
+                for node in [
+                    node for node, each in unparsed.items() if len(each) <= limit or len(servers) == 1
+                ]:
+                    response = unparsed.pop(node)
+                    if ballot := await offload(len(response), ballot_of, response, is_list=is_list):
                         yield node, ballot
         finally:
             for task in tasks:

@@ -122,6 +122,14 @@ async def test_logs_are_true_although_honest_nodes_run_different_software(pool: 
     assert await pool.logs.complete(parse_block(CHAIN.blocks[9])) == TRUE_LOGS
 
 
+async def test_a_large_result_counts_once_another_owners_is_as_large(pool: Pool) -> None:
+    large = [each | {"data": "0x" + "1" * sources.MAX_UNMATCHED_BYTES} for each in TRUE_LOGS]
+    for name in ("ann", "bob"):
+        pool.nodes[name].faults["eth_getLogs"] = lambda _: large
+    response = await pool.sources.request("eth_getLogs", [{"fromBlock": "0x9", "toBlock": "0x9"}], 0)
+    assert json.loads(response)["result"] == large
+
+
 async def test_a_notification_needs_two_owners_and_outlasts_the_loss_of_one(pool: Pool) -> None:
     ann, bob, liar = (pool.nodes[name] for name in ("ann", "bob", "liar-1"))
     async with await pool.sources.open_socket(0) as socket:
