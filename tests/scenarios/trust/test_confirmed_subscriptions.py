@@ -20,7 +20,6 @@ LIES = {
     "eth_getLogs": lambda logs: [*logs, *({**each, "data": "0xbad0"} for each in logs[:1])],
     "eth_getBlockByNumber": lambda block: {**block, "extraData": "0xbad0"},
 }
-"""Without the comparisons, the liars stay in service, as they would by recognising the probes."""
 
 
 def as_volunteer(node: HashedNode) -> str:
@@ -59,6 +58,7 @@ async def test_subscriptions_follow_the_own_node_and_then_the_honest_owners() ->
     async with AsyncExitStack() as stack:
         for node in (own, *honest, *liars):
             await stack.enter_async_context(node)
+        # Without the comparisons, the liars stay in service, as they would by recognising the probes.
         toml = QUICK + 'checks = "none"\n' + "".join(map(as_volunteer, (*honest, *liars)))
         gateway = await stack.enter_async_context(Gateway([own], toml=toml))
         await gateway.until_serving(*(node.id for node in (own, *honest, *liars)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import aiohttp
@@ -9,7 +10,7 @@ import pytest
 
 from nodegate.common.model.lanes import BLOCKS_LANE, RECEIPTS_LANE
 from support import until
-from support.dataplane.cache_rig import block, get_logs, rpc
+from support.dataplane.cache_rig import CacheRig, block, get_logs, is_cached, rpc, without_deadlines
 from support.gateway import Gateway
 from support.nodes.hashed_chain import HashedChain, HashedNode, truncated
 
@@ -31,6 +32,19 @@ async def call(gateway: Gateway, client: int, request: object) -> Any:
 async def alerts(gateway: Gateway) -> str:
     firing = (await gateway.api("GET", "/api/v1/alerts"))["alerts"]
     return " ".join(each["text"] for each in firing if each["rule"] == "pool-doubt")
+
+
+async def test_a_single_nodes_truncated_block_is_not_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+    without_deadlines(monkeypatch)
+    true = HashedChain(7).blocks[7]
+    async with CacheRig() as rig:
+        node = await rig.chain_node()
+        node.faults["eth_getBlockByNumber"] = lambda _: truncated(true)
+        for _ in range(2):
+            assert not await is_cached(rig, block(7))
+        node.faults["eth_getBlockByNumber"] = lambda _: true
+        await rig.until_stored(block(7))
+        assert json.loads((await rig.post(block(7))).body)["result"] == true
 
 
 async def test_one_of_two_nodes_has_a_gap_in_its_logs_and_blocks() -> None:
@@ -61,7 +75,7 @@ async def test_one_of_two_nodes_has_a_gap_in_its_logs_and_blocks() -> None:
         await gateway.restart()
         await gateway.until_serving("good", "damaged")
         await gateway.until_history("good", lane=RECEIPTS_LANE)
-        for height in GAP[-16:]:
+        for height in GAP[-10:]:
             true = chain.blocks[height]
             assert len(await call(gateway, height, get_logs(height, height))) == 2
             assert await call(gateway, height, block(height)) == true

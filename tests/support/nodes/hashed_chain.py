@@ -213,4 +213,4 @@ class HashedNode:
         if block.startswith("0x"):
             return int(block, 16)
         head = len(self.chain.blocks) - 1 - self.lag
-        return head if block in {"latest", "pending"} else head - FINALITY_DEPTH
+        return {"earliest": 0, "latest": head, "pending": head}.get(block, head - FINALITY_DEPTH)

@@ -76,8 +76,7 @@ def _matches(result: Any, further: bytes | None) -> Matches:
     if not isinstance(block, dict):
         return {}
     matches = {Part.HEADER: evm_proofs.header_matches(block)}
-    if result or block.get("transactions"):
-        matches[Part.RECEIPTS] = evm_proofs.receipts_match(block, result)
+    _add(matches, Part.RECEIPTS, result, is_match=evm_proofs.receipts_match(block, result))
     return matches
 
 
@@ -87,13 +86,24 @@ def _block_matches(block: Mapping[str, Any], full: Mapping[str, Any]) -> Matches
     if evm_proofs.are_standard(transactions):
         is_listed = full is block or block["transactions"] == [each.get("hash") for each in transactions]
         whole = {**block, "transactions": transactions}
-        matches[Part.TRANSACTIONS] = is_listed and evm_proofs.transactions_match(whole)
-    matches[Part.WITHDRAWALS] = evm_proofs.withdrawals_match(block)
-    # An empty list that matches says nothing about the chain. OP Stack has later put another root beside its withdrawals.
-    for part in (Part.TRANSACTIONS, Part.WITHDRAWALS):
-        if matches.get(part) and not block.get(part):
-            del matches[part]
+        _add(
+            matches,
+            Part.TRANSACTIONS,
+            transactions,
+            is_match=is_listed and evm_proofs.transactions_match(whole),
+        )
+    # OP Stack has an empty list, and uses its root for something else.
+    if block.get("withdrawals") or Part.TRANSACTIONS in matches:
+        _add(
+            matches, Part.WITHDRAWALS, block.get("withdrawals"), is_match=evm_proofs.withdrawals_match(block)
+        )
     return matches
+
+
+def _add(matches: Matches, part: Part, items: object, *, is_match: bool) -> None:
+    """An empty list also matches on chains whose other blocks do not, such as Cronos."""
+    if items or not is_match:
+        matches[part] = is_match
 
 
 class ChainChecks:

@@ -10,6 +10,7 @@ import pytest
 from nodegate.common.model import (
     ALL_BLOCKS,
     BlockParameter,
+    BlockRef,
     Consensus,
     Failure,
     FailureKind,
@@ -18,6 +19,7 @@ from nodegate.common.model import (
     Instant,
     Intent,
     Node,
+    NodeHealth,
     Observation,
     PoolView,
     Reading,
@@ -26,6 +28,7 @@ from nodegate.common.model import (
     Seconds,
     Server,
     ServerState,
+    Status,
 )
 from nodegate.common.model.lanes import HISTORY_FEATURES, OLD_BLOCKS, OLD_RECEIPTS, OLD_STATE, LaneConfig
 from nodegate.core.planner.features import heights_of_pools, nodes_with_history
@@ -169,7 +172,10 @@ def test_a_node_may_have_old_blocks_without_their_receipts() -> None:
 def routed(lane: str, consensus: Consensus, **pruned: int) -> tuple[set[str], Heights]:
     """The lane's nodes and the guard's heights, after probes with these results."""
     pool = Pool(**pruned)
-    fleet_health = FleetHealth(pools={"main": PoolView(pool="main", height=HEAD, consensus=consensus)})
+    healths = {name: NodeHealth(node_id=name, status=Status.UP, since=Instant(0.0)) for name in pruned}
+    fleet_health = FleetHealth(
+        nodes=healths, pools={"main": PoolView(pool="main", height=HEAD, consensus=consensus)}
+    )
     facts = facts_of(pool.nodes.values(), health=fleet_health, observations=pool.observations)
     backend = f"pool_main:{lane}"
     members = nodes_with_history(HISTORY_FEATURES[lane], pool.nodes.values(), backend, facts)
@@ -193,6 +199,25 @@ def test_old_logs_come_only_from_nodes_that_have_them_or_are_refused(
 ) -> None:
     found = routed("receipts", Consensus(first_logs=first_logs), **dict.fromkeys(first_logs, 0))
     assert found == (members, Heights(head=HEAD, receipts=retention))
+
+
+@pytest.mark.parametrize(
+    ("with_gaps", "first_logs", "members", "retention"),
+    [
+        ("a", {}, {"b"}, Retention(9901)),
+        ("ab", {}, set(), Retention()),
+        ("a", {"b": 5000}, {"a"}, Retention(5000)),
+    ],
+)
+def test_a_gap_diverts_all_finalized_blocks_but_refuses_nothing(
+    with_gaps: str, first_logs: dict[str, int], members: set[str], retention: Retention
+) -> None:
+    gaps = dict.fromkeys(with_gaps, frozenset({OLD_RECEIPTS}))
+    consensus = Consensus(gaps=gaps, first_logs=first_logs, finalized=BlockRef(height=9900, hash="0x1"))
+    assert routed("receipts", consensus, a=0, b=0) == (
+        members,
+        Heights(head=HEAD, final=9900, receipts=retention),
+    )
 
 
 @pytest.mark.parametrize(

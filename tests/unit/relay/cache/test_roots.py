@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from eth_utils import keccak
 
 from nodegate.relay.cache.disputes import Ruling, settle
 from nodegate.relay.cache.evidence import Query
@@ -66,6 +67,13 @@ async def test_another_kind_of_chain_keeps_its_caching_and_soon_costs_no_further
     for _ in range(2 * MAX_FAILURES):
         assert await accepts(checks, HASHES, node)
     assert len(node.calls) == 3 * MAX_FAILURES
+
+
+async def test_an_empty_block_does_not_show_that_a_chain_has_ethereums_roots() -> None:
+    empty = {"transactions": [], "transactionsRoot": "0x" + keccak(b"\x80").hex()}
+    checks = ChainChecks()
+    assert await accepts(checks, FULL, node_with(FULL, lambda block: block | empty))
+    assert await accepts(checks, FULL, node_with(FULL, hashed_differently))
 
 
 async def ruling_on(query: Query, *nodes: HashedNode) -> Ruling | None:
