@@ -15,7 +15,7 @@ from msgspec import structs
 from nodegate.common.model import Consensus
 from nodegate.common.model.lanes import HISTORY_FEATURES
 from nodegate.core.policy.values import Policy
-from nodegate.relay.cache import disputes
+from nodegate.gateway.relay import cache_rulings
 from nodegate.relay.cache.backend import node_id_of
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES
 from nodegate.relay.cache.nodes import Nodes
@@ -116,7 +116,7 @@ class Disputes:
 
     async def _ask(
         self, verdict: Verdict, pools: Mapping[str, PoolState]
-    ) -> tuple[bool, disputes.Ruling | None]:
+    ) -> tuple[bool, cache_rulings.Ruling | None]:
         """Whether all parties return a result, and the ruling if these differ."""
         dispute = verdict.dispute
         state = pools.get(dispute.pool)
@@ -134,7 +134,7 @@ class Disputes:
             results = {label: each for label, each in zip(nodes, responses, strict=True) if each is not None}
             if not verdict.parties <= results.keys():
                 return False, None
-            return True, await disputes.settle(dispute.query, dispute.span.last, results, nodes)
+            return True, await cache_rulings.settle(dispute.query, dispute.span.last, results, nodes)
         finally:
             await client.close()
 
@@ -154,7 +154,7 @@ def _is_due(verdict: Verdict, now: float) -> bool:
     return abs(now - verdict.reviewed_at) >= interval  # the clock may have been set back
 
 
-def _ruled(verdict: Verdict, ruling: disputes.Ruling) -> Verdict:
+def _ruled(verdict: Verdict, ruling: cache_rulings.Ruling) -> Verdict:
     """A node stays wrong while it differs, even if the third node has gone."""
     if not ruling.wrong:
         return verdict

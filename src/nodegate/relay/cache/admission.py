@@ -20,7 +20,7 @@ from pathlib import Path
 
 from msgspec import Raw, structs
 
-from nodegate.relay.cache import disputes, evidence, logs, reports, roots
+from nodegate.relay.cache import evidence, logs, reports, roots
 from nodegate.relay.cache.calls import (
     CacheableCall,
     Finding,
@@ -250,9 +250,9 @@ class Admission:
         return await _cached(cache, height, query) or await self._witnesses.fetch(cache, node, query)
 
     async def _report(self, cache: PoolCache, nodes: Sequence[str], candidate: Candidate) -> None:
-        """Tell the daemon that these nodes differ."""
+        """Report to the daemon that these nodes differ."""
         query = candidate.query
-        if not disputes.is_comparable(query.method) or len(candidate.entry.request) > MAX_REPORTED_CHARS:
+        if not evidence.is_comparable(query.method) or len(candidate.entry.request) > MAX_REPORTED_CHARS:
             return
         labels = frozenset(cache.state.sources[node].label for node in nodes)
         dispute = reports.Dispute(

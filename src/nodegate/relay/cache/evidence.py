@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from itertools import repeat
 from typing import Any
@@ -23,6 +24,8 @@ EXTRA_LOGS = 5
 
 BLOCK_METHODS = frozenset({"eth_getBlockByNumber", "eth_getBlockByHash", "iota_getCheckpoint"})
 """Their result is a header with its body, which `transaction_count` checks."""
+
+_EXECUTES = re.compile(r"trace|_call|estimate|simulate|accesslist|proof", re.IGNORECASE)
 
 _EMPTY_TRIE = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
 
@@ -79,6 +82,11 @@ def pack_document(headers: Mapping[str, str], body: Buffer) -> bytes:
 def unpack_document(value: Buffer) -> tuple[dict[str, str], memoryview]:
     line = bytes(value[:16_384]).partition(b"\n")[0]
     return msgspec.json.decode(line), memoryview(value)[len(line) + 1 :]
+
+
+def is_comparable(method: str) -> bool:
+    """False for methods whose results depend on a node's software and settings, such as its gas cap."""
+    return _EXECUTES.search(method) is None
 
 
 def is_same(query: Query, first: Buffer, second: Buffer, *, in_essence: bool = False) -> bool:

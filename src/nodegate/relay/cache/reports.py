@@ -60,7 +60,7 @@ class Dispute(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, kw_only=True):
-    """A dispute that the daemon has reproduced, last at `seen_at`. `wrong` and `evidence` are as in `disputes.Ruling`."""
+    """A dispute that the daemon has reproduced, last at `seen_at`. The `wrong` nodes, if any, contradict the `evidence`."""
 
     dispute: Dispute
     since: float

@@ -88,7 +88,7 @@ class LogIndex:
         return None if node is None else self._sources.trust().owners.get(node, "")
 
     def _start(self, name: str, owners: Mapping[str, str | None]) -> dict[str, asyncio.Task[NodeIndex]]:
-        """The lookups at those servers whose owners have room for them."""
+        """The lookups at those servers whose owners are below their limit."""
         in_flight = Counter(self._lookups.values())
         lookups = {}
         for server, owner in owners.items():

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from eth_utils import keccak
 
-from nodegate.relay.cache.disputes import Ruling, settle
+from nodegate.gateway.relay.cache_rulings import Ruling, settle
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.roots import MAX_FAILURES, ChainChecks, block_query
 from support.nodes.hashed_chain import HashedChain, HashedNode, truncated

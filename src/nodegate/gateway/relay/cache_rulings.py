@@ -5,7 +5,6 @@ Only the cache's sources take part, so no third party does."""
 from __future__ import annotations
 
 import asyncio
-import re
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -23,8 +22,6 @@ from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.roots import Fetch, Part
 from nodegate.relay.subscriptions.topics import is_log, parse_filter
 
-_EXECUTES = re.compile(r"trace|_call|estimate|simulate|accesslist|proof", re.IGNORECASE)
-
 _Log = tuple[int, str]
 """A log's height, and its hashed fields."""
 
@@ -34,11 +31,6 @@ class Ruling(NamedTuple):
 
     wrong: frozenset[str] = frozenset()
     evidence: str = ""
-
-
-def is_comparable(method: str) -> bool:
-    """False for methods whose results depend on a node's software and settings, such as its gas cap."""
-    return _EXECUTES.search(method) is None
 
 
 async def settle(
