@@ -20,9 +20,9 @@ def members_of(health: FleetHealth, routing: Routing) -> dict[str, Members]:
     for pool, view in health.pools.items():
         trust = view.trust
         if trust.owners:
-            servers = (
-                routing.servers.get((backend_name(pool), name)) for name in (*trust.trusted, *trust.owners)
-            )
+            # A safety check may keep a stalled node in service, but it must not be followed or believed.
+            names = trust.owners.keys() if view.by_owners else trust.owners.keys() | trust.trusted
+            servers = (routing.servers.get((backend_name(pool), name)) for name in names)
             serving = [each for each in servers if each and each.is_up]
             pools[pool] = Members(
                 trust=trust,
