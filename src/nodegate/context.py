@@ -143,6 +143,16 @@ class Registrations(Protocol):
         """Lift a ban. Raises NotFound, BadDocument."""
 
 
+class Suspensions(Protocol):
+    """The owners whose nodes have lied (`nodegate.gateway.daemon.suspensions`). All raise Unavailable."""
+
+    async def has(self, owner: str) -> bool:
+        """Whether the owner is suspended."""
+
+    async def lift(self, owner: str) -> None:
+        """End the owner's suspension, if there is one. The nodes stay drained."""
+
+
 class Subscriptions(Protocol):
     """Clients' open WebSockets, subscriptions and filters (`nodegate.gateway.relay.monitor`)."""
 
@@ -211,6 +221,7 @@ class GatewayContext:
     scaling: Callable[[], ScalingDocument] = lambda: ScalingDocument(pools=())
     """Returns the state of the autoscaled pools."""
     api_keys: ApiKeys | None = None
+    suspensions: Suspensions | None = None
     registrations: Registrations | None = None
     """None while there is no portal."""
     require_current: Callable[[str], Awaitable[None]] | None = None

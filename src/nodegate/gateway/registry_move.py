@@ -31,7 +31,7 @@ from nodegate.gateway.cluster.records import (
     read_record,
     record_json,
 )
-from nodegate.gateway.daemon import policy_history
+from nodegate.gateway.daemon import policy_history, suspensions
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.firewall import BanFile
@@ -46,7 +46,16 @@ from nodegate.nodes.registry.replicated.keys import ReplicatedKeys, ReplicatedRe
 
 _COMPARED = (POLICIES, formats.PREFIX, formats.PLANS_PREFIX)
 """Prefixes below which the target must end up with exactly the source's values."""
-_ADDED = (SECRET, policy_history.PREFIX, shared_usage.PREFIX, notices.PREFIX, USAGE, CHAINS, ALERTS)
+_ADDED = (
+    SECRET,
+    policy_history.PREFIX,
+    shared_usage.PREFIX,
+    notices.PREFIX,
+    USAGE,
+    CHAINS,
+    ALERTS,
+    suspensions.PREFIX,
+)
 """Prefixes of the gateways' own records, which are copied where the target has none."""
 _PREFIXES = (*_COMPARED, BANS, *_ADDED)
 _DATABASES = {
@@ -54,6 +63,7 @@ _DATABASES = {
     formats.PLANS_PREFIX: "api-keys.db",
     notices.PREFIX: "api-keys.db",
     policy_history.PREFIX: "policy-history.db",
+    suspensions.PREFIX: suspensions.FILE,
 }
 """A single gateway's files for these prefixes."""
 MAX_LISTED = 10

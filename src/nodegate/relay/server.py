@@ -34,7 +34,9 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard import receipts
 from nodegate.relay import BACKLOG, REVISION
+from nodegate.relay.audits.auditor import Auditor
 from nodegate.relay.billing import Bill
+from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.compat import CompatibleClient
 from nodegate.relay.grpc.server import GrpcProxy
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
@@ -58,6 +60,7 @@ from nodegate.relay.jsonrpc import (
     parsed_size,
     to_bytes,
 )
+from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
 from nodegate.relay.memory.uploads import MAX_BODY_BYTES, read_body
 from nodegate.relay.requests.block_ranges import TOO_LARGE
@@ -101,7 +104,7 @@ _UPGRADE = {
 
 
 class Server:
-    """Routes requests: to the dispatcher, gRPC, WebSockets, subscription and filter calls (POST), or state (GET).
+    """Routes requests: to the dispatcher, gRPC, WebSockets, subscription and filter calls (POST), audits (PUT), or state (GET).
     `http` is the protocol factory for its sockets."""
 
     def __init__(self, paths: Paths) -> None:
@@ -117,6 +120,7 @@ class Server:
         self._grpc = GrpcProxy(paths, self._budget)
         self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
         self._admission = Admission(paths, self._connections.values, self._recheck)
+        self._auditor = Auditor(Nodes(paths.evidence_socket), MembersFile(paths.members).of)
         self.http = HttpServer(self._handle, self._take_over)
         self._streams = web.Server(
             self._handle_stream,
@@ -139,6 +143,8 @@ class Server:
             await self._call(request)
         elif CLIENT_NETWORK in request.headers:  # a client's request that HAProxy allowed
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
+        elif request.method == "PUT":
+            await self._auditor.handle(request)
         elif request.path == "/clients":
             await request.respond(HTTPStatus.OK, _JSON, to_bytes(self.clients()))
         else:
@@ -202,6 +208,7 @@ class Server:
             await follower.close()
         await self._calls.close()
         await self._admission.close()
+        await self._auditor.close()
         await self._dispatcher.close()
         self._gateway.close()
 

@@ -10,7 +10,7 @@ from rich.text import Text
 from nodegate.cli.common.output import Listing, ago, latency, number
 from nodegate.common.model import Intent, Source, Status
 from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import named_chain, ownership_text, span
+from nodegate.core.views.formats import named_chain, owner_text, ownership_text, span
 
 if TYPE_CHECKING:
     from nodegate.core.views.costs import NodeCosts
@@ -142,6 +142,16 @@ def errors_listing(node: NodeDetail) -> Listing:
     return Listing(("METHOD", *counts, "CAUSES"), rows, right=counts, below=("CAUSES",))
 
 
+def _owner_facts(node: NodeDetail) -> dict[str, str]:
+    if node.owner is None:
+        return {}
+    facts = {"owner": owner_text(node.owner, on_probation=node.on_probation, suspended=node.suspended)}
+    if node.suspension is not None:
+        facts |= node.suspension.evidence
+        facts["witnesses"] = ", ".join(node.suspension.witnesses)
+    return facts
+
+
 def node_facts(node: NodeDetail) -> dict[str, object]:
     probe = node.observed
     usage = {}
@@ -174,6 +184,7 @@ def node_facts(node: NodeDetail) -> dict[str, object]:
         "weight": node.weight,
         "tier": node.tier,
         "ownership": ownership_text(node.ownership, node.effective_ownership),
+        **_owner_facts(node),
         "provider": node.provider
         and ", ".join(
             f"{name.replace('_', ' ')} {' '.join(value) if isinstance(value, list) else value}"

@@ -98,7 +98,7 @@ def drain_nodes(
 
 
 def serve_nodes(*, node_ids: NodeIds, options: JsonOptions) -> None:
-    """Return drained nodes to service, as soon as they are healthy."""
+    """Return drained nodes to service, as soon as they are healthy. This also lifts their owner's suspension."""
     with options.client() as daemon:
 
         def serve(node_id: str) -> None:

@@ -11,6 +11,7 @@ from nodegate.common.model.consensus import Consensus
 from nodegate.common.model.inventory import Inventory, Node
 from nodegate.common.model.probing import Observation
 from nodegate.common.model.routing import Plan, Running
+from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.times import Instant, Seconds
 from nodegate.common.model.trust import Trust
 from nodegate.common.model.usage import Usage
@@ -174,6 +175,7 @@ class Snapshot:
     usage: Mapping[str, Usage] = field(default_factory=dict)
     calls: CallStats = field(default_factory=dict)
     validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)
+    suspensions: Mapping[str, Suspension] = field(default_factory=dict)  # by owner
     registry_error: str | None = None
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()

@@ -164,6 +164,8 @@ class Traffic:
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
     metered: bool = False
+    audited: bool = False
+    """The pool has or expects third parties, whose responses are sampled."""
     beacon_errors: bool = False
     coded_errors: tuple[CodedError, ...] = ()
     """For providers in a pool without an error table."""

@@ -54,6 +54,7 @@ ALERT_EVENTS = (
     "node-changed", "token-changed", "password-changed", "cache-purged", "silence", "registration-ban", "loss-resolved",
     "reloaded", "reload-failed", "dominant-client", "quorum-failed", "quorum-outvoted", "cache-mismatch",
     "plan-changed", "key-quota-warning", "key-quota-exhausted", "key-expiring",
+    "owner-suspended", "suspension-lifted",
 )  # fmt: skip
 """One-off events: a rule on one of them fires at once and resolves after `clear` seconds."""
 

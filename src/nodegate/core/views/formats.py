@@ -80,6 +80,12 @@ def readable(text: str | None) -> str | None:
     return text.encode("utf-8", "replace").decode("utf-8")
 
 
+def owner_text(owner: str, *, on_probation: bool, suspended: bool) -> str:
+    if suspended:
+        return f"{owner} (suspended)"
+    return f"{owner} (on probation)" if on_probation else f"{owner} (established)"
+
+
 def ownership_text(stated: str | None, effective: str | None) -> str:
     if stated is not None:
         return str(stated)

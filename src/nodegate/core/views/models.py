@@ -121,6 +121,11 @@ class NodeRow(View):
     effective_ownership: Ownership | None = Field(
         None, description="whose node it is, as stated or as its record implies; null: unknown"
     )
+    owner: str | None = Field(None, description="identifies a third party; null for other nodes")
+    on_probation: bool = Field(False, description="a third party's node that is not established yet")
+    suspended: bool = Field(
+        False, description="drained, because a node of its owner has returned a false result"
+    )
     labels: Mapping[str, str] = Field(default_factory=dict, description="the operator's own labels")
     provider: ProviderView | None = Field(None, description="the provider's limits and price; null: none")
     headers: Mapping[str, str] = Field(
@@ -204,6 +209,29 @@ class ValidatorRegistrations(View):
     detail: str
 
 
+class SuspensionView(View):
+    """The false result for which an owner is suspended. The responses are excerpts of the compared fields."""
+
+    at: str
+    node: str = Field(description="the node that returned it")
+    witnesses: tuple[str, ...] = Field(description="the nodes that contradict it")
+    request: str
+    difference: str
+    response: str
+    witness_response: str
+
+    @property
+    def evidence(self) -> dict[str, str]:
+        """By heading. The owner may see all of it."""
+        return {
+            "suspended": f"{self.at}, for a false result from {self.node}",
+            "request": self.request,
+            "difference": self.difference,
+            "its response": self.response,
+            "witness's response": self.witness_response,
+        }
+
+
 class NodeDetail(NodeRow):
     """One node with its last probe and its HAProxy servers."""
 
@@ -211,6 +239,7 @@ class NodeDetail(NodeRow):
     servers: tuple[ServerRow, ...]
     methods: tuple[MethodErrors, ...] = ()
     validator_registrations: ValidatorRegistrations | None = None
+    suspension: SuspensionView | None = None
 
 
 class NodesDocument(View):

@@ -27,8 +27,11 @@ from nodegate.common.model import (
     Status,
     provider_of,
 )
+from nodegate.common.model.suspensions import Suspension
+from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.common.node_alias import alias
 from nodegate.common.settings import ProviderSettings
+from nodegate.core.access import stopped_by_operator
 from nodegate.core.views.calls import method_errors
 from nodegate.core.views.costs import usage_fields
 from nodegate.core.views.formats import iso, milliseconds, readable
@@ -39,6 +42,7 @@ from nodegate.core.views.models import (
     ObservationView,
     PlanDocument,
     ServerRow,
+    SuspensionView,
     ValidatorRegistrations,
     View,
     WithheldRow,
@@ -128,13 +132,23 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
     registrations = None
     if (replayed := snapshot.validator_registrations.get(node.id)) is not None:
         registrations = ValidatorRegistrations(**asdict(replayed))
+    evidence = None
+    if suspension := suspension_of(node, snapshot):
+        evidence = SuspensionView(at=iso(suspension.at), **asdict(suspension.lie))
     return NodeDetail(
         **_fields(node, snapshot, by_node),
         observed=observed,
         servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
         methods=method_errors(snapshot.calls.get(node.id, {})),
         validator_registrations=registrations,
+        suspension=evidence,
     )
+
+
+def suspension_of(node: Node, snapshot: Snapshot) -> Suspension | None:
+    if node.is_third_party and stopped_by_operator(node):
+        return snapshot.suspensions.get(owner_of(node))
+    return None
 
 
 def describe_change(change: Change) -> str:
@@ -238,6 +252,9 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "address": health.address,
         "pinned_address": node.address,
         "effective_ownership": node.effective_ownership,
+        "owner": owner_of(node) if node.is_third_party else None,
+        "on_probation": is_on_probation(node),
+        "suspended": suspension_of(node, snapshot) is not None,
         "alias": alias_of(snapshot, node.id),
         "provider": node.provider and ProviderSettings(**asdict(node.provider)).model_dump(mode="json"),
         "usage": usage_fields(node, snapshot.usage, snapshot.at),

@@ -15,6 +15,7 @@ from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
 from nodegate.nodes.kinds import adapter_of, adapters
+from nodegate.nodes.kinds.audits import audits_of
 from nodegate.nodes.kinds.error_tables import coded_errors
 from nodegate.nodes.kinds.policies import idempotent_methods
 from nodegate.nodes.registry.records.pools import upstream_paths
@@ -30,13 +31,16 @@ class DesiredConfigBuilder:
         self._paths: dict[str, str] = {}
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
+        # The first registration, and the last volunteer's departure, need no reload.
+        self._audited = frozenset(settings.portal.pools if settings.portal.listen else ())
         self._crowded: frozenset[str] = frozenset()
 
     def learn(self, nodes: Sequence[Node]) -> None:
-        """Record the upstream paths, headers and metering that the current `nodes` need."""
+        """Record the upstream paths, headers, metering and audits that the current `nodes` need."""
         self._paths = upstream_paths(nodes, self._paths)
         self._headers = custom_header_names(nodes, self._paths, self._settings)
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)
+        self._audited |= {node.pool for node in nodes if node.is_third_party}
 
     def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
         """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
@@ -75,6 +79,7 @@ class DesiredConfigBuilder:
             upstream_path=self._paths.get(pool, ""),
             headers=self._headers.get(pool, frozenset()),
             metered=pool in self._metered,
+            audited=pool in self._audited and bool(audits_of(kind).rules),
             coded_errors=coded_errors(),
             tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),
         )

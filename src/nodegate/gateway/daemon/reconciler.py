@@ -28,6 +28,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.call_stats import CallStats
 from nodegate.common.model.standby import idle_providers
+from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.validators import NodeRegistrations
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
@@ -106,6 +107,7 @@ class Reconciler:
     ejections: Callable[[], Mapping[str, Ejection]] = dict
     call_stats: Callable[[], CallStats] = dict
     validator_registrations: Callable[[], Mapping[str, NodeRegistrations]] = dict
+    suspensions: Callable[[], Mapping[str, Suspension]] = dict
     awaits_cluster: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
@@ -250,6 +252,7 @@ class Reconciler:
             storage_faults=self.storage_faults(),
             calls=self.call_stats(),
             validator_registrations=self.validator_registrations(),
+            suspensions=self.suspensions(),
             ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),
         )
         self.context.telemetry.in_flight.set(self.prober.stats().in_flight)

@@ -24,6 +24,7 @@ from nodegate.gateway.audit.registry import AuditedRegistry
 from nodegate.gateway.audit.spool import collect_forever
 from nodegate.gateway.cluster.cluster import Cluster
 from nodegate.gateway.cluster.rollback import roll_back
+from nodegate.gateway.daemon import suspensions
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.gateway.daemon.dominant_client import DominantClient
@@ -37,6 +38,7 @@ from nodegate.gateway.daemon.reconciler import Reconciler
 from nodegate.gateway.daemon.scaler import Scaler
 from nodegate.gateway.daemon.state import StateDir
 from nodegate.gateway.daemon.watch import Watch
+from nodegate.gateway.relay.audits import collect_findings
 from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.gateway.relay.members import MembersPublisher
 from nodegate.gateway.relay.monitor import RelayMonitor
@@ -127,6 +129,11 @@ class Daemon:
         self._revisions = ReplicatedKeys(directory.path / "policy-history.db", self.clock)
         keys, me = (self.cluster.keys, self.cluster.me) if self.cluster else (self._revisions, "")
         self.context.policies = VersionedPolicies(self.context.policies, keys, self.clock.system, me)
+        self._suspensions_file = ReplicatedKeys(directory.path / suspensions.FILE, self.clock)
+        self.suspensions = suspensions.Suspensions(
+            self.context, self.cluster.keys if self.cluster else self._suspensions_file
+        )
+        self.context.suspensions = self.suspensions
         self.api_keys = ApiKeyService(
             self.context, self.driver.paths, self.cluster.keys if self.cluster else None, self.cluster
         )
@@ -151,6 +158,7 @@ class Daemon:
             stack.push_async_callback(self.inner.close)
             stack.push_async_callback(self.api_keys.close)
             stack.push_async_callback(self._revisions.close)
+            stack.push_async_callback(self._suspensions_file.close)
             stack.push_async_callback(self._validator_store.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
@@ -192,6 +200,7 @@ class Daemon:
             ejections=lambda: self.outliers.ejections,
             call_stats=lambda: self.outliers.stats,
             validator_registrations=lambda: self.replay.states,
+            suspensions=lambda: self.suspensions.by_owner,
             context=self.context,
             driver=self.driver,
             policies=self.policies,
@@ -431,6 +440,10 @@ class Daemon:
             ),
             "persistent cache": self.cache.run,
             "cache disputes": self.cache.run_disputes,
+            "audits": lambda: collect_findings(
+                self.context, self.driver.paths.subscriptions_socket, self.suspensions.report
+            ),
+            "suspensions": self.suspensions.run,
             "open subscriptions": self.relay_monitor.run,
             "access log": lambda: watch_access_log(self.driver.access_log),
             **self.api_keys.jobs(),

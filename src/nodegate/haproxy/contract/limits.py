@@ -14,3 +14,9 @@ OVER_LIMIT_RULE = "cost-over-limit"
 
 EVIDENCE_TIMEOUT = 30
 """Seconds that a node may take for one of the cache's own requests."""
+
+CALLS_PER_SAMPLE = 28
+"""One call in this many is audited. Of 200 lies, all escape with a probability of 0.07%."""
+
+MAX_SAMPLE_BYTES = 16 * 2**20
+"""A larger request and response are not audited."""

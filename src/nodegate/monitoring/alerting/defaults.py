@@ -61,6 +61,7 @@ DEFAULT_RULES: tuple[Rule, ...] = (
     Rule(name="daemon-hung", on=("daemon-hung",), clear=Seconds(300.0)),
     Rule(name="relay-restarted", on=("relay-restarted",), clear=Seconds(300.0)),
     Rule(name="cache-mismatch", on=("cache-mismatch",), clear=Seconds(600.0)),
+    Rule(name="owner-suspended", on=("owner-suspended",), severity=_CRITICAL, clear=_HOUR),
     Rule(name="connections", on=("connections",), above=0.9, hold=Seconds(10.0), severity=_CRITICAL),
     Rule(name="certificate", on=("certificate-days",), below=14, repeat=Seconds(86_400.0)),
     Rule(name="certificate-critical", on=("certificate-days",), below=3, repeat=Seconds(21_600.0),

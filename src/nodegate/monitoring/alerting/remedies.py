@@ -45,6 +45,7 @@ REMEDIES: Mapping[str, Remedy] = {
     "haproxy-lost": Remedy("Check nodegate's log: client requests may be failing.", "nodegate status"),
     "haproxy-restarted": Remedy("See nodegate's log for the reason.", _EVENTS),
     "cache-mismatch": Remedy("Find the node that is wrong, drain it, and run `nodegate cache purge --node ID`.", _EVENTS),
+    "owner-suspended": Remedy("`nodegate nodes show ID` has both responses, and `nodegate nodes serve ID` lifts the suspension.", _EVENTS),
     "daemon-hung": Remedy("See the daemon's log, and whether the disk or the memory was overloaded.", _EVENTS),
     "relay-restarted": Remedy("See haproxy/subscriptions.log.1 in the state directory, and whether memory ran out.", _EVENTS),
     "connections": Remedy("Check which clients hold them, or raise gateway.maxconn.", "nodegate clients"),

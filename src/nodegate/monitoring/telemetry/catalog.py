@@ -131,6 +131,9 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_scaling_actions_total": _counter(
             "Autoscaling actions (`start`, `drain`, `stop`) by outcome: `ok` or `failed`.",
             "pool", "action", "outcome"),
+        "nodegate_audits_total": _counter(
+            "Sampled calls to third parties' nodes: confirmed, lie, disputed, inconclusive, uncheckable or skipped.",
+            "pool", "outcome"),
         "nodegate_registrations": _gauge("Nodes that owners have registered, by state.", "state"),
         "nodegate_portal_mails_total": _counter(
             "Attempts to send an email of the registration page: `sent`, `put off` or `given up`.", "outcome"),

@@ -85,6 +85,10 @@ class Kind(StrEnum):
     """A quorum read succeeded, but one node disagreed."""
     CACHE_MISMATCH = "cache-mismatch", _W
     """A [recheck](concepts/caching.md#rechecks) found a cache entry that differs from a node's result."""
+    OWNER_SUSPENDED = "owner-suspended", _C
+    """An [audit](concepts/audits.md) proved a response false, and all nodes of that owner were drained."""
+    SUSPENSION_LIFTED = "suspension-lifted"
+    """An operator ended an owner's suspension."""
     WITHHELD = "withheld", _W, "safety"
     """A [safety check](concepts/health-checks.md#safety-checks) is blocking changes to a pool."""
     RELEASED = "released", _I, "safety"

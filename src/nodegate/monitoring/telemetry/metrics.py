@@ -58,6 +58,7 @@ class Telemetry:
         self.haproxy_starts = self._register(Counter, "nodegate_haproxy_restarts_total")
         self.task_restarts = self._register(Counter, "nodegate_task_restarts_total")
 
+        self.audits = self._register(Counter, "nodegate_audits_total")
         self._events = self._register(Counter, "nodegate_events_total")
         self._sizes = self._register(Gauge, "nodegate_scaling_nodes")
         self._actions = self._register(Counter, "nodegate_scaling_actions_total")

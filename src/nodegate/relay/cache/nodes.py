@@ -1,4 +1,4 @@
-"""The cache's own requests to nodes, through HAProxy's frontend `evidence`."""
+"""The requests of the cache and of audits to nodes, through HAProxy's frontend `evidence`."""
 
 from __future__ import annotations
 
@@ -47,10 +47,10 @@ class Nodes:
         `expected` is what another node has returned."""
         max_bytes = 3 * len(expected) + spare_bytes
         if query.target:
-            headers = _headers(pool, state, node)
+            headers = server_headers(pool, state.sources[node].server)
             if query.accept:
                 headers["accept"] = query.accept
-            document = await self._request(node, "GET", query.target, headers, b"", max_bytes)
+            document = await self.request(node, query.target, headers, b"", max_bytes)
             if document is None:
                 return None
             return pack_document(*document)
@@ -66,15 +66,20 @@ class Nodes:
 
     async def post(self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int) -> bytes | None:
         """The source's response to a JSON-RPC request. None after any error, and if it has over `max_bytes`."""
-        headers = {**_headers(pool, state, node), "content-type": "application/json"}
-        response = await self._request(node, "POST", "/", headers, body, max_bytes)
+        headers = server_headers(pool, state.sources[node].server)
+        response = await self.request(node, "/", headers, body, max_bytes)
         if response is None:
             return None
         return response[1]
 
-    async def _request(
-        self, node: str, method: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int
+    async def request(
+        self, node: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int
     ) -> tuple[Mapping[str, str], bytes] | None:
+        """The headers and body of the node's response. `headers` include its `server_headers`."""
+        method = "GET"
+        if body:
+            method = "POST"
+            headers = {**headers, "content-type": "application/json"}
         with suppress(OSError):
             async with asyncio.timeout(EVIDENCE_TIMEOUT):
                 with await self._client.request(method, target, headers.items(), body, reuse=True) as reply:
@@ -91,5 +96,5 @@ class Nodes:
         return None
 
 
-def _headers(pool: str, state: PoolState, node: str) -> dict[str, str]:
-    return {"host": "evidence", "user-agent": _USER_AGENT, POOL: pool, SERVER: state.sources[node].server}
+def server_headers(pool: str, server: str) -> dict[str, str]:
+    return {"host": "evidence", "user-agent": _USER_AGENT, POOL: pool, SERVER: server}

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from nodegate.common.errors import BadDocument, Conflict, NotFound, Refused
 from nodegate.common.model import Intent, Inventory, Node
+from nodegate.common.model.trust import owner_of
 from nodegate.common.ports import Registry
 from nodegate.context import GatewayContext
 from nodegate.monitoring.telemetry.logs import LogEvent, record
@@ -74,7 +75,10 @@ async def change(
         log_change(node_id, {name: document_of(stored).get(name) for name in changes}, by=by)
         return stored
 
-    return await write_with_retry(context.registry, node_id, write, version)
+    changed = await write_with_retry(context.registry, node_id, write, version)
+    if changes.get("intent") == Intent.SERVE and changed.is_third_party and context.suspensions is not None:
+        await context.suspensions.lift(owner_of(changed))
+    return changed
 
 
 async def forget(context: GatewayContext, node_id: str, version: int | None) -> None:

@@ -33,6 +33,7 @@ SIGNAL_PAGES = {
     "haproxy-restarted": "/events",
     "daemon-hung": "/events",
     "relay-restarted": "/events",
+    "owner-suspended": "/events",
     "cache-mismatch": "/events",
     "connections": "/clients?by=open",
 }

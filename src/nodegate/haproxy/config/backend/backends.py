@@ -36,6 +36,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.providers import quotas
+from nodegate.haproxy.config.relay.audits import sampling_lines
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import METHODS, Paths, map_reference
@@ -94,6 +95,7 @@ class _LaneRules:
         yield from self._headers_and_cookies()
         yield from self._routing()
         yield from self._response_headers()
+        yield from sampling_lines(self.gateway, self.name, self.lane)
         # Last, because most requests skip the rules after its first.
         if self.policy is not None and self.lane not in {HISTORY_LANE, UPGRADE_LANE}:
             yield from shedding_lines(error_responses.style_of(self.traffic), self.name, self.queue_timeout)

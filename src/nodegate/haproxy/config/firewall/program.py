@@ -38,6 +38,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "history.lua"),
     ("nodegate.haproxy.config.firewall", "provider_terms.lua"),
+    ("nodegate.haproxy.config.relay", "audits.lua"),
 )
 
 

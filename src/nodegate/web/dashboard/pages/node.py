@@ -8,10 +8,11 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from nicegui import ui
+from nicegui.elements.mixins.text_element import TextElement
 
 from nodegate.common.model import Instant, Intent
 from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import named_chain, ownership_text
+from nodegate.core.views.formats import named_chain, owner_text, ownership_text
 from nodegate.core.views.models import NodeDetail
 from nodegate.core.views.nodes import node_detail
 from nodegate.monitoring.history import HEIGHT, LATENCY, Point
@@ -70,6 +71,7 @@ async def build(frame: Frame) -> None:
                 serve = button("Serve", lambda: _set_intent(frame, node_id, Intent.SERVE))
                 change = button("Change", lambda: _change(frame, node_id), main=True)
         put = facts(_facts(detail, frame.zone, frame.context.clock.now()))
+        evidence = tag("pre").classes("record").props('tabindex="0" aria-label="Evidence for the suspension"')
 
     def show(data: LiveData) -> None:
         fresh = node_detail(data.snapshot, node_id)
@@ -84,6 +86,7 @@ async def build(frame: Frame) -> None:
             return
         show_status(status, state(dict(fresh)))
         reasons.set_text("; ".join(fresh.reasons))
+        _show_evidence(evidence, fresh)
         put(_facts(fresh, frame.zone, data.at))
         traffic.show(_servers(data, fresh))
         error_rates.show(fresh.methods)
@@ -136,6 +139,9 @@ async def _change(frame: Frame, node_id: str) -> None:
 def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
     observed = detail.observed
     age = height_age(dict(detail), now)
+    owner = "-"
+    if detail.owner is not None:
+        owner = owner_text(detail.owner, on_probation=detail.on_probation, suspended=detail.suspended)
     probe = "none yet"
     if observed is not None:
         outcome = observed.failure or "responded"
@@ -160,12 +166,20 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Weight": f"{detail.weight} of 256",
         "Tier": str(detail.tier),
         "Ownership": ownership_text(detail.ownership, detail.effective_ownership),
+        "Owner": owner,
         "Labels": format_labels(detail.labels) or "-",
         "Key": detail.key or "-",
         "Probed address": detail.address or "-",
         "Last probe": probe,
         "Message": (observed.text if observed is not None else "") or "-",
     }
+
+
+def _show_evidence(element: TextElement, detail: NodeDetail) -> None:
+    element.set_visibility(detail.suspended)
+    if detail.suspension is not None:
+        lines = {**detail.suspension.evidence, "witnesses": ", ".join(detail.suspension.witnesses)}
+        element.set_text("\n".join(f"{name:<20}{text}" for name, text in lines.items()))
 
 
 def _servers(data: LiveData, detail: NodeDetail) -> Iterator[dict[str, Any]]:

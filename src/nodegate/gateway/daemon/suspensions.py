@@ -1,0 +1,123 @@
+"""Suspends the owners of lying nodes. See docs/concepts/audits.md.
+
+Their nodes are drained as by an operator, which every gateway and release obeys. The evidence is kept in a key-value
+store: the cluster's, or a file of this gateway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+import msgspec
+
+from nodegate.common.errors import NodegateError, NotFound, Refused
+from nodegate.common.model import Intent, Inventory, Node
+from nodegate.common.model.suspensions import Lie, Suspension
+from nodegate.common.model.trust import owner_of
+from nodegate.common.ports import KeyValues
+from nodegate.context import GatewayContext
+from nodegate.core.access import stopped_by_operator
+from nodegate.monitoring.telemetry.events import Kind, event
+from nodegate.nodes.registry.embedded.losses import format_ids
+from nodegate.web.api.intents import write_with_retry
+
+log = logging.getLogger("nodegate.daemon")
+
+PREFIX = "nodegate/suspensions/"
+FILE = "suspensions.db"
+
+READ_INTERVAL = 2.0
+"""Seconds until a suspension by another gateway is shown, or a failed write is repeated."""
+
+
+class Suspensions:
+    """`by_owner` has the suspensions as last read."""
+
+    def __init__(self, context: GatewayContext, keys: KeyValues) -> None:
+        self._context = context
+        self._keys = keys
+        self._pending: dict[str, Lie] = {}
+        self._reported = asyncio.Event()
+        self.by_owner: Mapping[str, Suspension] = {}
+
+    def report(self, lie: Lie) -> None:
+        self._pending.setdefault(lie.owner, lie)
+        self._reported.set()
+
+    async def run(self) -> None:
+        while True:
+            self._reported.clear()
+            await self.apply()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._reported.wait(), READ_INTERVAL)
+
+    async def apply(self) -> None:
+        """Suspend the reported owners, and read all suspensions."""
+        for owner, lie in list(self._pending.items()):
+            try:
+                await self._suspend(lie)
+                del self._pending[owner]
+            except NodegateError as error:
+                log.error("%s has lied, but its owner cannot be suspended yet: %s", lie.node, error)
+        if any(view.trust.owners for view in self._context.snapshot().health.pools.values()):
+            with suppress(NodegateError):  # the registry's watch reports it
+                await self._read()
+
+    async def has(self, owner: str) -> bool:
+        return await self._keys.get(_key(owner)) is not None
+
+    async def lift(self, owner: str) -> None:
+        self._pending.pop(owner, None)
+        if await self.has(owner):
+            with suppress(NotFound):
+                await self._keys.delete(_key(owner))
+            self._context.audit(
+                Kind.SUSPENSION_LIFTED, "gateway", f"the suspension of {owner} is lifted", owner=owner
+            )
+            await self._read()
+
+    async def _suspend(self, lie: Lie) -> None:
+        """The record comes first, so that the owner cannot register a node between the two steps."""
+        context = self._context
+        now = context.clock.now()
+        if await self.has(lie.owner) and all(map(stopped_by_operator, await self._nodes_of(lie.owner))):
+            return
+        await self._keys.put(_key(lie.owner), msgspec.json.encode(Suspension(at=now, lie=lie)))
+        names = [node.id for node in await self._nodes_of(lie.owner)]
+        for name in sorted(names, key=lambda name: name != lie.node):
+            with suppress(NotFound, Refused):  # it has left meanwhile
+                await write_with_retry(context.registry, name, self._drain)
+        text = (
+            f"{lie.node} has returned a false result for {lie.request.partition(' ')[0]}, so its owner {lie.owner} is "
+            f"suspended with all nodes: {format_ids(names)}"
+        )
+        context.alerting.emit(event(now, Kind.OWNER_SUSPENDED, f"node/{lie.node}", text, owner=lie.owner))
+        log.warning("%s", text)
+
+    async def _nodes_of(self, owner: str) -> list[Node]:
+        nodes = (await self._context.registry.read()).nodes
+        return [node for node in nodes if node.is_third_party and owner_of(node) == owner]
+
+    async def _drain(self, node: Node, inventory: Inventory) -> None:
+        """A node that its owner has paused becomes one that only an operator can resume."""
+        if node.intent is not Intent.REMOVE and not stopped_by_operator(node):
+            await self._context.registry.put(replace(node, intent=Intent.DRAIN, by_owner=False))
+
+    async def _read(self) -> None:
+        found = {}
+        for entry in (await self._keys.below(PREFIX)).entries.values():
+            with suppress(ValueError):  # `has` still refuses its owner
+                suspension = msgspec.json.decode(entry.value, type=Suspension)
+                found[suspension.lie.owner] = suspension
+        if found != self.by_owner:
+            self.by_owner = found
+            self._context.wake()
+
+
+def _key(owner: str) -> str:
+    """A label may have characters that a store does not allow in keys."""
+    return PREFIX + owner.encode().hex()

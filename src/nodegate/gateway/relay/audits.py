@@ -1,0 +1,90 @@
+"""The daemon's side of audits: tells the relay what the nodes have, and collects its findings."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import closing, suppress
+from pathlib import Path
+
+import msgspec
+
+from nodegate.common.model import BlockParameter, Consensus, Node, Reading, Snapshot
+from nodegate.common.model.inventory import by_pool
+from nodegate.common.model.suspensions import Lie
+from nodegate.context import GatewayContext
+from nodegate.core.views.nodes import status_of
+from nodegate.nodes.kinds import adapter_of, conventions_of
+from nodegate.nodes.kinds.audits import audits_of
+from nodegate.relay.audits.messages import STATE_PATH, AuditedPool, Coverage, Findings
+from nodegate.relay.http.client import Client
+
+POLL_INTERVAL = 0.2
+IDLE_INTERVAL = 1.0
+TIMEOUT = 10.0
+"""All in seconds."""
+
+
+async def collect_findings(context: GatewayContext, socket: Path, report: Callable[[Lie], None]) -> None:
+    """Runs until cancelled. `socket` is the relay's."""
+    snapshot = None
+    pools: dict[str, AuditedPool] = {}
+    with closing(Client(socket)) as relay:
+        while True:
+            if snapshot is not context.snapshot():
+                snapshot = context.snapshot()
+                pools = audited_pools(snapshot)
+            findings = await _exchange(relay, pools) if pools else Findings()
+            for lie in findings.lies.values():
+                report(lie)
+            for pool, counts in findings.counts.items():
+                for outcome, count in counts.items():
+                    context.telemetry.audits.labels(pool, outcome.value).inc(count)
+            await asyncio.sleep(POLL_INTERVAL if pools else IDLE_INTERVAL)
+
+
+async def _exchange(relay: Client, pools: dict[str, AuditedPool]) -> Findings:
+    """Empty while the relay is down, which its supervisor reports."""
+    with suppress(OSError, ValueError):
+        async with asyncio.timeout(TIMEOUT):
+            state = msgspec.json.encode(pools)
+            with await relay.request("PUT", STATE_PATH, [("host", "relay")], state, reuse=False) as reply:
+                body = b""
+                while chunk := await reply.content.read(2**16):
+                    body += chunk
+        return msgspec.json.decode(body, type=Findings)
+    return Findings()
+
+
+def audited_pools(snapshot: Snapshot) -> dict[str, AuditedPool]:
+    views = {name: view for name, view in snapshot.health.pools.items() if view.trust.owners}
+    if not views:
+        return {}
+    healthy = (node for node in snapshot.nodes if status_of(snapshot, node.id).is_healthy)
+    return {
+        pool: AuditedPool(
+            kind=kind,
+            chain=views[pool].chain or "",
+            method_key=adapter_of(kind).traffic.method_key,
+            headers={name.lower(): text for name, text in conventions_of(kind).headers.items()},
+            nodes={node.id: _coverage(node, views[pool].consensus, snapshot) for node in nodes},
+        )
+        for pool, nodes in by_pool(healthy).items()
+        if pool in views and audits_of(kind := nodes[0].kind).rules
+    }
+
+
+def _coverage(node: Node, consensus: Consensus, snapshot: Snapshot) -> Coverage:
+    height = snapshot.health.nodes[node.id].height
+    last_final = -1
+    if height is not None and consensus.finalized and node.id in consensus.verified:
+        last_final = min(height, consensus.finalized.height)
+    pruned = None
+    if (observation := snapshot.observations.get(node.id)) and isinstance(observation.outcome, Reading):
+        pruned = observation.outcome.pruned
+    return Coverage(
+        last_final=last_final,
+        honours_block=consensus.block_parameter.get(node.id) is BlockParameter.HONOURED,
+        pruned=pruned,
+        is_provider=node.is_provider,
+    )

@@ -1,0 +1,103 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: copies a random sample of requests and their responses to the relay. audits.py has the rules.
+--
+--   lua.nodegate_sample SOCKET WATCHED SAMPLED MAX_BYTES   a filter. It watches one request in WATCHED, and copies one in
+--                                                          SAMPLED of those, or more if they are batches
+
+do
+  local MAX_HELD_BYTES = 64 * 1024 * 1024 -- in one thread
+  local OVERHEAD_BYTES = 64 * 1024 -- counted for each copy, which also bounds their number
+  local SEND_TIMEOUT_MS = 5 * 1000
+  local PARTIAL_CONTENT = 206
+  local CLIENT_FRONTENDS = { clients = true, calls = true, history = true }
+
+  local held_bytes, held_by_server = 0, {}
+
+  local Sample = { id = "nodegate audit sample", flags = filter.FLT_CFG_FL_HTX }
+  Sample.__index = Sample
+
+  -- Without an instance, HAProxy runs the request as if the backend had no filter.
+  function Sample:new()
+    if math.random(Sample.watched) == 1 then return setmetatable({ size = 0 }, Sample) end
+  end
+
+  function Sample:release()
+    if self.size > 0 then
+      held_bytes = held_bytes - self.size
+      local left = held_by_server[self.server] - self.size
+      held_by_server[self.server] = left > 0 and left or nil
+    end
+    self.size = 0
+    self.chunks = nil
+  end
+
+  -- A server may hold no more than is left, so that its unfinished responses cannot displace those of the others.
+  function Sample:hold(bytes)
+    self.size = self.size + bytes
+    held_bytes = held_bytes + bytes
+    held_by_server[self.server] = (held_by_server[self.server] or 0) + bytes
+    if self.size > Sample.max_bytes or held_by_server[self.server] > MAX_HELD_BYTES - held_bytes then self:release() end
+  end
+
+  -- This precedes the backend's rules, which rewrite the path.
+  function Sample:start_analyze(txn, channel)
+    local f = txn.f
+    if channel:is_resp() or not CLIENT_FRONTENDS[f:fe_name()] then return end
+    local body = f:req_body() or ""
+    local _, calls = string.gsub(body, '"method"', "", Sample.sampled)
+    self.weight = math.max(1, calls)
+    if math.random(Sample.sampled) > self.weight then return end
+    self.line = f:method() .. " " .. (f:pathq() or "/")
+    self.chunks = { body }
+    if #body < (f:req_body_size() or 0) then -- a large body, which the relay has admitted within its own memory budget
+      self.chunks = {}
+      filter.register_data_filter(self, channel)
+    end
+  end
+
+  function Sample:http_headers(txn, message)
+    if not (self.chunks and message:is_resp()) then return end
+    self.server = txn.f:srv_name()
+    local status = txn.f:status()
+    if not self.server or status // 100 ~= 2 or status == PARTIAL_CONTENT then return self:release() end
+    local body = table.concat(self.chunks)
+    local head = table.concat({ txn:get_var(Var.POOL), self.server, self.weight, #body, self.line }, " ")
+    self.chunks = { head, "\n", body }
+    self:hold(OVERHEAD_BYTES + #body)
+    filter.register_data_filter(self, message.channel)
+  end
+
+  function Sample:http_payload(_, message)
+    local chunk = self.chunks and message:body()
+    if not chunk then return end
+    table.insert(self.chunks, chunk)
+    if self.server then self:hold(#chunk) end
+  end
+
+  function Sample:http_end(_, message)
+    if not (self.chunks and self.server and message:is_resp()) then return end
+    local body = table.concat(self.chunks)
+    self.chunks = nil
+    core.register_task(function()
+      local client = core.httpclient()
+      local headers = { ["content-length"] = { tostring(#body) } }
+      pcall(client.put, client, { url = "http://relay/samples", dst = Sample.destination, timeout = SEND_TIMEOUT_MS, headers = headers, body = body })
+      self:release()
+    end)
+  end
+
+  function Sample:end_analyze(_, channel)
+    if self.chunks and channel:is_resp() then self:release() end
+  end
+
+  Sample.__gc = Sample.release -- an aborted request may end without any callback
+
+  core.register_filter("nodegate_sample", Sample, function(class, arguments)
+    Sample.destination = "unix@" .. arguments[1]
+    Sample.watched = tonumber(arguments[2])
+    Sample.sampled = tonumber(arguments[3])
+    Sample.max_bytes = tonumber(arguments[4])
+    return class
+  end)
+end

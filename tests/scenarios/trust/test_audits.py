@@ -1,0 +1,146 @@
+"""Audits of what clients really get from volunteers, with the shipped sampling rate."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import aiohttp
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from nodegate.common.model import Seconds
+from support import until
+from support.gateway import ROUND_ROBIN, Gateway, declared, quick_lab
+
+CLIENT = {"User-Agent": "wallet", "X-IOTA-API-Version": "1"}
+WITHOUT_CACHE = "[cache]\nenabled = false\n" + ROUND_ROBIN
+
+
+@dataclass
+class Volunteer:
+    """A proxy for a lab node. It compresses, and lies only to clients."""
+
+    id: str
+    kind: str
+    upstream: str
+    session: aiohttp.ClientSession
+    url: str = ""
+    falsify: Callable[[str], str] = str
+
+    async def handle(self, request: web.BaseRequest) -> web.Response:
+        url = self.upstream + request.path_qs
+        headers = {**CLIENT, "Content-Type": "application/json"}
+        async with self.session.request(
+            request.method, url, data=await request.read() or None, headers=headers
+        ) as reply:
+            text = await reply.text()
+        if request.headers.get("User-Agent") == "wallet":
+            text = self.falsify(text)
+        response = web.json_response(text=text, status=reply.status)
+        response.enable_compression()
+        return response
+
+
+@asynccontextmanager
+async def pool(kind: Any) -> AsyncIterator[tuple[Gateway, Volunteer]]:
+    """An own node, Ann's honest one, and two of Eve's."""
+    async with quick_lab(interval=Seconds(2)) as lab, aiohttp.ClientSession() as session:
+        own, honest, sibling, hidden = [
+            await lab.add(kind=kind, name=name) for name in ("own", "ann-1", "eve-2", "hidden")
+        ]
+        liar = Volunteer("eve-1", kind, hidden.url, session)
+        async with RawTestServer(liar.handle) as server:
+            liar.url = f"http://127.0.0.1:{server.port}"
+            toml = WITHOUT_CACHE
+            for node in (honest, liar, sibling):
+                toml += declared([node]) + 'ownership = "third-party"\n'
+                toml += f'labels = {{ volunteer = "{node.id[:3]}", probation = "passed" }}\n'
+            async with Gateway([own], toml=toml, trusted=True) as gateway:
+                await gateway.until_serving("own", "ann-1", "eve-1", "eve-2")
+                yield gateway, liar
+
+
+async def audits(gateway: Gateway) -> dict[str, float]:
+    headers = {"Authorization": f"Bearer {(gateway.state / 'token').read_text().strip()}"}
+    async with aiohttp.request("GET", f"http://{gateway.admin}/metrics", headers=headers) as response:
+        found = re.findall(r'nodegate_audits_total\{outcome="(\w+)".* (\S+)', await response.text())
+    return {outcome: float(count) for outcome, count in found}
+
+
+async def call_until(outcome: str, gateway: Gateway, path: str, body: Any, encoding: str = "gzip") -> None:
+    async with aiohttp.ClientSession(gateway.url, headers={**CLIENT, "Accept-Encoding": encoding}) as session:
+
+        async def call() -> None:
+            for _ in range(10):
+                async with session.request("POST" if body else "GET", path, json=body) as response:
+                    assert response.status == 200
+                    assert "error" not in await response.json()
+
+        async def has_outcome() -> bool:
+            await asyncio.gather(*(call() for _ in range(4)))
+            return outcome in await audits(gateway)
+
+        await until(has_outcome, what=f"an audit ends as {outcome}")
+
+
+async def until_suspended(gateway: Gateway) -> None:
+    for name in ("eve-1", "eve-2"):
+        await gateway.until_node(name, lambda row: row["suspended"] and not row["serving"], "is suspended")
+    assert (await gateway.nodes())["ann-1"]["intent"] == "serve"
+
+
+def rpc(method: str, *params: object, id: int = 1) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": id, "method": method, "params": params}
+
+
+async def test_a_lie_in_a_large_batch_suspends_all_nodes_of_its_owner_until_the_operator_lifts_that() -> None:
+    async with pool("evm") as (gateway, liar):
+        height = (await gateway.nodes())["own"]["height"]
+        batch = [rpc("eth_getBlockByNumber", hex(height - 5 - n), True, id=n) for n in range(8)]
+        await call_until("confirmed", gateway, "/", batch)
+        assert "lie" not in await audits(gateway)
+
+        liar.falsify = lambda text: re.sub(r'"value": ?"\w+"', " " * 20_000 + '"value":"0xbad"', text)
+        await call_until("lie", gateway, "/", batch, encoding="identity")
+        await until_suspended(gateway)
+
+        async def has_alert() -> bool:
+            return "its owner eve is suspended" in json.dumps(await gateway.api("GET", "/api/v1/alerts"))
+
+        await until(has_alert, what="the operator is alerted")
+        await gateway.restart()
+        await until_suspended(gateway)
+        shown = " ".join((await gateway.cli("nodes", "show", "eve-2")).out.split())
+        assert "owner eve (suspended)" in shown
+        assert 'result.transactions.0.value is "0xbad" instead of' in shown
+
+        assert (await gateway.cli("nodes", "serve", "eve-1")).code == 0
+        await gateway.until_serving("eve-1")
+        await gateway.until_node("eve-2", lambda row: not row["suspended"], "is merely drained")
+
+
+@pytest.mark.parametrize(
+    ("kind", "field"), [("rebased", "timestampMs"), ("hornet", "timestamp"), ("iri", "balances")]
+)
+async def test_a_compressed_lie_of_an_iota_node_is_caught(kind: str, field: str) -> None:
+    async with pool(kind) as (gateway, liar):
+        height = (await gateway.nodes())["own"]["height"] - 5
+        path, body = {
+            "rebased": ("/", rpc("iota_getCheckpoint", str(height))),
+            "hornet": (f"/api/core/v2/milestones/by-index/{height}", None),
+            "iri": ("/", {"command": "getBalances", "addresses": ["A" * 81] * 500, "threshold": 100}),
+        }[kind]
+        await call_until("confirmed", gateway, path, body)
+        liar.falsify = lambda text: re.sub(rf'("{field}":\D*)', r"\g<1>7", text)
+        await call_until("lie", gateway, path, body)
+        await until_suspended(gateway)
+        evidence = (await gateway.api("GET", "/api/v1/nodes/eve-1"))["suspension"]
+        assert evidence["difference"].startswith(f"result.{field}")
+        assert evidence["witnesses"] == ["own"]
