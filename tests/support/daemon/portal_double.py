@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from email.message import EmailMessage
@@ -13,6 +13,7 @@ import httpx
 
 from nodegate.common.errors import NodegateError
 from nodegate.common.model import FleetHealth, Instant, NodeHealth, Snapshot, Status
+from nodegate.common.model.suspensions import Suspension
 from nodegate.common.settings import Settings
 from nodegate.common.settings.mail import MailSettings
 from nodegate.context import GatewayContext
@@ -42,6 +43,7 @@ class Rig:
     statuses: dict[str, Status] = field(default_factory=dict)
     reasons: tuple[str, ...] = ("it is ill",)
     asked: list[str] = field(default_factory=list)
+    suspensions: Mapping[str, Suspension] = field(default_factory=dict)
     service: PortalService = field(init=False)
     node: NodeServer = field(init=False)
 
@@ -63,6 +65,7 @@ class Rig:
         daemon = DaemonDouble(settings, self.clock, self.registry, directory=self.directory)
         self.events, context = daemon.alerting.emitted, daemon.context()
         context.snapshot = self.snapshot
+        self.context = context
         self.service = PortalService(PortalParts(context, self._send, self._look_up))
 
     def snapshot(self) -> Snapshot:
@@ -76,6 +79,7 @@ class Rig:
         return Snapshot(
             at=self.clock.now(),
             started_at=T0,
+            suspensions=self.suspensions,
             health=FleetHealth(nodes=verdicts),
             inventory=type(inventory)(
                 nodes=inventory.nodes, index=inventory.index, read_at=Instant(self.clock.now() + 1)

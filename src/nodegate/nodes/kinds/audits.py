@@ -40,6 +40,13 @@ class Source(Lookup, frozen=True, kw_only=True):
     height: str = ""
 
 
+class Marker(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The methods that create something with a random id in a node's memory, and delete it by that id."""
+
+    create: str
+    delete: str
+
+
 class Rule(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     calls: tuple[str, ...]
     """Patterns for a REST path, or for a method and its arguments as compact JSON with sorted keys. The group `height` is
@@ -71,6 +78,8 @@ class KindAudits(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Finds a block's hash, which shows whether two nodes are on the same chain."""
     identity: Lookup | None = None
     """Finds the node's id in its peer-to-peer network."""
+    marker: Marker | None = None
+    """Recognises a node whose public API has no such id."""
     empty_if_zero: dict[str, str] = {}
     """An empty list may come from pruning. These lists are really empty if the other field of their object is zero."""
     unordered: frozenset[str] = frozenset()

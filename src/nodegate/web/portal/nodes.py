@@ -10,8 +10,10 @@ from functools import partial
 from nodegate.common.addresses import limit_key_of, url_host_port
 from nodegate.common.errors import BadDocument, Conflict, NotFound
 from nodegate.common.model import Intent, Inventory, Node
+from nodegate.common.model.trust import OWNER_LABEL
 from nodegate.common.ports import Registry
 from nodegate.common.settings import Settings, default_id
+from nodegate.common.settings.labels import MAX_LABELS
 from nodegate.core.access import operator_override, stopped_by_operator
 from nodegate.nodes.registry.records.node import new_node
 from nodegate.nodes.registry.records.pools import conflicts
@@ -26,7 +28,7 @@ class Nodes:
     registry: Registry
     settings: Settings
 
-    async def join(self, registration: Registration, weight: int) -> Node:
+    async def join(self, registration: Registration, weight: int, owner: str) -> Node:
         """Add the node to the registry, or return the existing one. Raises BadDocument if it does not fit its pool."""
         for _ in range(MAX_ATTEMPTS):
             inventory = await self.registry.read()
@@ -34,7 +36,7 @@ class Nodes:
             for name in _ids(registration):
                 existing = names.get(name)
                 if existing is None:
-                    node = self._new(registration, name, weight, inventory)
+                    node = self._new(registration, name, weight, owner, inventory)
                     try:
                         return await self.registry.put(node)
                     except Conflict:
@@ -55,6 +57,16 @@ class Nodes:
             return await self.registry.put(revised)
 
         return await write_with_retry(self.registry, node_id, write)
+
+    async def add_label(self, node_id: str, name: str, value: str) -> None:
+        """An operator's value for that label stays, and so do all other labels."""
+
+        def labelled(node: Node) -> Node:
+            if len(node.labels) >= MAX_LABELS:
+                return node
+            return replace(node, labels={name: value, **node.labels})
+
+        await self.change(node_id, labelled)
 
     async def remove(self, node_id: str | None, *, by_owner: bool = False) -> None:
         """Drain and remove the node; does nothing when it is gone already."""
@@ -86,7 +98,9 @@ class Nodes:
         nodes = (await self.registry.read()).nodes
         return any(node.address is None and url_host_port(node.url) in endpoints for node in nodes)
 
-    def _new(self, registration: Registration, name: str, weight: int, inventory: Inventory) -> Node:
+    def _new(
+        self, registration: Registration, name: str, weight: int, owner: str, inventory: Inventory
+    ) -> Node:
         fields = {
             "id": name,
             "url": registration.url,
@@ -94,6 +108,7 @@ class Nodes:
             "pool": registration.pool,
             "weight": weight,
             "address": registration.address,
+            "labels": {OWNER_LABEL: owner},
         }
         node = new_node(fields, file="registration")
         if (fault := conflicts(node, inventory, self.settings, file="registration")) is not None:

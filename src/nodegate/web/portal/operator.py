@@ -22,7 +22,7 @@ from nodegate.web.portal import queries
 from nodegate.web.portal.lifecycle import registration_event
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import NOT_ENDED, Registration, State
-from nodegate.web.portal.registrations import Registrar
+from nodegate.web.portal.registrations import OWNER_SUSPENDED, Registrar
 
 log = logging.getLogger("nodegate.portal")
 
@@ -48,6 +48,10 @@ class Operator:
         return RegistrationsDocument(registrations=tuple(map(self._row, found)), mails=mails)
 
     async def approve(self, registration_id: str) -> RegistrationRow:
+        """If the node waits because its owner is suspended, this lifts the suspension."""
+        waiting = await self._store.transact(lambda db: queries.get(db, registration_id))
+        if (waiting.state, waiting.reason) == (State.WAITING, OWNER_SUSPENDED) and self._context.suspensions:
+            await self._context.suspensions.lift(await self._registrar.owner_label(waiting))
 
         def work(db: sqlite3.Connection) -> tuple[Registration, bool]:
             current = queries.get(db, registration_id)

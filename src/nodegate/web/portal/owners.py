@@ -139,6 +139,7 @@ def owned_node(
         "description": description,
         "reasons": reasons or ((registration.reason,) if registration.reason and not active else ()),
         "facts": _facts(registration, detail),
+        "evidence": detail.suspension.evidence if detail and detail.suspension else {},
         "progress": progress,
         "proven": span(registration.proven),
         "probation": span(settings.probation),
@@ -156,6 +157,12 @@ def _display_status(registration: Registration, detail: NodeDetail | None) -> tu
         return registration.state.value, tone, _STATE_DESCRIPTIONS[registration.state]
     if detail is None:
         return "joining", "plain", "Your node has just joined; it is checked in a moment."
+    if detail.suspended:
+        return (
+            "suspended",
+            "bad",
+            "One of your nodes has returned a false result. Only the operator can resume them.",
+        )
     if detail.intent is Intent.DRAIN:
         who = "You have" if detail.by_owner else "The operator of this fleet has"
         return "paused", "mild", f"{who} paused this node; it gets no new requests."

@@ -15,7 +15,7 @@ from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteSt
 from nodegate.core.views.formats import iso
 from nodegate.core.views.registrations import MailsView, RegistrationBanRow
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY
-from nodegate.web.portal.records import OPEN, Mail, MailKind, Registration, State
+from nodegate.web.portal.records import OPEN, Mail, MailKind, Registration, State, owner_address
 
 DB = sqlite3.Connection
 
@@ -64,6 +64,24 @@ def listed(db: DB, states: Iterable[State] = State) -> tuple[Registration, ...]:
 def of_owner(db: DB, mailbox: str) -> tuple[Registration, ...]:
     """All registrations with one e-mail address, the newest first."""
     return _select(db, "mailbox = ? ORDER BY created_at DESC, id", mailbox.lower())
+
+
+def siblings(db: DB, registration: Registration) -> list[Registration]:
+    """The owner's other open registrations, under any spelling of the address; the oldest first."""
+    return [
+        other
+        for other in listed(db, OPEN)
+        if other.owner == registration.owner and other.id != registration.id
+    ]
+
+
+def mark_done(db: DB, registration: Registration, step: str) -> None:
+    db.execute("INSERT OR IGNORE INTO done VALUES (?, ?)", (registration.id, step))
+
+
+def done(db: DB) -> set[tuple[str, str]]:
+    """The steps that must not be repeated, each with its registration's id."""
+    return {(row["registration"], row["step"]) for row in db.execute("SELECT * FROM done")}
 
 
 def of_node(db: DB, node_id: str) -> Registration | None:
@@ -161,7 +179,7 @@ def bans(db: DB) -> tuple[RegistrationBanRow, ...]:
 def matches(subject: str, registration: Registration) -> bool:
     """True if the ban covers the registration's owner, the owner's mail domain, or its address."""
     if "@" in subject:
-        return subject in {registration.mailbox, f"@{registration.mail_domain}"}
+        return owner_address(subject) == registration.owner or subject == f"@{registration.mail_domain}"
     network = ip_network(subject)
     ip = ip_address(registration.address)
     return network.version == ip.version and ip in network
@@ -231,6 +249,7 @@ def prune(db: DB, now: Instant, *, link_life: Seconds) -> None:
     db.execute(
         "DELETE FROM registrations WHERE ended_at IS NOT NULL AND ended_at <= ?", (now - ENDED_RETENTION,)
     )
+    db.execute("DELETE FROM done WHERE registration NOT IN (SELECT id FROM registrations)")
     db.execute("DELETE FROM mails WHERE given_up = 1 AND created_at <= ?", (now - ENDED_RETENTION,))
 
 
@@ -272,6 +291,10 @@ _HELD_TABLE = """
     COMMIT;
 """
 """Nodes that need an operator's approval to return. The table was added later; older releases ignore it."""
+_DONE_TABLE = (
+    "CREATE TABLE IF NOT EXISTS done (registration TEXT, step TEXT, PRIMARY KEY (registration, step))"
+)
+"""Older releases ignore this one, too."""
 # FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
 _FORM = DatabaseSpec(
     name="the portal's store", application=0x6E6F6470, schema=1, tables=_TABLES, synchronous="FULL", busy=5.0
@@ -283,6 +306,7 @@ class _PortalFile(SqliteFile):
         db = super()._connect()
         if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'held'").fetchone() is None:
             db.executescript(_HELD_TABLE)
+        db.execute(_DONE_TABLE)
         db.row_factory = sqlite3.Row
         return db
 

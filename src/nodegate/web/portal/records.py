@@ -56,12 +56,25 @@ class Registration:
 
     @property
     def mailbox(self) -> str:
-        """The e-mail address in lower case, which identifies the owner."""
+        """The e-mail address in lower case. Only the same mailbox has access to a registration."""
         return self.email.lower()
+
+    @property
+    def owner(self) -> str:
+        return owner_address(self.email)
 
     @property
     def mail_domain(self) -> str:
         return self.mailbox.rpartition("@")[2]
+
+
+def owner_address(email: str) -> str:
+    """Identifies an owner for limits, bans and votes. It grants no access: at some domains, `a+b@` is not `a@`."""
+    name, _, domain = email.lower().rpartition("@")
+    name = name.partition("+")[0] or name
+    if domain in {"gmail.com", "googlemail.com"}:
+        return f"{name.replace('.', '')}@gmail.com"
+    return f"{name}@{domain}"
 
 
 class MailKind(StrEnum):
@@ -77,6 +90,7 @@ class MailKind(StrEnum):
     BACK = "back"
     REMOVED = "removed"
     REJECTED = "rejected"
+    SUSPENDED = "suspended"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

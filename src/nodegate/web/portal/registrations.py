@@ -11,6 +11,7 @@ from dataclasses import replace
 from nodegate.common.addresses import limit_key_of
 from nodegate.common.errors import NodegateError, NotFound, Refused
 from nodegate.common.model import Instant, Seconds
+from nodegate.common.model.trust import OWNER_LABEL
 from nodegate.common.settings import Settings
 from nodegate.common.settings.mail import checked_mailbox
 from nodegate.monitoring.telemetry.events import Kind
@@ -18,10 +19,11 @@ from nodegate.web.portal import queries
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence
 from nodegate.web.portal.check import CheckResult
+from nodegate.web.portal.duplicates import Duplicates
 from nodegate.web.portal.lifecycle import probation_weight, registration_event
 from nodegate.web.portal.pages import FormErrors, LinkExpired, RateLimited
 from nodegate.web.portal.parts import PortalParts
-from nodegate.web.portal.records import NOT_ENDED, OPEN, MailKind, Registration, State, mail_to
+from nodegate.web.portal.records import NOT_ENDED, OPEN, MailKind, Registration, State, mail_to, owner_address
 from nodegate.web.portal.tokens import Purpose, Token
 
 log = logging.getLogger("nodegate.portal")
@@ -29,6 +31,7 @@ log = logging.getLogger("nodegate.portal")
 HOUR = Seconds(3600.0)
 DAY = Seconds(86_400.0)
 LINK_USED = "This link has been used; each link works once."
+OWNER_SUSPENDED = "its owner is suspended for a false result"
 
 
 class Registrar:
@@ -42,6 +45,7 @@ class Registrar:
         self._nodes = parts.nodes
         self._clock = parts.context.clock
         self._settings = parts.context.settings.portal
+        self._duplicates = Duplicates(parts.context)
         self.kinds = kinds_of(parts.context.settings)
         self.wake_outbox = wake_outbox
 
@@ -111,7 +115,7 @@ class Registrar:
         address in the meantime."""
         token, registration = await self.read_link(Purpose.CONFIRM, text)
         foreign = await self._nodes.is_foreign(registration)
-        drained = await self._nodes.drained_at(registration)
+        objection = await self._objection(registration)
         now = self._clock.now()
 
         def work(db: sqlite3.Connection) -> tuple[Registration, bool]:
@@ -128,7 +132,9 @@ class Registrar:
                 raise Refused(
                     "This node's address has been registered in the meantime, or is not accepted here."
                 )
-            reason = queries.held(db, current) or drained
+            if len(queries.siblings(db, current)) >= self._settings.nodes_per_owner:
+                raise Refused("You have reached the limit of nodes for one owner in the meantime.")
+            reason = queries.held(db, current) or objection
             state = State.WAITING if self._settings.approval or reason else State.APPROVED
             confirmed = replace(current, state=state, confirmed_at=now, told_at=None, reason=reason)
             queries.save(db, confirmed)
@@ -145,6 +151,28 @@ class Registrar:
             self.wake_outbox()
         return await self.admit(confirmed)
 
+    async def _objection(self, registration: Registration) -> str:
+        """Why the node needs an operator's approval, judging by the other nodes; "" if it does not."""
+        if await self._is_suspended(await self.owner_label(registration)):
+            return OWNER_SUSPENDED
+        if drained := await self._nodes.drained_at(registration):
+            return drained
+        if await self._duplicates.is_in_pool(registration):
+            return "this node seems to be in the pool already, at another address"
+        return ""
+
+    async def owner_label(self, registration: Registration) -> str:
+        """That of the owner's other nodes, which an operator may have changed, or else a pseudonym."""
+        labels = {
+            node.id: node.labels.get(OWNER_LABEL) for node in (await self._context.registry.read()).nodes
+        }
+        siblings = await self._store.transact(lambda db: queries.siblings(db, registration))
+        known = filter(None, (labels.get(each.node_id or "") for each in siblings))
+        return next(known, self._parts.signer.pseudonym(registration.owner))
+
+    async def _is_suspended(self, owner: str) -> bool:
+        return self._context.suspensions is not None and await self._context.suspensions.has(owner)
+
     async def admit(self, registration: Registration) -> Registration:
         """Add an approved node to the registry; while that cannot be written, `Watch` tries again."""
         if registration.state is not State.APPROVED:
@@ -152,7 +180,15 @@ class Registrar:
         now = self._clock.now()
         weight = probation_weight(registration.proven, self._settings)
         try:
-            node = await self._nodes.join(registration, weight)
+            owner = await self.owner_label(registration)
+            if await self._is_suspended(owner):
+                waiting = await self._store.transact(
+                    lambda db: queries.change(
+                        db, registration.id, (State.APPROVED,), state=State.WAITING, reason=OWNER_SUSPENDED
+                    )
+                )
+                return waiting or registration
+            node = await self._nodes.join(registration, weight, owner)
         except NodegateError as error:
             log.warning("%s cannot join yet: %s", registration.url, error)
             return registration
@@ -281,7 +317,7 @@ class Registrar:
         if not self._may_mail(db, registration.mailbox, now) or queries.banned(db, registration):
             return
         other = queries.conflicting(db, registration, per_address=self._settings.nodes_per_address)
-        mine = [one for one in queries.of_owner(db, registration.mailbox) if one.state in OPEN]
+        mine = queries.siblings(db, registration)
         if other is not None and other.mailbox == registration.mailbox:
             queries.add_mail(db, mail_to(other, MailKind.KNOWN, now))
         elif other is not None or foreign:
@@ -298,7 +334,9 @@ class Registrar:
         """True if the limit allows another mail to this address. Requests that send no mail are counted too: otherwise
         a faster response would reveal that the address is not registered."""
         limit = self._settings.recipient_mails
-        return queries.count_request(db, f"mail {mailbox}", now, limit=limit, window=HOUR) is None
+        return (
+            queries.count_request(db, f"mail {owner_address(mailbox)}", now, limit=limit, window=HOUR) is None
+        )
 
     async def _limit(self, what: str, subject: str, limit: int, window: Seconds = HOUR) -> None:
         """Count a request of `subject`. Raises RateLimited with the message `what`."""

@@ -7,6 +7,7 @@ changed or forged. It names the registration, never the e-mail address, because 
 from __future__ import annotations
 
 import hashlib
+import hmac
 from dataclasses import dataclass
 from enum import StrEnum
 
@@ -64,6 +65,11 @@ class Signer:
         except (BadData, ValueError, TypeError) as error:
             raise Refused("this link is invalid, or was altered") from error
         return Token(purpose=purpose, subject=subject, nonce=nonce, expires=Instant(float(expires)))
+
+    def pseudonym(self, owner: str) -> str:
+        """Without the key, nobody can test a guess of the address."""
+        digest = hmac.digest(self._key.encode(), f"pseudonym {owner}".encode(), "sha256")
+        return f"owner-{digest.hex()[:12]}"
 
     def _serializer(self, purpose: Purpose) -> URLSafeSerializer:
         return URLSafeSerializer(

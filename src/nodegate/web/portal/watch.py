@@ -22,6 +22,7 @@ from nodegate.web.portal.lifecycle import NodeState, next_state, probation_weigh
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import Mail, Registration, State
 from nodegate.web.portal.registrations import Registrar
+from nodegate.web.portal.standing import Standing
 
 log = logging.getLogger("nodegate.portal")
 
@@ -42,6 +43,7 @@ class Watch:
         self._clock = parts.context.clock
         self._settings = parts.context.settings.portal
         self._registrar = registrar
+        self._standing = Standing(parts, registrar)
         self._last: Instant | None = None
         self._pruned: Instant | None = None
         self._proven: dict[tuple[str, Instant | None], Seconds] = {}
@@ -74,6 +76,10 @@ class Watch:
         snapshot = self._context.snapshot()
         if snapshot.registry_error is None and snapshot.inventory is not None:
             await self._update_active(active, snapshot, now, elapsed)
+            current = [
+                replace(one, proven=self._proven.get((one.id, one.joined_at), one.proven)) for one in active
+            ]
+            await self._standing.update(current, snapshot)
         await self._check_moved(active, snapshot, now)
 
     async def _prune(self, now: Instant) -> None:

@@ -33,22 +33,22 @@ def nodes() -> Nodes:
 
 
 async def test_a_node_joins_once_and_beside_others_of_its_name(nodes: Nodes) -> None:
-    first = await nodes.join(MINE, 10)
+    first = await nodes.join(MINE, 10, "ann")
     assert (first.url, first.address, first.weight) == (MINE.url, MINE.address, 10)
-    assert await nodes.join(MINE, 20) == first
-    moved = await nodes.join(replace(MINE, address="192.0.2.2"), 10)
+    assert await nodes.join(MINE, 20, "ann") == first
+    moved = await nodes.join(replace(MINE, address="192.0.2.2"), 10, "ann")
     assert moved.id == f"{first.id}-01234567"
     with pytest.raises(BadDocument, match="holds iri nodes, this one is hornet"):
-        await nodes.join(replace(MINE, url="http://b.example:1", kind="hornet"), 10)
+        await nodes.join(replace(MINE, url="http://b.example:1", kind="hornet"), 10, "ann")
     await nodes.remove(first.id, by_owner=True)
     with pytest.raises(Conflict, match="still being removed"):
-        await nodes.join(MINE, 10)
+        await nodes.join(MINE, 10, "ann")
 
 
 async def test_a_node_that_is_gone_needs_no_removal(nodes: Nodes) -> None:
     await nodes.remove("gone")
     await nodes.remove(None)
-    node = await nodes.join(MINE, 10)
+    node = await nodes.join(MINE, 10, "ann")
     await nodes.remove(node.id)
     (left,) = (await nodes.registry.read()).nodes
     assert (left.intent, left.by_owner) == (Intent.REMOVE, False)
@@ -56,7 +56,7 @@ async def test_a_node_that_is_gone_needs_no_removal(nodes: Nodes) -> None:
 
 async def test_an_address_is_known_by_what_operators_did_there(nodes: Nodes) -> None:
     assert (await nodes.drained_at(MINE), await nodes.is_foreign(MINE)) == ("", False)
-    node = await nodes.join(MINE, 10)
+    node = await nodes.join(MINE, 10, "ann")
     assert (await nodes.drained_at(MINE), await nodes.is_foreign(MINE)) == ("", False)
     await nodes.change(node.id, lambda each: replace(each, intent=Intent.DRAIN, by_owner=True))
     assert await nodes.drained_at(MINE) == ""

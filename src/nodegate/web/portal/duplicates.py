@@ -1,0 +1,86 @@
+"""Recognises a node that is already in its pool under another address, where the kind's API reveals that."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from nodegate.common.model import Answer, Intent, Node, Question
+from nodegate.common.placeholders import dig
+from nodegate.context import GatewayContext
+from nodegate.nodes.kinds.audits import Lookup, Marker, audits_of
+from nodegate.nodes.kinds.checks.documents import document_of
+from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
+from nodegate.nodes.probe.exchange import Deadline, Exchanger
+from nodegate.nodes.probe.target import subject_of, upstreams_of
+from nodegate.web.portal.check import PROBE_TIMEOUT
+from nodegate.web.portal.records import Registration
+
+MAX_CONCURRENT_REQUESTS = 64
+
+ID_LENGTHS = range(24, 129)
+"""A shorter id may come from a counter, which has the same values on other nodes."""
+
+
+class Duplicates:
+    """The result may count only against the newcomer, because anybody can copy a node's identity."""
+
+    def __init__(self, context: GatewayContext) -> None:
+        self._context = context
+        self._upstreams = upstreams_of(context.settings)
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
+
+    async def is_in_pool(self, registration: Registration) -> bool:
+        """Raises Unavailable if the registry cannot be read, or this machine cannot probe."""
+        kind = audits_of(registration.kind)
+        node = Node(
+            id="check",
+            url=registration.url,
+            kind=registration.kind,
+            pool=registration.pool,
+            address=registration.address,
+        )
+        others = [
+            other
+            for other in (await self._context.registry.read()).nodes
+            if other.pool == node.pool and other.intent is not Intent.REMOVE and not other.is_provider
+        ]
+        if others and kind.identity is not None:
+            identity = await self._ask(node, kind.identity)
+            return _is_unique(identity) and identity in await self._ask_all(others, kind.identity)
+        if others and kind.marker is not None:
+            return await self._shares_memory(node, others, kind.marker)
+        return False
+
+    async def _shares_memory(self, node: Node, others: Sequence[Node], marker: Marker) -> bool:
+        """Another node's word is not enough: the marker must really be gone from this one."""
+        name = await self._ask(node, Lookup(method=marker.create))
+        deletion = Lookup(method=marker.delete, params=(name,))
+        is_claimed = _is_unique(name) and True in await self._ask_all(others, deletion)
+        return await self._ask(node, deletion) is not True and is_claimed
+
+    async def _ask_all(self, nodes: Sequence[Node], lookup: Lookup) -> list[Any]:
+        return await asyncio.gather(*(self._ask(node, lookup) for node in nodes))
+
+    async def _ask(self, node: Node, lookup: Lookup) -> Any:
+        """None after any error."""
+        call = Call(method=lookup.method, params=lookup.params)
+        request = Question(method="GET", path=lookup.path) if lookup.path else single(call)
+        target = replace(subject_of(node, self._upstreams).target, pinned=node.address)
+        async with self._slots, Exchanger(max_bytes=self._context.settings.probe.max_bytes) as exchanger:
+            response = (await exchanger.send(target, request, Deadline.within(PROBE_TIMEOUT))).outcome
+        if not isinstance(response, Answer):
+            return None
+        return dig(
+            document_of(response) if lookup.path else parse_single(call, response).result, lookup.field
+        )
+
+
+def _is_unique(name: Any) -> bool:
+    return (
+        isinstance(name, str)
+        and len(name.removeprefix("0x").strip("0")) in ID_LENGTHS
+        and len(name) in ID_LENGTHS
+    )
