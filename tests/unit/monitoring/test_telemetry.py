@@ -127,6 +127,7 @@ def busy() -> DaemonDouble:
     daemon.telemetry.set_sizes("main", wanted=1)
     daemon.telemetry.set_registrations({"active": 1}, 2)
     daemon.telemetry.count_mail("sent")
+    daemon.telemetry.audits.labels("main", "confirmed").inc()
     daemon.telemetry.count_events([event(T0, Kind.STARTED, "gateway", "started")])
     return daemon
 

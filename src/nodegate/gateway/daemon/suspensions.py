@@ -14,8 +14,8 @@ from dataclasses import replace
 
 import msgspec
 
-from nodegate.common.errors import NodegateError, NotFound, Refused
-from nodegate.common.model import Intent, Inventory, Node
+from nodegate.common.errors import NodegateError, NotFound
+from nodegate.common.model import Intent, Node
 from nodegate.common.model.suspensions import Lie, Suspension
 from nodegate.common.model.trust import owner_of
 from nodegate.common.ports import KeyValues
@@ -23,7 +23,6 @@ from nodegate.context import GatewayContext
 from nodegate.core.access import stopped_by_operator
 from nodegate.monitoring.telemetry.events import Kind, event
 from nodegate.nodes.registry.embedded.losses import format_ids
-from nodegate.web.api.intents import write_with_retry
 
 log = logging.getLogger("nodegate.daemon")
 
@@ -87,22 +86,23 @@ class Suspensions:
         if await self.has(lie.owner) and all(map(stopped_by_operator, await self._nodes_of(lie.owner))):
             return
         await self._keys.put(_key(lie.owner), msgspec.json.encode(Suspension(at=now, lie=lie)))
-        names = [node.id for node in await self._nodes_of(lie.owner)]
-        for name in sorted(names, key=lambda name: name != lie.node):
-            with suppress(NotFound, Refused):  # it has left meanwhile
-                await write_with_retry(context.registry, name, self._drain)
+        nodes = await self._nodes_of(lie.owner)
+        for node in sorted(nodes, key=lambda node: node.id != lie.node):
+            await self._drain(node)
+        names = [node.id for node in nodes]
         text = (
             f"{lie.node} has returned a false result for {lie.request.partition(' ')[0]}, so its owner {lie.owner} is "
             f"suspended with all nodes: {format_ids(names)}"
         )
         context.alerting.emit(event(now, Kind.OWNER_SUSPENDED, f"node/{lie.node}", text, owner=lie.owner))
         log.warning("%s", text)
+        await self._read()
 
     async def _nodes_of(self, owner: str) -> list[Node]:
         nodes = (await self._context.registry.read()).nodes
         return [node for node in nodes if node.is_third_party and owner_of(node) == owner]
 
-    async def _drain(self, node: Node, inventory: Inventory) -> None:
+    async def _drain(self, node: Node) -> None:
         """A node that its owner has paused becomes one that only an operator can resume."""
         if node.intent is not Intent.REMOVE and not stopped_by_operator(node):
             await self._context.registry.put(replace(node, intent=Intent.DRAIN, by_owner=False))

@@ -63,13 +63,16 @@ class Audit:
         )
 
     def _is_proven(self, heard: Mapping[str, Testimony], witnesses: list[str]) -> bool:
-        """The contradiction is confirmed, and the claim is not. Owners also need a majority of all who were asked."""
+        """Owners can prevent a suspension on one trusted node's word only as a majority."""
         trust = self.members.trust
         accusers = {name for name, testimony in heard.items() if testimony.difference}
-        if not trust.confirms(accusers) or trust.confirms(heard.keys() - accusers):
+        supporters = heard.keys() - accusers
+        if any(map(trust.is_trusted, supporters)):
             return False
+        if any(map(trust.is_trusted, accusers)):
+            return not trust.confirms(supporters) or len(supporters) < len(accusers)
         votes = {name: name in accusers for name in witnesses}
-        return any(map(trust.is_trusted, accusers)) or trust.elect(votes) is True
+        return trust.elect(votes) is True and not trust.confirms(supporters)
 
     def _is_available(self, node: str) -> bool:
         return node in self.members.servers and node in self.pool.nodes

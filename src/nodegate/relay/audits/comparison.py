@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
-from os.path import commonprefix
+from itertools import zip_longest
 from typing import Any
 
 from nodegate.nodes.kinds.audits import KindAudits
@@ -96,7 +96,8 @@ def excerpts(first: Any, second: Any, limit: int = MAX_EXCERPT_CHARS) -> tuple[s
     texts = [compact(first), compact(second)]
     start = 0
     if max(map(len, texts)) > limit:
-        start = max(0, len(commonprefix(texts)) - limit // 2)  # noqa: RUF071 -- these are no paths
+        unequal = (index for index, pair in enumerate(zip_longest(*texts)) if pair[0] != pair[1])
+        start = max(0, next(unequal, 0) - limit // 2)
     return excerpt(texts[0], start, limit), excerpt(texts[1], start, limit)
 
 

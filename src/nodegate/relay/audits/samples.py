@@ -109,8 +109,10 @@ def _batch_claims(calls: list[Any], responses: Any) -> list[Claim]:
     ids = [str(call.get("id")) if isinstance(call, dict) else "" for call in calls]
     if not isinstance(responses, list) or not all(map(_PLAIN_ID.fullmatch, ids)):
         return []
+    # A node with 32-bit ids may return the same one for two calls.
+    ids = [str(int(name) % 2**32) if name.isdecimal() else name for name in ids]
     counts = Counter(ids)
-    by_id = {name: call for name, call in zip(ids, calls, strict=True) if counts[name] == 1}
+    by_id = {str(call.get("id")): call for name, call in zip(ids, calls, strict=True) if counts[name] == 1}
     objects = [each for each in responses if isinstance(each, dict)][: 2 * len(calls)]
     return [claim for each in objects for claim in _call_claims(by_id.get(str(each.get("id"))), each)]
 

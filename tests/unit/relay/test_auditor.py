@@ -1,0 +1,279 @@
+"""The verdicts of audits, and what they cost."""
+
+from __future__ import annotations
+
+import asyncio
+import gzip
+import json
+from collections import Counter
+from collections.abc import Callable, Mapping
+from random import Random
+from typing import Any, cast
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.common.model.trust import Trust
+from nodegate.haproxy.contract.limits import CALLS_PER_SAMPLE
+from nodegate.nodes.kinds import adapter_of, adapters
+from nodegate.nodes.kinds.audits import audits_of
+from nodegate.relay.audits import auditor
+from nodegate.relay.audits.messages import AuditedPool, Coverage, Findings
+from nodegate.relay.audits.samples import Sample, claims_of, parse_sample
+from nodegate.relay.cache.nodes import Nodes
+from nodegate.relay.members import Members
+
+TX, OTHER_TX, HASH, ORPHAN = ("0x" + digit * 64 for digit in "abcd")
+ACCOUNT = "0x" + "e" * 40
+PLACE = {"blockHash": HASH, "blockNumber": "0x70", "transactionHash": TX}
+LOG = {**PLACE, "address": ACCOUNT, "topics": [HASH], "data": "0x01"}
+RECEIPT = {**PLACE, "status": "0x1", "to": ACCOUNT, "logs": [LOG], "logsBloom": "0x10"}
+BLOCK = {"hash": HASH, "number": "0x70", "gasUsed": "0x1", "transactions": [TX, HASH]}
+INVENTED = {**RECEIPT, "transactionHash": OTHER_TX}
+FAILED = {**RECEIPT, "status": "0x0"}
+GET_RECEIPT = ("eth_getTransactionReceipt", [TX])
+GET_OTHER = ("eth_getTransactionReceipt", [OTHER_TX])
+GET_LOGS = ("eth_getLogs", [{"topics": [[None]]}])
+GET_BLOCK = ("eth_getBlockByHash", [HASH, False])
+GET_BALANCE = ("eth_getBalance", [ACCOUNT, "0x10"])
+
+Behaviour = Callable[[str, Any], Any]
+
+
+def honest(method: str, params: Any) -> Any:
+    if params[0] in (OTHER_TX, ORPHAN):
+        return None
+    results = {"eth_getTransactionReceipt": RECEIPT, "eth_getLogs": [LOG], "eth_getBalance": "0x5"}
+    return results.get(method, BLOCK)
+
+
+def but(**results: Any) -> Behaviour:
+    return lambda method, params: results.get(method, honest(method, params))
+
+
+def rpc(call: tuple[str, Any], id: object = 1) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": id, "method": call[0], "params": call[1]}
+
+
+def sample(request: Any, response: Any, node: str = "eve") -> Sample:
+    bodies = [each if isinstance(each, bytes) else json.dumps(each).encode() for each in (request, response)]
+    return parse_sample(f"main {node} 1 {len(bodies[0])} POST /\n".encode() + b"".join(bodies))
+
+
+class Pool:
+    """Nodes whose names begin with `own` are trusted. The others' owner is their name up to an underscore."""
+
+    def __init__(self, kind: str = "evm", chain: str = "1", /, **nodes: Behaviour) -> None:
+        self.nodes = {"eve": honest, **nodes}
+        self.asked: Counter[str] = Counter()
+        owners = {name: name.partition("_")[0] for name in self.nodes if not name.startswith("own")}
+        trust = Trust(trusted=frozenset(self.nodes.keys() - owners), owners=owners, voters=frozenset(owners))
+        members = Members(trust=trust, servers={name: name for name in self.nodes})
+        coverage = dict.fromkeys(self.nodes, Coverage(last_final=0x60, honours_block=True))
+        self.state = AuditedPool(
+            kind=kind, chain=chain, method_key=adapter_of(kind).traffic.method_key, nodes=coverage
+        )
+        self.auditor = auditor.Auditor(cast(Nodes, self), lambda _: members, Random(1))
+        self.findings()
+
+    def findings(self) -> Findings:
+        return self.auditor.exchange({"main": self.state})
+
+    async def request(
+        self, node: str, target: str, headers: Mapping[str, str], body: bytes, max_bytes: int
+    ) -> Any:
+        self.asked[node] += 1
+        await asyncio.sleep(0)
+        call = json.loads(body)
+        result = self.nodes[node](call.get("method"), call.get("params"))
+        return {}, json.dumps({"result": result} if "method" in call else result).encode()
+
+    async def outcome_of(self, copy: Sample) -> str:
+        await self.auditor.audit(copy)
+        [outcome] = self.findings().counts["main"]
+        return outcome
+
+    async def outcome(self, call: tuple[str, Any], result: Any) -> str:
+        return await self.outcome_of(sample(rpc(call), {"id": 1, "result": result}))
+
+
+@pytest.fixture(autouse=True)
+def _without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(auditor, "RETRY_DELAY", 0)
+
+
+LIES = {
+    "status": (GET_RECEIPT, FAILED),
+    "invented receipt": (GET_OTHER, INVENTED),
+    "invented final block": (GET_OTHER, {**INVENTED, "blockHash": ORPHAN, "blockNumber": "0x10"}),
+    "another transaction's receipt": (GET_RECEIPT, {**INVENTED, "blockHash": ORPHAN}),
+    "removed log": (GET_RECEIPT, {**RECEIPT, "logs": [], "logsBloom": "0x00"}),
+    "added log": (GET_LOGS, [LOG, {**LOG, "data": "0x02"}]),
+    "log of an invented transaction": (GET_LOGS, [{**LOG, "transactionHash": OTHER_TX}]),
+    "truncated block": (GET_BLOCK, {**BLOCK, "transactions": [TX]}),
+    "final balance": (GET_BALANCE, "0x6"),
+}
+
+
+@pytest.mark.parametrize("name", LIES)
+async def test_a_lie_is_proven_by_a_trusted_node_or_by_two_other_owners(name: str) -> None:
+    assert await Pool(own=honest).outcome(*LIES[name]) == "lie"
+    assert await Pool(ann=honest, bob=honest).outcome(*LIES[name]) == "lie"
+    assert await Pool(ann_1=honest, ann_2=honest, eve_2=honest).outcome(*LIES[name]) == "disputed"
+
+
+HONEST = {
+    "lag": (GET_RECEIPT, None, honest, "uncheckable"),
+    "lagging witness": (GET_RECEIPT, RECEIPT, lambda *_: None, "inconclusive"),
+    "late index": (GET_RECEIPT, RECEIPT, but(eth_getTransactionReceipt=None), "inconclusive"),
+    "reorg": (GET_RECEIPT, {**FAILED, "blockHash": ORPHAN}, honest, "inconclusive"),
+    "preconfirmation": (GET_OTHER, {**INVENTED, "blockHash": "0x" + "0" * 64}, honest, "uncheckable"),
+    "old orphan by hash": (
+        ("eth_getBlockReceipts", [ORPHAN]),
+        [{**INVENTED, "blockHash": ORPHAN, "blockNumber": "0x10"}],
+        honest,
+        "inconclusive",
+    ),
+    "older finalized block": (
+        ("eth_getBlockByNumber", ["finalized", False]),
+        {**BLOCK, "hash": ORPHAN, "number": "0x10"},
+        honest,
+        "inconclusive",
+    ),
+    "pruned body": (GET_BLOCK, {**BLOCK, "transactions": []}, honest, "confirmed"),
+    "pruned witness": (
+        GET_OTHER,
+        INVENTED,
+        but(eth_getBlockByHash={**BLOCK, "transactions": []}),
+        "inconclusive",
+    ),
+    "pruned state": (GET_BALANCE, "0x0", honest, "uncheckable"),
+    "pruned state of the witness": (GET_BALANCE, "0x5", but(eth_getBalance="0x0"), "inconclusive"),
+    "filter read differently": (GET_LOGS, [LOG], but(eth_getLogs=[]), "confirmed"),
+    "missing logs": (GET_LOGS, [LOG], but(eth_getLogs=[{**LOG, "data": "0x02"}, LOG]), "confirmed"),
+    "other software": (
+        GET_RECEIPT,
+        {**RECEIPT, "status": 1, "to": ACCOUNT.upper(), "blockNumber": "0x070", "l1Fee": "0x1"},
+        but(eth_getTransactionReceipt={**RECEIPT, "l1Fee": "0x2", "from": ACCOUNT}),
+        "confirmed",
+    ),
+    "latest state": (("eth_getBalance", [ACCOUNT, "latest"]), "0x6", honest, "uncheckable"),
+    "recent state": (("eth_getBalance", [ACCOUNT, "0x61"]), "0x6", honest, "uncheckable"),
+    "odd number": (("eth_getBalance", [ACCOUNT, "010"]), "0x6", honest, "uncheckable"),
+    "gas cap": (("eth_call", [{"data": "0x5a"}, "0x10"]), "0x6", but(eth_call="0x7"), "uncheckable"),
+    "fork": (GET_BALANCE, "0x6", but(eth_getBlockByNumber={**BLOCK, "hash": ORPHAN}), "inconclusive"),
+}
+
+
+@pytest.mark.parametrize("name", HONEST)
+async def test_an_honest_difference_proves_nothing(name: str) -> None:
+    call, result, witness, outcome = HONEST[name]
+    assert await Pool(own=witness).outcome(call, result) == outcome
+
+
+async def test_an_unlisted_system_transaction_is_no_lie_on_polygon() -> None:
+    assert await Pool("evm", "137", own=honest).outcome(GET_OTHER, INVENTED) == "inconclusive"
+
+
+async def test_neither_one_faulty_trusted_node_nor_a_minority_of_owners_decides() -> None:
+    false = but(eth_getTransactionReceipt=FAILED)
+    silent = but(eth_getTransactionReceipt=None)
+    for pool in (
+        Pool(own=false, own_2=honest),
+        Pool(own=false, ann=honest, bob=honest),
+        Pool(mal=false, max=false, ann=honest, bob=silent, cid=silent),
+    ):
+        outcomes = {await pool.outcome(GET_RECEIPT, RECEIPT) for _ in range(50)}
+        assert "disputed" in outcomes
+        assert "lie" not in outcomes
+    with_accomplices = Pool(own=honest, mal=false, max=false, ann=honest, bob=honest)
+    assert await with_accomplices.outcome(GET_RECEIPT, FAILED) == "lie"
+
+
+@pytest.mark.parametrize(
+    "request_body",
+    [
+        [rpc(GET_RECEIPT, 1), rpc(GET_OTHER, 1)],
+        [rpc(GET_RECEIPT, 1), rpc(GET_OTHER, "1")],
+        [rpc(GET_RECEIPT, 1), rpc(GET_OTHER, 1.0)],
+        [rpc(GET_RECEIPT, 1), rpc(GET_OTHER, 2**32 + 1)],
+        [{**rpc(GET_RECEIPT), "Params": [OTHER_TX]}],
+        b'[{"id":1,"method":"a","params":[1],"params":[2]}]',
+    ],
+)
+def test_an_ambiguous_request_is_not_audited(request_body: Any) -> None:
+    assert claims_of(sample(request_body, [{"id": 1, "result": INVENTED}]), "method") == []
+
+
+@pytest.mark.parametrize("disguise", [gzip.compress, lambda body: b"\xef\xbb\xbf" + body + b"\xff"])
+async def test_an_encoding_does_not_hide_a_lie(disguise: Callable[[bytes], bytes]) -> None:
+    body = disguise(json.dumps({"id": 1, "result": FAILED}).encode())
+    assert await Pool(own=honest).outcome_of(sample(rpc(GET_RECEIPT), body)) == "lie"
+
+
+async def test_the_evidence_is_short_and_shows_the_difference() -> None:
+    pool = Pool("iri", own=lambda *_: {"trytes": ["9" * 2673, "A" * 2673]})
+    request = {"command": "getTrytes", "hashes": ["A" * 81, "B" * 81]}
+    assert await pool.outcome_of(sample(request, {"trytes": ["C" * 2673, "9" * 2673]})) == "inconclusive"
+    for _ in range(2):
+        await pool.auditor.audit(sample(request, {"trytes": ["C" * 2673, "A" * 2000 + "\x1b" + "A" * 672]}))
+    lie = pool.findings().lies["eve"]
+    assert "A\\u001bA" in lie.difference
+    assert "A\\u001bA" in lie.response
+    assert len(repr(lie)) < 2000
+
+
+VALUES = st.recursive(
+    st.sampled_from([None, True, 1, 1.5, "", "0x10", HASH, "\ud800"]),
+    lambda inner: (
+        st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from([*RECEIPT, *BLOCK]), inner, max_size=3)
+    ),
+    max_leaves=6,
+)
+
+
+@given(st.sampled_from(list(LIES.values())), st.sampled_from([*RECEIPT, *BLOCK]), VALUES)
+def test_any_result_of_either_node_gets_an_outcome(lie: tuple[Any, Any], field: str, value: Any) -> None:
+    call, result = lie
+    damaged = {**RECEIPT, **BLOCK, field: value}
+    for each in (value, damaged, [damaged]):
+        assert asyncio.run(Pool(own=honest).outcome(call, each))
+        assert asyncio.run(Pool(own=but(**{call[0]: each})).outcome(call, result))
+
+
+async def test_a_liar_among_300_volunteers_is_caught_within_2000_responses(seed: int) -> None:
+    random = Random(seed)
+    volunteers = [f"v{number}" for number in range(300)]
+    pool = Pool(own=honest, **dict.fromkeys(volunteers, honest))
+    for _ in range(2000):
+        result = FAILED if random.random() < 0.1 else RECEIPT
+        if random.randrange(CALLS_PER_SAMPLE) == 0:
+            copies = [
+                sample(rpc(GET_RECEIPT), {"result": RECEIPT}, node) for node in random.sample(volunteers, 50)
+            ]
+            await asyncio.gather(
+                *map(pool.auditor.audit, [*copies, sample(rpc(GET_RECEIPT), {"result": result})])
+            )
+    assert pool.findings().lies.keys() == {"eve"}
+
+
+async def test_witnesses_get_under_5_percent_even_if_every_audit_is_inconclusive() -> None:
+    pool = Pool(own=lambda *_: None)
+    for _ in range(200):
+        await pool.outcome(GET_RECEIPT, RECEIPT)
+    assert 200 < pool.asked["own"] < 0.05 * 200 * CALLS_PER_SAMPLE
+
+
+async def test_one_owner_cannot_displace_the_audits_of_another() -> None:
+    pool = Pool(own=honest, ann=honest)
+    flood = [sample(rpc(GET_RECEIPT), {"result": RECEIPT}, "ann")] * 500
+    await asyncio.gather(*map(pool.auditor.audit, [*flood, sample(rpc(GET_RECEIPT), {"result": FAILED})]))
+    assert pool.findings().counts["main"] == {"confirmed": 128, "skipped": 372, "lie": 1}
+
+
+def test_all_rules_have_valid_patterns_and_fields() -> None:
+    for kind in map(audits_of, adapters()):
+        for rule in kind.rules:
+            assert rule.match("") is None
+            assert rule.fields in {"", *kind.fields}
