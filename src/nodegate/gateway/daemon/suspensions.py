@@ -29,6 +29,9 @@ log = logging.getLogger("nodegate.daemon")
 PREFIX = "nodegate/suspensions/"
 FILE = "suspensions.db"
 
+MAX_SUSPENSIONS = 200
+"""Kubernetes keeps them in one object. Beyond this, the oldest are forgotten; their nodes stay drained."""
+
 READ_INTERVAL = 2.0
 """Seconds until a suspension by another gateway is shown, or a failed write is repeated."""
 
@@ -97,6 +100,9 @@ class Suspensions:
         context.alerting.emit(event(now, Kind.OWNER_SUSPENDED, f"node/{lie.node}", text, owner=lie.owner))
         log.warning("%s", text)
         await self._read()
+        for old in sorted(self.by_owner.values(), key=lambda each: each.at)[:-MAX_SUSPENSIONS]:
+            with suppress(NotFound):
+                await self._keys.delete(_key(old.lie.owner))
 
     async def _nodes_of(self, owner: str) -> list[Node]:
         nodes = (await self._context.registry.read()).nodes

@@ -105,6 +105,26 @@ async def test_a_node_of_an_earlier_release_gets_its_labels_and_an_operator_has_
     await store.close()
 
 
+async def test_only_the_latest_suspensions_are_stored(
+    suspensions: Suspensions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("nodegate.gateway.daemon.suspensions.MAX_SUSPENSIONS", 2)
+    for owner in "abc":
+        suspensions.report(
+            Lie(
+                owner=owner,
+                node="n",
+                witnesses=(),
+                request="",
+                difference="",
+                response="",
+                witness_response="",
+            )
+        )
+        await suspensions.apply()
+    assert [await suspensions.has(owner) for owner in "abc"] == [False, True, True]
+
+
 async def test_a_suspended_owner_sees_why_and_needs_the_operator_to_return(
     rig: Rig, browser: Browser, suspensions: Suspensions
 ) -> None:
