@@ -25,6 +25,7 @@ from nodegate.common.model import (
     Status,
     Withheld,
 )
+from nodegate.common.model.suspensions import Lie, Suspension
 from nodegate.core.access import Role
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.events import AlertRow, AlertsDocument, SilenceRow
@@ -133,7 +134,8 @@ async def a_daemon(directory: Path) -> DaemonDouble:
     daemon.add(an_iri("good"), a_verdict("good", height=1_234_567), a_server("good"))
     bad = a_verdict("bad", Status.DOWN, reasons=("refused",), height=1_200_000)
     daemon.add(an_iri("bad", url="http://192.0.2.2:14265"), bad)
-    daemon.add(an_iri("drained", url="http://192.0.2.4:14265", intent=Intent.DRAIN), a_verdict("drained"))
+    drained = an_iri("drained", url="http://192.0.2.4:14265", intent=Intent.DRAIN, address="192.0.2.4")
+    daemon.add(drained, a_verdict("drained"))
     for number in range(MANY):
         daemon.add(an_iri(f"n{number:03}", url=f"http://192.0.2.3:{number + 1}"))
     daemon.answers.by_pool = {"main": CacheStats(hits=2, coalesced=1, misses=1, entries=1, bytes=100)}
@@ -145,6 +147,9 @@ async def a_daemon(directory: Path) -> DaemonDouble:
     daemon.refresh()
     empty_pools = {f"p{number}": PoolView(pool=f"p{number}") for number in range(8)}
     daemon.snapshot = replace(daemon.snapshot, health=replace(daemon.snapshot.health, pools=empty_pools))
+    texts = {"request": "getTrytes", "difference": "", "response": "<b>false", "witness_response": "correct"}
+    lie = Lie(owner="192.0.2.4", node="drained", witnesses=("good",), **texts)
+    daemon.snapshot = replace(daemon.snapshot, suspensions={lie.owner: Suspension(at=T0, lie=lie)})
     daemon.gateways = GatewaysDocument(
         me="east",
         gateways=(

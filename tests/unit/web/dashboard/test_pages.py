@@ -53,6 +53,13 @@ def cells(page: Any, table: str, *names: str) -> list[list[Any]]:
     return [[row.get(name) for name in names] for row in page["rows"][table]]
 
 
+def test_a_suspended_node_shows_its_owner_and_both_responses(pages: Pages) -> None:
+    page = json.dumps(pages["viewer /nodes/drained"])
+    assert "192.0.2.4 (suspended)" in page
+    assert "its response        <b>false" in page
+    assert "witness's response  correct" in page
+
+
 def test_only_operators_can_change_something(pages: Pages) -> None:
     changing = {
         "Add a node",
