@@ -164,8 +164,10 @@ class Traffic:
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
     metered: bool = False
+    third_parties: bool = False
+    """The pool has or expects some."""
     audited: bool = False
-    """The pool has or expects third parties, whose responses are sampled."""
+    """Their responses are sampled."""
     beacon_errors: bool = False
     coded_errors: tuple[CodedError, ...] = ()
     """For providers in a pool without an error table."""

@@ -255,8 +255,9 @@ def eligible_nodes(lanes: Lanes, facts: ReconcileFacts) -> dict[str, frozenset[s
                 eligible[backend] = _feature_lane(members, config, backend, facts)
             elif len(members) < len(nodes):
                 eligible[backend] = frozenset(node.id for node in members)
-            if trust.owners and lane == HISTORY_LANE:  # its results replace another node's "not found"
-                eligible.setdefault(backend, trust.trusted)
+            if trust.owners and lane == HISTORY_LANE:
+                # Only IRI's has no members yet. The relay can confirm its transactions by several owners.
+                eligible.setdefault(backend, trust.trusted | trust.voters)
             elif trust.owners and feature is not None and eligible[backend]:
                 declared = {node.id for node in members if feature in node.declared_features}
                 eligible[backend] &= declared | within_share(eligible[backend], nodes, facts)

@@ -32,7 +32,7 @@ class DesiredConfigBuilder:
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
         # The first registration, and the last volunteer's departure, need no reload.
-        self._audited = frozenset(settings.portal.pools if settings.portal.listen else ())
+        self._open_to_third_parties = frozenset(settings.portal.pools if settings.portal.listen else ())
         self._crowded: frozenset[str] = frozenset()
 
     def learn(self, nodes: Sequence[Node]) -> None:
@@ -40,7 +40,7 @@ class DesiredConfigBuilder:
         self._paths = upstream_paths(nodes, self._paths)
         self._headers = custom_header_names(nodes, self._paths, self._settings)
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)
-        self._audited |= {node.pool for node in nodes if node.is_third_party}
+        self._open_to_third_parties |= {node.pool for node in nodes if node.is_third_party}
 
     def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
         """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
@@ -79,7 +79,8 @@ class DesiredConfigBuilder:
             upstream_path=self._paths.get(pool, ""),
             headers=self._headers.get(pool, frozenset()),
             metered=pool in self._metered,
-            audited=pool in self._audited and bool(audits_of(kind).rules),
+            third_parties=pool in self._open_to_third_parties,
+            audited=pool in self._open_to_third_parties and bool(audits_of(kind).rules),
             coded_errors=coded_errors(),
             tells_server=pool in self._headers and (routed or not self._driver.names_nodes(pool)),
         )

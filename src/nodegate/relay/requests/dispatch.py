@@ -76,7 +76,7 @@ class Dispatcher:
             Route.QUORUM: partial(handle_quorum_read, paths.reads_socket, members),
             Route.BROADCAST: self._broadcasts.handle,
             Route.NOTIFICATION: _notify,
-            Route.IRI_TRANSACTIONS: partial(handle_get_trytes, MembersFile(paths.members)),
+            Route.IRI_TRANSACTIONS: partial(handle_get_trytes, members),
             Route.URL_CALL: partial(handle_url_call, self._validator),
             Route.REST_BROADCAST: partial(_at_chosen_nodes, self._rest_broadcasts.handle),
             Route.VALIDATOR: partial(_at_chosen_nodes, self._validators.handle),

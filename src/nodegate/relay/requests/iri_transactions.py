@@ -76,9 +76,8 @@ async def _fill(
 ) -> None:
     """Replace the missing transactions in `found` with those from other nodes."""
     seed = random.randrange(1000)
-    claims: dict[
-        tuple[str, str], set[str]
-    ] = {}  # the nodes that have returned each pair of hash and transaction
+    # The nodes that have returned each pair of hash and transaction.
+    claims: dict[tuple[str, str], set[str]] = {}
     for index in range(MAX_REFETCHES):
         missing = [name for name, each in found.items() if each == _MISSING]
         if not missing:

@@ -68,9 +68,8 @@ class BlockLogs:
         self._incomplete: int | None = None  # the height of a block that no node has returned completely
         self._review_at = 0.0  # loop time
         self._has_receipts = False  # any node has returned some
-        self._late_at: dict[
-            str, int
-        ] = {}  # by third party's node: the height at which it was last found late
+        # By third party's node: the height at which it was last found late.
+        self._late_at: dict[str, int] = {}
         self._no_receipts_until: dict[int | str, float] = {}
 
     async def complete(self, block: Block) -> list[Log]:

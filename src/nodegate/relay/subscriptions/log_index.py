@@ -56,9 +56,8 @@ class LogIndex:
         self._logs = logs
         self._verified: OrderedDict[tuple[str, str], None] = OrderedDict()  # server and block hash
         self._checks: dict[tuple[str, str], asyncio.Task[IndexState]] = {}  # in flight, by the same
-        self._lookups: dict[
-            asyncio.Task[NodeIndex], str | None
-        ] = {}  # with the owner, if that is a third party
+        # With the owner, if that is a third party.
+        self._lookups: dict[asyncio.Task[NodeIndex], str | None] = {}
 
     async def close(self) -> None:
         await cancel_all([*self._lookups, *self._checks.values()])

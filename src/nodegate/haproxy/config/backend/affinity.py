@@ -51,16 +51,23 @@ def has_affinity(pool: PoolSettings, traffic: Traffic) -> bool:
 
 
 def affinity_lines(
-    client_network: str, pool: str, lane: str, lane_config: LaneConfig | None, *, guarded: bool = False
+    client_network: str,
+    pool: str,
+    lane: str,
+    lane_config: LaneConfig | None,
+    *,
+    guarded: bool = False,
+    overflows: bool = True,
 ) -> tuple[Words, ...]:
     """Load balancing for a sticky lane of `pool`; the variable `client_network` identifies the client. Under a policy (`guarded`),
     a busy client's transactions and the reads that depend on them are not spread (read-your-writes).
+    Unless the lane `overflows`, load moves no other client: a third party could fill a queue to get other nodes' clients.
 
     Without `txn.hash_key`, HAProxy falls back to round robin over the ring and skips full nodes. It keeps its position even
     while backups, which have their own ring, take over. Once the primaries return, it would first visit the remaining
     backups, and then search for that position forever if all nodes are full. So pools with backups pick at random instead.
     """
-    if lane_config is not None and lane_config.stateless:
+    if lane_config is not None and lane_config.stateless and overflows:
         return (words("balance", "leastconn"),)
     busy = (
         *cond(f"sc_conn_cur({TRACK_SHORT})", "gt", MAX_IN_FLIGHT),
@@ -69,6 +76,7 @@ def affinity_lines(
     queued = cond("avg_queue", "gt", MAX_QUEUED_READS if lane == MAIN_LANE else MAX_QUEUED)
     own_node = cond(f"var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_own_node", "-m", "str", 1)
     movable = ("!", *own_node) if guarded else ()
+    overflow = ("or", *queued, *movable) if overflows else ()
     return (
         words("balance", "hash", f"var({Var.HASH_KEY})"),
         words("hash-type", "consistent"),
@@ -80,9 +88,7 @@ def affinity_lines(
             "unless",
             *busy,
             *movable,
-            "or",
-            *queued,
-            *movable,
+            *overflow,
         ),
         set_var(
             Var.HASH_KEY,

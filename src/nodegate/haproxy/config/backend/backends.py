@@ -83,6 +83,12 @@ class _LaneRules:
         self.once = self.config is not None and self.config.once
         self.resends = _resends_transactions(self.config, self.traffic)
         self.repeatable = self._repeatable()
+        # A correct node may respond with 503, and HAProxy's own retry could take that call to any third party.
+        self.retries_503_by_rule = (
+            self.traffic.third_parties
+            and self.policy is not None
+            and lane not in {HISTORY_LANE, UPGRADE_LANE}
+        )
         self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
 
     def lines(self) -> Iterator[Words]:
@@ -118,6 +124,8 @@ class _LaneRules:
         if self.resends:
             yield from transactions.attempt_lines()
         by_status = status_retries.rules(self.config)
+        if self.retries_503_by_rule:
+            by_status += (failover.elsewhere(*cond("status", 503)),)
         yield from failover.lane_lines(self.gateway, self.name, self.lane, hedging.check, by_status)
         yield from short_range_lines(self.gateway, self.name)
         yield from hedging.latency
@@ -142,7 +150,8 @@ class _LaneRules:
 
     def _retries(self) -> Iterator[Words]:
         yield words("retries", status_retries.retries(self.pool.retries, self.config))
-        yield _retry_on(self.traffic, once=self.once and not self.resends)
+        retry_on = _retry_on(self.traffic, once=self.once and not self.resends)
+        yield tuple(word for word in retry_on if word != "503" or not self.retries_503_by_rule)
         if self.policy is None and self.name not in self.gateway.method_keys:
             yield from _method_lines(self.traffic)
         yield from rules.lane_lines(self.policy, self.lane)
@@ -239,7 +248,8 @@ def _balance(gateway: GatewaySpec, name: str, lane: str, *, affinity: bool) -> t
         client_network = gateway.client_network if gateway.policies else gateway.client
         lane_config = gateway.guarded.lanes(name).get(lane)
         guarded = gateway.guarded.of(name) is not None
-        return affinity_lines(client_network, name, lane, lane_config, guarded=guarded)
+        overflows = not gateway.traffic_of(name).third_parties
+        return affinity_lines(client_network, name, lane, lane_config, guarded=guarded, overflows=overflows)
     balance = gateway.pool(name).balance
     if balance == "source":
         return (words("balance", balance), words("hash-type", "consistent"))

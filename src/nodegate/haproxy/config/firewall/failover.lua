@@ -25,9 +25,6 @@ do
   -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
   local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6, behind = 3 }
   local BLAMELESS = { elsewhere = true, behind = true }
-  -- A correct node may respond like this, so a third party's result would be an unconfirmed claim. After other faults, the
-  -- client needs a new node, as if its own were dead.
-  local NEEDS_TRUST = { missing = true, pruned = true, unsupported = true, behind = true }
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
   local MAX_UNCACHED_PICK = 16 -- servers in a lane
@@ -125,7 +122,7 @@ do
 
   core.register_converters("nodegate_ring_key", function(id) return hash_key_for(tonumber(id)) end)
 
-  -- From a `tcp-res` action: retry the request on a node of its lane that has not had it and that `accepts(server)`, and
+  -- From a `tcp-res` action: retry the request on a trusted node of its lane that has not had it and that `accepts(server)`, and
   -- return whether there is one. `fault` is a key of MAX_NODES.
   local function retry_elsewhere(txn, fault, accepts)
     local f = txn.f
@@ -144,12 +141,11 @@ do
       local others = ranked(txn, servers, f:rand(1000), function(server)
         if server.name == current or tried[server.name] then return false end
         if server.is_backup and not uses_backups then return false end
-        if NEEDS_TRUST[fault] and not is_trusted(txn, server.id) then return false end
+        if not is_trusted(txn, server.id) then return false end -- it could invent a result where correct nodes fail
         return not accepts or accepts(server)
       end)
       if #others == 0 then return end
-      -- Among third parties, HAProxy's own choice follows the weights.
-      if count > 0 or accepts or is_trusted(txn, others[1].id) then txn:set_var(Var.HASH_KEY, hash_key_for(others[1].id)) end
+      txn:set_var(Var.HASH_KEY, hash_key_for(others[1].id))
     end
     txn:set_var(Var.TRIED, (txn:get_var(Var.TRIED) or "") .. " " .. current .. "=" .. fault)
     txn:set_var(Var.REPLACED, current .. " " .. f:status())

@@ -39,11 +39,12 @@ local function filled(text, other)
   return text, missing
 end
 
--- Up to MAX_ATTEMPTS servers of the history lane besides the one that has responded, in random order.
+-- Up to MAX_ATTEMPTS trusted servers of the history lane besides the one that has responded, in random order.
 local function other_servers(txn, pool)
   local backend, names = "pool_" .. pool .. ":history", {}
   for _, server in ipairs(reachable_servers(backend)) do
-    if server.name ~= txn.f:srv_name() then table.insert(names, math.random(#names + 1), server.name) end
+    local is_usable = server.name ~= txn.f:srv_name() and is_trusted(txn, server.id)
+    if is_usable then table.insert(names, math.random(#names + 1), server.name) end
   end
   return { table.unpack(names, 1, math.min(#names, MAX_ATTEMPTS)) }
 end
