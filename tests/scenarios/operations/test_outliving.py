@@ -90,7 +90,7 @@ async def test_a_crash_costs_the_requests_that_haproxy_had_in_hand_and_no_others
                     await served_by(stream, *ids(lab.nodes))
             report = stream.report()
             assert set(report.failed) <= {"closed", "reset"}  # nobody is refused, nobody waits in vain
-            assert report.failures <= 2 * 6  # as many connections as there are
+            assert report.failures <= 2 * stream.options.connections
 
 
 async def test_a_killed_haproxy_master_is_replaced_whether_or_not_the_daemon_was_running() -> None:
