@@ -57,6 +57,8 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
         check = (words(".if", "version_atleast(3.0)"), *wait, *leave_hung, words(".endif"))
         return Hedging(check=check, latency=latency)
 
+    if gateway.traffic_of(pool).third_parties:  # HAProxy could choose any of them for the hedge
+        return Hedging(check=(*wait, *leave_hung), latency=latency)
     hedge = _if_hedged(gateway)
     # Through a variable, because a condition on `date` itself would hold the response back until it is true.
     overdue = cond(f"date(0,ms),sub({Var.HEDGE_AT}),set-var({Var.OVERDUE})", "-m", "found")
