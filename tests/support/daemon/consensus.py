@@ -16,6 +16,7 @@ from nodegate.common.model import (
     Reading,
     Seconds,
 )
+from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.pool import PoolState
 from nodegate.core.health.consensus.schedule import Candidate
 from nodegate.nodes.kinds.adapter import Conversation
@@ -100,7 +101,9 @@ class Pool:
         return [Candidate(self.nodes[name], each, each.height or 0) for name, each in readings.items()]
 
     def _round(self) -> None:
-        view = PoolView(pool="main", chain="1337", step=Seconds(self.block_time))
+        view = PoolView(
+            pool="main", chain="1337", step=Seconds(self.block_time), trust=Trust.of(self.nodes.values())
+        )
         planned = self.state.next_round(
             self._candidates(), view, unit="block", finality_depth=10, now=self.now
         )

@@ -274,6 +274,18 @@ async def test_a_transaction_goes_to_several_nodes_and_the_first_success_wins(fa
     assert len(reached) >= 3
 
 
+async def test_a_third_partys_success_does_not_replace_the_rejection_of_a_transaction() -> None:
+    def respond(call: dict[str, Any]) -> str:
+        if call["node"] != "2":
+            raise ValueError("insufficient funds")
+        return "0xabc"
+
+    send = {"jsonrpc": "2.0", "id": 7, "method": "eth_sendRawTransaction", "params": ["0xf86c"]}
+    trust = Trust(trusted=frozenset("134"), owners={"2": "eve"}, voters=frozenset("2"))
+    async with service(respond, "[methods.eth_sendRawTransaction]\nnodes = 3\n", trust=trust) as ask:
+        assert (await ask(send))["error"]["message"] == "insufficient funds"
+
+
 async def test_transactions_that_one_node_lacks_are_requested_from_others() -> None:
     hashes = [letter * 81 for letter in "ABCDEFGH"]
     have = iter([None, "ACD", "B", "", "EF", "G", ""])  # one node after the other; the first one fails

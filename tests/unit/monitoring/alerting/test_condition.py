@@ -34,6 +34,7 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
+from nodegate.common.model.trust import Trust
 from nodegate.common.settings import AlertsSettings
 from nodegate.monitoring.alerting.condition import (
     CACHE_THRESHOLD_SECONDS,
@@ -102,6 +103,7 @@ HELD = Withheld(
 )
 STANDING = PoolView(pool="main", height=9, height_at=Instant(T0 - 9000), stood_at=T0, step=Seconds(10.0))
 DOUBTED = PoolView(pool="main", consensus=Consensus(doubts={"a": ("different logs",)}))
+TAKEN_OVER = PoolView(pool="main", trust=Trust(trusted=frozenset("a"), owners={"b": "x"}), by_owners=True)
 BEHIND = Observation(node_id="a", at=T0, duration=Seconds(0.1), outcome=Reading(height=1, claimed_tip=20))
 MUTE = replace(BEHIND, outcome=Reading())
 PAID = an_iri("a", provider=Provider(requests_per_month=100))
@@ -124,6 +126,7 @@ WRONG: dict[str, tuple[Snapshot, AlertFacts]] = {
         AlertFacts(),
     ),
     "pool-doubt": (replace(UP, health=replace(UP.health, pools={"main": DOUBTED})), AlertFacts()),
+    "pool-untrusted": (replace(UP, health=replace(UP.health, pools={"main": TAKEN_OVER})), AlertFacts()),
     "pool-chain": (fleet(asked("a", Status.DOWN, rules=("chain",), chain="5"), asked("b")), AlertFacts()),
     "withheld": (replace(UP, plan=Plan(withheld=(HELD,))), AlertFacts()),
     "registry-lost": (replace(UP, registry_error="locked"), AlertFacts()),

@@ -1,0 +1,75 @@
+"""Rounds with a lying owner, L, in simulated time. `with_owners` explains the letters."""
+
+import pytest
+
+from nodegate.common.model import BlockRef, BlockReport, BlockSample
+from nodegate.common.model.blooms import bloom_of, entries_of
+from nodegate.common.model.trust import Trust
+from nodegate.core.health.consensus import samples, votes
+from support.daemon.consensus import Pool
+from support.daemon.volunteers import nodes_of, with_owners
+
+POOLS = ["lll-", "LLLA-", "LLLAB", "lllab"]
+LIARS = {"n0", "n1", "n2"}
+
+
+def pool_of(owners):
+    pool = Pool(len(owners))
+    pool.nodes = with_owners(pool.nodes, owners)
+    pool.run(7)
+    return pool
+
+
+@pytest.mark.parametrize("owners", POOLS)
+@pytest.mark.parametrize("lie", ["fork", "no-logs", "wrong-state", "false-finality"])
+def test_an_owner_with_most_nodes_is_ejected_alone(owners, lie):
+    pool = pool_of(owners)
+    identity = pool.consensus.identity
+    pool.fault(lie, *LIARS)
+    pool.run(25)
+    assert pool.ever_ejected == LIARS
+    assert (pool.consensus.verified, pool.consensus.identity) == (pool.nodes.keys() - LIARS, identity)
+
+
+@pytest.mark.parametrize("owners", [*POOLS, "-------"])
+def test_an_invented_log_with_its_bloom_counts_against_no_other_node(owners):
+    pool = pool_of(owners)
+
+    def with_log(logs):
+        return [*logs, logs[-1] | {"address": "0x" + "66" * 20}] if logs else logs
+
+    def with_bloom(block):
+        span = {"fromBlock": block["number"], "toBlock": block["number"]}
+        logs = pool.usual_result("n0", "eth_getLogs", [span])
+        return block | {"logsBloom": f"0x{bloom_of(entries_of(logs)):0512x}"}
+
+    pool.override("eth_getLogs", with_log, *LIARS)
+    pool.override("eth_getBlockByNumber", lambda block: block and with_bloom(block), *LIARS)
+    pool.run(25)
+    assert pool.ever_ejected <= LIARS
+    assert pool.consensus.verified >= pool.nodes.keys() - LIARS
+
+
+def test_every_turn_of_a_large_pool_has_its_trusted_node():
+    pool = Pool(150)
+    pool.nodes = with_owners(pool.nodes, "l" * 149 + "-")
+    for _ in range(3):
+        pool.run(3)
+        assert pool.state.schedule.checked_at["n149"] == pool.state.round_at
+
+
+def test_a_header_that_matches_its_hash_beats_any_number_of_copies():
+    trust = Trust.of(nodes_of("ABc").values())
+    block = BlockRef(height=1, hash="0xaa")
+    real = BlockSample(block=block, bloom=1, account="0x1", is_proven=True)
+    false = BlockSample(block=block, bloom=3, account="0x1")
+    reports = {
+        f"n{number}": BlockReport(hashes={1: "0xaa"}, samples={1: each})
+        for number, each in enumerate((false, false, real))
+    }
+    assert samples.canonical_samples(reports, {1: "0xaa"}, 1, trust) == [real]
+    assert [each.hashes[1] for each in votes.with_forgeries(reports, trust).values()] == [
+        "forged",
+        "forged",
+        "0xaa",
+    ]
