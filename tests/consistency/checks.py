@@ -295,7 +295,7 @@ def _violation(guarantee: Guarantee, rule: str, truth: Truth, *operations: Opera
     if versions:
         heads = (f"{node} at {truth.label(truth.heads[version].id)}" for node, version in versions.items())
         lines.append(f"when that call began: {', '.join(heads)}")
-    return Violation(guarantee, rule, tuple(lines))
+    return Violation(guarantee, rule, tuple(lines), operation=shown[-1])
 
 
 def describe(operation: Operation, truth: Truth) -> str:

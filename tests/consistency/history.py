@@ -107,3 +107,5 @@ class Violation:
     counterexample: tuple[str, ...]
     """A few lines, in the order of events."""
     seed: int = 0
+    operation: Operation | None = None
+    """The one that breaks the rule, if it is a single response."""

@@ -86,7 +86,7 @@ async def run_seed(seed: int, options: Options) -> Result:
             if episode.seconds is None:
                 await stack.enter_async_context(episode.fault.inject(Random(episode.seed)))
                 schedule.append(episode.fault.name)
-        stack.callback(asyncio.create_task(_record_freezes(run, pool)).cancel)
+        stack.callback(asyncio.create_task(record_freezes(run, pool)).cancel)
         url = await stack.enter_async_context(target.serve(pool))
         run.start_clients()
         async with asyncio.TaskGroup() as tasks:
@@ -151,7 +151,7 @@ async def _run_on_fork(
     await run_seed(seed, Options(workload=workload, target=target, operations=1000, duration=12.0, faults=()))
 
 
-async def _record_freezes(run: Run, pool: Pool) -> None:
+async def record_freezes(run: Run, pool: Pool) -> None:
     """Simulated nodes run in this process. While an overloaded machine stops it, they really are unavailable."""
     while True:
         start = run.now()

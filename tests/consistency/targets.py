@@ -75,6 +75,8 @@ class Direct(Target):
 class Nodegate(Target):
     """`nodegate up` with default settings. `executable` may be that of another version."""
 
+    _ready_path = "/readyz"
+
     def __init__(self, run: Run, executable: str | None = None, cache: CacheServer | None = None) -> None:
         super().__init__(run)
         self._executable = executable
@@ -164,16 +166,21 @@ class Nodegate(Target):
         if self._daemon.returncode is not None:
             raise RuntimeError(f"nodegate has exited: {(self._home / 'log').read_text()}")
         try:
-            await self._get("/readyz")
+            await self._get(self._ready_path)
         except (aiohttp.ClientError, OSError):
             return False
         return True
 
     async def _get(self, path: str) -> Any:
+        return await self._request("GET", path)
+
+    async def _request(self, method: str, path: str, document: object = None) -> Any:
         token = (self._home / "s" / "token").read_text().strip()
         async with (
             aiohttp.ClientSession(headers={"Authorization": f"Bearer {token}"}) as session,
-            session.get(f"http://{self._admin}{path}", raise_for_status=True) as response,
+            session.request(
+                method, f"http://{self._admin}{path}", json=document, raise_for_status=True
+            ) as response,
         ):
             body = await response.read()
         return json.loads(body) if response.content_type == "application/json" else body

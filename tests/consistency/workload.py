@@ -68,6 +68,11 @@ class Run:
         self._clients_started = self.now()
         self.clients_running.set()
 
+    def finish(self) -> None:
+        """End the run early."""
+        self._goal = 1
+        self._duration = 0.0
+
     @property
     def is_finished(self) -> bool:
         return self.operations >= self._goal and self.now() >= self._clients_started + self._duration
@@ -119,13 +124,16 @@ class Workload(ABC):
         return ()
 
 
+def client_address(number: int) -> str:
+    return f"127.0.{1 + number // 250}.{1 + number % 250}"
+
+
 def client_session(number: int) -> aiohttp.ClientSession:
     """The HTTP session of a client, counted from 0. It has its own loopback address, by which gateways tell clients apart.
 
     Every second client accepts gzip."""
-    address = f"127.0.{1 + number // 250}.{1 + number % 250}"
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(local_addr=(address, 0)),
+        connector=aiohttp.TCPConnector(local_addr=(client_address(number), 0)),
         timeout=aiohttp.ClientTimeout(total=CALL_TIMEOUT),
         headers={"Accept-Encoding": "identity" if number % 2 else "gzip"},
         cookie_jar=aiohttp.DummyCookieJar(),

@@ -254,7 +254,8 @@ class View:
 class Chain:
     """All blocks that were ever made, on any branch."""
 
-    def __init__(self, seed: int, *, is_fork: bool = False) -> None:
+    def __init__(self, seed: int, *, is_fork: bool = False, block_type: type[Block] = Block) -> None:
+        self._block_type = block_type
         self.seed = seed
         self.is_fork = is_fork
         self.constant_bloom: int | None = None
@@ -270,13 +271,13 @@ class Chain:
         self._by_state_prefix: dict[str, Block] = {}
 
     def genesis(self, timestamp: int) -> View:
-        block = self._add(Block(self, None, 0, timestamp, ()))
+        block = self._add(self._block_type(self, None, 0, timestamp, ()))
         return View([block], block)
 
     def extend(self, view: View, timestamp: int, sent: Sequence[Transaction] = (), skip: int = 0) -> View:
         """Append a block to the newest view of a branch, after `skip` null rounds."""
         assert view.branch[-1] is view.head
-        block = self._add(Block(self, view.head, view.head.number + 1 + skip, timestamp, sent))
+        block = self._add(self._block_type(self, view.head, view.head.number + 1 + skip, timestamp, sent))
         self.index(block, block.with_logs)
         view.branch.extend([*[None] * skip, block])
         return View(view.branch, block)

@@ -50,6 +50,8 @@ class Client:
         self.name = f"{type(self).__name__.lower()}-{number}"
         self.exchanges: list[Exchange] = []
         self.streams: list[Stream] = []
+        self.host = number + 50 * (run.seed % 1000)
+        """The number of its address. That decides a client's node, so it differs between seeds."""
         self.marks_its_node = False
         self.on_failure: Callable[[Exchange], None] = lambda _: None
         self._next_mark = 0.0
@@ -61,8 +63,7 @@ class Client:
         self._transport: Transport
 
     async def work(self, url: str) -> None:
-        # The address decides a client's node, so it differs between seeds.
-        async with client_session(self._number + 50 * (self._run.seed % 1000)) as session:
+        async with client_session(self.host) as session:
             self._transport = Transport(self.name, url, session, self._run.now, self.on_failure)
             self.exchanges = self._transport.exchanges
             try:

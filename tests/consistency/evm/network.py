@@ -15,22 +15,29 @@ from consistency.workload import Run
 
 START_HEIGHT = 3000
 GENESIS_TIME = 1_700_000_000
-NODES = 3
+NODES = ("node-1", "node-2", "node-3")
 GOSSIP_SECONDS = (0.05, 0.5)
 """How long a transaction takes to reach another node."""
 
 
 class Network:
-    def __init__(self, run: Run, *, is_fork: bool = False) -> None:
+    def __init__(
+        self,
+        run: Run,
+        *,
+        is_fork: bool = False,
+        names: Iterable[str] = NODES,
+        block_type: type[Block] = Block,
+    ) -> None:
         self.run = run
         self.block_time = 1.0
         self.null_round_share = 0.0
-        self.chain = Chain(run.seed, is_fork=is_fork)
+        self.chain = Chain(run.seed, is_fork=is_fork, block_type=block_type)
         self._random = run.random("network")
         self._sent: dict[str, Transaction] = {}
         self._timers: list[asyncio.TimerHandle] = []
         self.chain.views.append(self._old_blocks())
-        self.nodes = [Node(f"node-{n + 1}", self.chain, run.now, self._broadcast) for n in range(NODES)]
+        self.nodes = [Node(name, self.chain, run.now, self._broadcast) for name in names]
         self.servers: dict[Node, NodeServer] = {}
         self.lag = {node: 0.4 * self._random.random() for node in self.nodes}
         """How late each node gets blocks, in block times."""
@@ -60,7 +67,7 @@ class Network:
         """The nodes serve, and blocks are produced, inside this context."""
         async with AsyncExitStack() as stack:
             for node in self.nodes:
-                server = self.servers[node] = NodeServer(node, self.run.random(node.name))
+                server = self.servers[node] = self._create_server(node)
                 stack.push_async_callback(server.kill)
                 await server.start()
             producer = asyncio.create_task(self.produce())
@@ -70,6 +77,9 @@ class Network:
                 producer.cancel()
                 for timer in self._timers:
                     timer.cancel()
+
+    def _create_server(self, node: Node) -> NodeServer:
+        return NodeServer(node, self.run.random(node.name))
 
     async def produce(self) -> None:
         while True:

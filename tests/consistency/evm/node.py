@@ -34,6 +34,9 @@ _CONSTANTS = {
 STATE_METHODS = {"eth_getBalance": 1, "eth_call": 1, "eth_getCode": 1, "eth_getStorageAt": 2}
 """The position of each method's block parameter."""
 
+REVERTING = "0xdeadbeef"
+"""The data of an `eth_call` that always reverts."""
+
 MARKER = "0x" + "f" * 24
 """The start of the accounts by whose balance a client's node is found. No cache has them, and no proxy changes them."""
 
@@ -228,6 +231,8 @@ class Node:
     def _read_state(self, method: str, params: Sequence[Any]) -> str:
         if method == "eth_getBalance" and params[0].startswith(MARKER):
             self.visits.append((self._now(), int(params[0].removeprefix(MARKER)[:8], 16)))
+        if method == "eth_call" and params[0].get("data") == REVERTING:
+            raise RpcError("execution reverted", 3)
         position = STATE_METHODS[method]
         name = params[position] if len(params) > position else "latest"
         if self.behaviour.ignores_block_parameter:

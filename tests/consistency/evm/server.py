@@ -83,6 +83,9 @@ class NodeServer:
             raise RpcError("internal error", -32603)
         return self.node.call(method, params)
 
+    def _subscribe(self, query: Json | None, notify: Callable[[str, Json], None]) -> str:
+        return self.node.subscribe(query, notify)
+
     async def _serve_websocket(self, request: web.BaseRequest) -> web.StreamResponse:
         socket = web.WebSocketResponse(compress=False)
         try:
@@ -102,7 +105,7 @@ class NodeServer:
             if params[0] not in {"newHeads", "logs"}:
                 raise RpcError(f"no {params[0]} subscription in eth namespace", -32601)
             query = params[1] if len(params) > 1 else {}
-            subscriptions.append(self.node.subscribe(query if params[0] == "logs" else None, notify))
+            subscriptions.append(self._subscribe(query if params[0] == "logs" else None, notify))
             return subscriptions[-1]
 
         sender = asyncio.create_task(_send_all(outbox, socket))

@@ -85,7 +85,7 @@ class LabWorkload(Workload):
     @asynccontextmanager
     async def nodes(self) -> AsyncIterator[Pool]:
         async with self.lab:
-            nodes = await self.lab.start(NODES, self.kind)
+            nodes = await self.start_nodes()
             self.first_height = self.height
             parent = None
             for height in range(self.first_height - self.history_blocks, self.first_height + 1):
@@ -98,6 +98,9 @@ class LabWorkload(Workload):
                 # Or a late node would still be at an earlier block, which the lab dates an hour back.
                 await asyncio.sleep(2 * self.max_lateness)
                 yield Pool(self.kind, {node.id: node.url for node in nodes})
+
+    async def start_nodes(self) -> Sequence[NodeServer]:
+        return await self.lab.start(NODES, self.kind)
 
     def extend(self) -> None:
         """Make the next block."""

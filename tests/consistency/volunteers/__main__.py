@@ -1,0 +1,66 @@
+"""Checks pools in which one volunteer lies. Exits with 1 if a bound is exceeded."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+import traceback
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+
+from consistency.__main__ import parse_seeds
+from consistency.volunteers.plan import Lie, audit_plan, draw_plan
+from consistency.volunteers.report import format_table, format_verdict
+from consistency.volunteers.runner import WORKLOADS, Options, run_plans
+from consistency.volunteers.verdict import Verdict, total_failures
+
+
+def _parser() -> argparse.ArgumentParser:
+    defaults = Options()
+    parser = argparse.ArgumentParser(prog="python -m consistency.volunteers", description=__doc__)
+    parser.add_argument("--kind", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--seeds", type=parse_seeds, default=[1], help="such as 7, 1-30 or 3,9")
+    parser.add_argument("--lies", nargs="*", type=Lie, choices=list(Lie), help="instead of the seed's choice")
+    parser.add_argument(
+        "--audit", action="store_true", help="count a liar's checkable responses until it is out"
+    )
+    parser.add_argument("--executable", help="another nodegate than this checkout's")
+    parser.add_argument("--operations", type=int, default=defaults.operations, help="per seed")
+    parser.add_argument("--duration", type=float, default=defaults.duration, help="seconds per seed")
+    parser.add_argument("--jobs", type=int, default=1, help="seeds that run at the same time")
+    parser.add_argument("--examples", type=int, default=1, help="counterexamples per seed and broken rule")
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parsed = _parser().parse_args(arguments)
+    for name in [name for name in os.environ if name.startswith("NODEGATE_")]:
+        del os.environ[name]  # the gateway must have its default settings
+    draw = audit_plan if parsed.audit else draw_plan
+    plans = [draw(kind, seed) for seed in parsed.seeds for kind in parsed.kind]
+    if parsed.lies is not None:
+        plans = [replace(plan, lies=frozenset(parsed.lies)) for plan in plans]
+    options = Options(operations=parsed.operations, duration=parsed.duration, executable=parsed.executable)
+    by_kind: dict[str, list[Verdict]] = defaultdict(list)
+    failures = []
+    for plan, future in zip(plans, run_plans(plans, options, parsed.jobs), strict=True):
+        if error := future.exception():
+            print(f"FAIL {plan}\n", *traceback.format_exception(error), flush=True)
+            failures.append(f"{plan.kind} {plan.seed} (did not finish)")
+            continue
+        verdict = future.result()
+        print(format_verdict(verdict, parsed.examples), flush=True)
+        by_kind[plan.kind].append(verdict)
+        if any(verdict.failures()):
+            failures.append(f"{plan.kind} {plan.seed}")
+    print(format_table(by_kind, is_audit=parsed.audit))
+    failures += [f"{kind}: {each}" for kind, verdicts in by_kind.items() for each in total_failures(verdicts)]
+    if failures:
+        print("Failed:", ", ".join(failures))
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
