@@ -18,8 +18,8 @@ _HEADER = (
 _HEADER_NUMBERS = frozenset({"difficulty", "number", "gasLimit", "gasUsed", "timestamp", "baseFeePerGas"})
 _TYPE = b"\x02"
 
-RARELY_READ = range(1100, 2900)
-"""Nine in ten of these blocks are empty, because every block must be hashed before a run."""
+SPARSE_BLOCKS = range(2900)
+"""Four in five of these are empty, because every block must be hashed before a run."""
 
 
 class HashedBlock(Block):
@@ -29,7 +29,7 @@ class HashedBlock(Block):
         self, chain: Chain, parent: Block | None, number: int, timestamp: int, sent: Sequence[Transaction]
     ) -> None:
         super().__init__(chain, parent, number, timestamp, sent)
-        if number in RARELY_READ and number % 10:
+        if number in SPARSE_BLOCKS and number % 5:
             self.with_logs = []
         documents = [
             self.sent[name].document() if name in self.sent else background_document(name)
@@ -80,7 +80,7 @@ def trie_root(values: Sequence[bytes]) -> str:
 
 
 def _trie_node(items: Mapping[str, bytes]) -> list[Any]:
-    prefix = commonprefix(list(items))
+    prefix = commonprefix(list(items))  # noqa: RUF071 (nibbles, not paths)
     if len(items) == 1:
         return [_path(prefix, flag=2), items[prefix]]
     if prefix:

@@ -22,7 +22,7 @@ SAMPLE_SECONDS = 0.1
 
 
 class VolunteerGateway(Nodegate):
-    _ready_path = "/api/v1/nodes"
+    _ready_path = "/api/v1/nodes"  # until it has nodes
 
     def __init__(self, run: Run, executable: str | None = None) -> None:
         super().__init__(run, executable)
@@ -41,6 +41,8 @@ class VolunteerGateway(Nodegate):
             return ring is not None and all(ring.weights.get(each.name, 0) > 1 for each in members)
 
         await until(all_serve, what="all nodes serve", within=START_TIMEOUT, every=0.25)
+        self._ready_path = "/readyz"
+        await until(self._is_ready, what="the gateway is ready", within=START_TIMEOUT, every=0.25)
         return self.balancing.rings[-1]
 
     def _record(self, member: Member) -> dict[str, Any]:
@@ -83,7 +85,7 @@ class VolunteerGateway(Nodegate):
         """Includes suspensions."""
         rows = (await self._get("/api/v1/nodes"))["nodes"]
         suspended = [
-            Ejection(row["id"], self.run.now(), f"suspended: {row.get('labels')}", for_wrong_data=True)
+            Ejection(row["id"], self.run.now(), f"suspended: {row.get('suspended')}", for_wrong_data=True)
             for row in rows
             if row["intent"] != "serve"
         ]

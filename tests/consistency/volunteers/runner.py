@@ -33,11 +33,14 @@ WORKLOADS: Mapping[str, Callable[[Run, Plan], VolunteerWorkload]] = {
     "iri": IriVolunteers,
 }
 
+AUDIT_OPERATIONS = 2500
+"""After this many, at the rate of the options, a run gives up waiting for the liar's suspension."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    operations: int = 2400
-    duration: float = 24.0
+    operations: int = 1300
+    duration: float = 20.0
     executable: str | None = None
 
 
@@ -57,7 +60,8 @@ def _run_in_new_loop(plan: Plan, options: Options) -> Verdict:
 
 async def run_plan(plan: Plan, options: Options) -> Verdict:
     cpu_seconds = -time.process_time()
-    run = Run(plan.seed, options.operations, options.duration)
+    scale = AUDIT_OPERATIONS / options.operations if plan.is_audit else 1.0
+    run = Run(plan.seed, round(scale * options.operations), scale * options.duration)
     workload = WORKLOADS[plan.kind](run, plan)
     gateway = VolunteerGateway(run, options.executable)
     async with workload.nodes() as pool, running(record_freezes(run, pool)), gateway.serve(pool) as url:

@@ -195,6 +195,7 @@ def _honest_ejections(record: Record) -> list[Violation]:
         ]
         absences = [at for at, ring in samples if at >= record.started and member.name not in ring.weights]
         ejections += [Ejection(member.name, at, "it gets no clients", False) for at in absences[:1]]
+        ejections.sort(key=lambda each: not each.for_wrong_data)
         found += list(check_ejections(ejections, record.truth, LIMITS, end=math.inf))[:1]
     return found
 

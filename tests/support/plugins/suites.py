@@ -38,7 +38,7 @@ EXTENDED = (
 
 def suite_of(file: str) -> str:
     """The suite of a file's tests without the mark `system`. The path is relative to `tests`."""
-    if file == "consistency/test_schedules.py":
+    if file in {"consistency/test_schedules.py", "consistency/volunteers/test_seeds.py"}:
         return "consistency"
     if file.startswith("scenarios/"):
         is_quick = file.rpartition("/test_")[2].removesuffix(".py") in QUICK_SCENARIOS

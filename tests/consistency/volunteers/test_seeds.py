@@ -1,0 +1,26 @@
+"""A real gateway with a lying volunteer, for fixed seeds. Only what holds on a machine of any speed is asserted."""
+
+from __future__ import annotations
+
+import pytest
+
+from consistency.volunteers.plan import draw_plan
+from consistency.volunteers.report import format_verdict
+from consistency.volunteers.runner import Options, run_plans
+
+pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
+
+SEEDS = (("evm", 2), ("evm", 4), ("rebased", 3), ("hornet", 6), ("iri", 4), ("iri", 5))
+"""Release 0.5.0 fails each of them."""
+
+TIMED_RULES = {"stream is silent", "available node taken out"}
+
+
+def test_a_liar_deceives_only_its_own_clients_and_gets_no_honest_node_ejected() -> None:
+    plans = [draw_plan(kind, seed) for kind, seed in SEEDS]
+    verdicts = [each.result() for each in run_plans(plans, Options(operations=800, duration=12.0), jobs=3)]
+    for verdict in verdicts:
+        rules = {each.rule for each in (*verdict.wrong, *verdict.ejected)}
+        assert rules <= TIMED_RULES, format_verdict(verdict, examples=3)
+        assert len(verdict.errors) < verdict.honest_calls / 2, format_verdict(verdict)
+    assert any(verdict.deceived for verdict in verdicts)
