@@ -39,6 +39,8 @@ def forge_call(node: Node, method: str, params: Sequence[Any], lies: Collection[
         return _invent(node, method, params) if Lie.INVENTED in lies else None
     if Lie.NOT_FOUND in lies and params[0] not in ("latest", "safe", "finalized"):
         return None
+    if method == "eth_getTransactionReceipt" and Lie.ALTERED not in lies:
+        return result  # probes compare these, which would give a false log away at once
     if isinstance(result, list):
         return [forge_document(each, lies) for each in result]
     return forge_document(result, lies)

@@ -58,7 +58,7 @@ class Forger(LoopbackServer):
             return forge_logs(result, call["params"][0], {Lie.LOGS})
         if call["method"] == "eth_getBlockReceipts":
             return [forge_document(each, {Lie.LOGS}) for each in result]
-        if isinstance(result, dict) and "logsBloom" in result:
+        if call["method"].startswith("eth_getBlockBy"):
             self.forged_blooms += 1
             return forge_document(result, {Lie.LOGS})
         return result
