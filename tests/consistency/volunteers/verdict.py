@@ -117,7 +117,7 @@ def factor(shares: Sequence[Share]) -> float:
 def total_failures(verdicts: Sequence[Verdict]) -> Iterator[str]:
     """The bounds on all seeds of a kind together."""
     pools = [each for each in verdicts if not each.plan.is_audit]
-    if own_share(pools, Caller.CONFIRMATION) > MAX_CONFIRMATION_SHARE:
+    if own_share(verdicts, Caller.CONFIRMATION) > MAX_CONFIRMATION_SHARE:
         yield "confirmations"
     if factor([each.honest for each in pools]) < MIN_HONEST_FACTOR:
         yield "the honest volunteers' share"
