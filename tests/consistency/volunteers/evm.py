@@ -80,7 +80,7 @@ class VolunteerServer(NodeServer):
 
     def _call(self, method: str, params: Sequence[Any]) -> Any:
         headers = _HEADERS.get()
-        self._calls.record(self.node.name, headers)
+        self._calls.record(self.node.name, headers, f"{method} {params}")
         has_session = "Filter" in method or method in {"eth_sendRawTransaction", "eth_unsubscribe"}
         if has_session or not self._calls.should_lie(self.node.name, caller_of(headers)):
             return self.node.call(method, params)

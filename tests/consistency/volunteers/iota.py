@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import json
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -79,7 +80,7 @@ class IotaVolunteers(LabWorkload):
 
     def _dispatch(self, node: ChainNode, request: Request, now: Instant) -> tuple[str, Any]:
         dispatch = type(node).dispatch
-        self.calls.record(node.name, request.headers)
+        self.calls.record(node.name, request.headers, _content(request))
         if not self.calls.should_lie(node.name, caller_of(request.headers)):
             return dispatch(node, request, now)
         false_node = copy.copy(node)
@@ -134,6 +135,11 @@ class IotaVolunteers(LabWorkload):
 
     def check_streams(self, client: str, limits: Limits) -> Iterable[Violation]:
         return ()
+
+
+def _content(request: Request) -> str:
+    fields = json.loads(request.body) if request.body.startswith(b"{") else {}
+    return request.target + json.dumps({**fields, "id": None}, sort_keys=True)
 
 
 def _unknown_id(client: Client) -> bytes:

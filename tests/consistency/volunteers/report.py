@@ -49,6 +49,7 @@ _POOL_ROWS: Mapping[str, Row] = {
     ),
     "Own nodes: confirmations / pool's calls": _own(Caller.CONFIRMATION),
     "  calls of volunteers' clients": _own(Caller.CLIENT),
+    "  repeats of own nodes' responses": _own(Caller.OWN_CACHE),
     "  tracking the chain": _own(Caller.TRACKING),
     "  probes": _own(Caller.PROBE),
 }

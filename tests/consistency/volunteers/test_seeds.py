@@ -11,7 +11,6 @@ from consistency.volunteers.runner import Options, run_plans
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
 
 SEEDS = (("evm", 2), ("evm", 4), ("rebased", 3), ("hornet", 6), ("iri", 4), ("iri", 5))
-"""Release 0.5.0 fails each of them."""
 
 TIMED_RULES = {"stream is silent", "available node taken out"}
 

@@ -129,6 +129,13 @@ def test_confirmations_are_bounded_but_probes_are_not(headers: dict[str, str], f
     assert list(total_failures([verdict_of(calls=[NodeCall(1.0, "own", caller)] * 4)])) == failures
 
 
+@pytest.mark.parametrize(("node", "count"), [("own", 0), ("honest", 1)])
+def test_a_repeated_call_is_a_confirmation_unless_an_own_node_served_it(node: str, count: int) -> None:
+    served = NodeCall(1.0, node, Caller.CLIENT, ADDRESSES[node], "block 5")
+    repeated = NodeCall(1.1, "own", Caller.CONFIRMATION, content="block 5")
+    assert verdict_of(calls=[served, repeated]).own_calls[Caller.CONFIRMATION] == count
+
+
 def test_errors_count_unless_every_honest_node_returns_them() -> None:
     error = call("own", "http", error="status 503")
     assert list(verdict_of(*[error] * 3).failures()) == ["errors"]

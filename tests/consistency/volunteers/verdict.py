@@ -241,4 +241,13 @@ def _own_calls(record: Record) -> Counter[Caller]:
             own & record.balancing.nodes_of(call.address, call.at, call.at)
         )
 
-    return Counter(call.caller for call in record.calls if call.node in own and not is_own_client(call))
+    counts: Counter[Caller] = Counter()
+    last_served_by: dict[str, str] = {}
+    for call in record.calls:
+        if call.caller is Caller.CLIENT:
+            last_served_by[call.content] = call.node
+        if call.node not in own or is_own_client(call):
+            continue
+        is_for_own = call.caller is Caller.CONFIRMATION and last_served_by.get(call.content) in own
+        counts[Caller.OWN_CACHE if is_for_own else call.caller] += 1
+    return counts

@@ -23,6 +23,8 @@ class Caller(Enum):
     CLIENT = auto()
     CONFIRMATION = auto()
     """The gateway repeats a call: for its cache, or as an audit."""
+    OWN_CACHE = auto()
+    """It repeats a call that an own node has served, as it does without volunteers."""
     TRACKING = auto()
     """The gateway follows the chain: for subscriptions, complete logs and monotonic reads."""
 
@@ -32,6 +34,8 @@ def caller_of(headers: Mapping[str, str]) -> Caller:
         return Caller.CONFIRMATION if "x-forwarded-for" in headers else Caller.PROBE
     if "x-forwarded-for" not in headers:
         return Caller.PROBE
+    if headers.get("user-agent") == "HAProxy":  # it may use a client's address, to reach that client's node
+        return Caller.TRACKING
     address = headers["x-forwarded-for"]
     is_client = address.startswith("127.") and not address.startswith("127.0.0.")
     return Caller.CLIENT if is_client else Caller.TRACKING
@@ -43,6 +47,8 @@ class NodeCall:
     node: str
     caller: Caller
     address: str = ""
+    content: str = ""
+    """The method and its arguments."""
 
 
 class Calls:
@@ -55,10 +61,10 @@ class Calls:
         self._liars = plan.nodes_of(LIAR)
         self._random = run.random("lies")
 
-    def record(self, node: str, headers: Mapping[str, str]) -> None:
+    def record(self, node: str, headers: Mapping[str, str], content: str) -> None:
         if self._run.clients_running.is_set():
             address = headers.get("x-forwarded-for", "")
-            self.received.append(NodeCall(self._run.now(), node, caller_of(headers), address))
+            self.received.append(NodeCall(self._run.now(), node, caller_of(headers), address, content))
 
     def should_lie(self, node: str, caller: Caller) -> bool:
         if node not in self._liars or not self._run.clients_running.is_set():
