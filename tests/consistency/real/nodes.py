@@ -18,7 +18,7 @@ import aiohttp
 from consistency.evm.chain import MINER, ZERO_HASH, Json, View
 from consistency.evm.node import FINALITY_DEPTH
 from consistency.evm.transport import Call
-from support import free_port
+from support import free_port, until
 from support.nodes import anvil, geth
 
 
@@ -125,6 +125,15 @@ class GethNode(RealNode):
             raise RuntimeError(f"geth init fails: {log.decode()}")
         (self._directory / "jwt").write_text(self._secret.hex())
         await super().start()
+        await until(self._has_engine, what="geth's Engine API listens", every=0.1)
+
+    async def _has_engine(self) -> bool:
+        """geth opens this port after the one for clients."""
+        try:
+            await self._engine("eth_chainId")
+        except aiohttp.ClientConnectionError:
+            return False
+        return True
 
     async def build(self, parent: str, timestamp: int, transactions: Sequence[str]) -> Any:
         await self.batch([("eth_sendRawTransaction", transaction) for transaction in transactions])
