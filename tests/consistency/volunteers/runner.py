@@ -33,6 +33,9 @@ WORKLOADS: Mapping[str, Callable[[Run, Plan], VolunteerWorkload]] = {
     "iri": IriVolunteers,
 }
 
+STALL_SECONDS = 12.0
+"""Added to a run in which own nodes stall, so that it continues after the volunteers have taken over."""
+
 AUDIT_OPERATIONS = 2500
 """After this many, at the rate of the options, a run gives up waiting for the liar's suspension."""
 
@@ -61,7 +64,10 @@ def _run_in_new_loop(plan: Plan, options: Options) -> Verdict:
 async def run_plan(plan: Plan, options: Options) -> Verdict:
     cpu_seconds = -time.process_time()
     scale = AUDIT_OPERATIONS / options.operations if plan.is_audit else 1.0
-    run = Run(plan.seed, round(scale * options.operations), scale * options.duration)
+    duration = scale * options.duration
+    if plan.shape is Shape.OWN_STALL:
+        duration += STALL_SECONDS
+    run = Run(plan.seed, round(scale * options.operations), duration)
     workload = WORKLOADS[plan.kind](run, plan)
     gateway = VolunteerGateway(run, options.executable)
     async with workload.nodes() as pool, running(record_freezes(run, pool)), gateway.serve(pool) as url:

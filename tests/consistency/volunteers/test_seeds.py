@@ -10,7 +10,7 @@ from consistency.volunteers.runner import Options, run_plans
 
 pytestmark = [pytest.mark.scenario, pytest.mark.timeout(600)]
 
-SEEDS = (("evm", 2), ("evm", 4), ("rebased", 3), ("hornet", 6), ("iri", 4), ("iri", 5))
+SEEDS = (("evm", 2), ("evm", 4), ("rebased", 3), ("hornet", 1), ("iri", 4), ("iri", 5))
 
 TIMED_RULES = {"stream is silent", "available node taken out"}
 
