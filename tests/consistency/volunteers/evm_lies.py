@@ -33,8 +33,12 @@ def forge_call(node: Node, method: str, params: Sequence[Any], lies: Collection[
         return FALSE_WORD if is_false else result
     if method == "eth_getLogs":
         return [] if Lie.NOT_FOUND in lies else forge_logs(result, params[0], lies)
-    if method not in _LOOKUPS:
-        return result
+    if method in _LOOKUPS:
+        return _forge_lookup(node, method, params, result, lies)
+    return result
+
+
+def _forge_lookup(node: Node, method: str, params: Sequence[Any], result: Any, lies: Collection[Lie]) -> Any:
     if result is None:
         return _invent(node, method, params) if Lie.INVENTED in lies else None
     if Lie.NOT_FOUND in lies and params[0] not in ("latest", "safe", "finalized"):
