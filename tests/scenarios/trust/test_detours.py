@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgspec
 import pytest
 
+from nodegate.common.model import ChangeKind, ServerState
 from nodegate.common.model.trust import Trust
 from nodegate.relay.members import Members
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool
@@ -18,6 +21,8 @@ FALSE = responding({"result": "0xbad"})
 
 async def set_owners(pool: RpcPool, **owners: str) -> None:
     """The other nodes are trusted."""
+    pool.rig.traffic = replace(pool.rig.traffic, third_parties=True)
+    await pool.rig.pass_()
     servers = {node.name: node.name for node in pool.nodes}
     trust = Trust(trusted=frozenset(servers.keys() - owners.keys()), owners=owners, voters=frozenset(owners))
     pool.rig.driver.paths.members.write_bytes(
@@ -46,3 +51,43 @@ async def test_an_owners_nodes_make_no_quorum_but_add_to_that_of_a_trusted_node(
         assert (await pool.call(BALANCE))["error"]["message"].startswith("no quorum")
         pool.reset(RIGHT, FALSE, RIGHT)
         assert (await pool.call(BALANCE))["result"] == "0x1"
+
+
+async def client_of(pool: RpcPool, index: int) -> str:
+    """An address that load balancing gives to this node."""
+    for number in range(1, 200):
+        pool.reset()
+        await pool.rig.ask(encoded(BALANCE), by=f"192.0.2.{number}")
+        if pool.reached[index]:
+            return f"192.0.2.{number}"
+    raise AssertionError("the node has no clients")
+
+
+async def test_status_503_and_a_dead_trusted_node_take_no_client_to_a_third_party() -> None:
+    async with rpc_pool() as pool:
+        await set_owners(pool, node0="alice", node2="eve")
+        client = await client_of(pool, 0)
+        pool.reset(responding(MISSING, status=503), RIGHT, FALSE)
+        assert (await pool.rig.ask(encoded(BALANCE), by=client)).json["result"] == "0x1"
+        await pool.nodes[1].stop()
+        assert "error" in (await pool.rig.ask(encoded(BALANCE), by=client)).json
+        await set_owners(pool, node0="alice", node1="bob", node2="eve")
+        pool.reset(responding(MISSING, status=503), RIGHT, FALSE)
+        assert (await pool.rig.ask(encoded(BALANCE), by=client)).status == 503
+        assert not pool.reached[2]
+
+
+async def test_a_lane_without_the_clients_node_gives_it_a_trusted_one() -> None:
+    async with rpc_pool('[methods.eth_gasPrice]\nclass = "read"\nfeature = "rare"\n') as pool:
+        await set_owners(pool, node0="alice", node2="eve")
+        (lane,) = (name for name, config in pool.rig.lanes.items() if config.feature == "rare")
+        server = pool.rig.wanted[f"pool_main:{lane}", "node0"]
+        await pool.rig.do(ChangeKind.SET_STATE, replace(server, state=ServerState.MAINT))
+        pool.reset(RIGHT, RIGHT, FALSE)
+        results = set()
+        for number in range(1, 41):
+            client = f"192.0.2.{number}"
+            rare = (await pool.rig.ask(encoded(rpc("eth_gasPrice")), by=client)).json["result"]
+            assert rare == (await pool.rig.ask(encoded(BALANCE), by=client)).json["result"]
+            results.add(rare)
+        assert results == {"0x1", "0xbad"}  # Eve keeps her own clients

@@ -13,7 +13,7 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import Key, weight_divisor
 
 MAX_SHARE_FACTOR = 2
-"""In a lane, a third party may have this multiple of its share of the pool."""
+"""In a lane, a node on probation may have this multiple of its share of the pool."""
 
 
 def with_probation_cap(wanted: Routing, facts: ReconcileFacts) -> Routing:
@@ -61,8 +61,8 @@ def _scaled(weights: Mapping[str, int], budget: int, trust: Trust) -> dict[str, 
 
 
 def within_share(members: frozenset[str], nodes: Sequence[Node], facts: ReconcileFacts) -> frozenset[str]:
-    """Those of a lane's `members` that may serve it. A lane with few of the pool's `nodes` gets the clients of all
-    others, so it is left to its most trusted members that are healthy."""
+    """Those of a lane's `members` that may serve it. HAProxy gives the clients of the pool's other `nodes` to a trusted
+    member. Without one, all members share them, so a small lane is left to those with a vote."""
     trust = facts.trust_of(nodes[0].pool)
     weights = {
         node.id: node.weight
@@ -71,8 +71,7 @@ def within_share(members: frozenset[str], nodes: Sequence[Node], facts: Reconcil
     }
     if MAX_SHARE_FACTOR * sum(weights.get(name, 0) for name in members) >= sum(weights.values()):
         return members
-    for qualifies in (trust.is_trusted, trust.has_vote):
-        chosen = frozenset(filter(qualifies, members))
-        if any(map(weights.get, chosen)):
-            return chosen
-    return members
+    healthy = list(filter(weights.get, members))
+    if any(map(trust.is_trusted, healthy)) or not any(map(trust.has_vote, healthy)):
+        return members
+    return frozenset(filter(trust.has_vote, members))

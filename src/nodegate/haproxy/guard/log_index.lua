@@ -144,10 +144,22 @@ do
     return having > 0 and having < count_in(lines, "\n")
   end
 
+  -- True if the request goes to the node that `find_own_node` has found, and that has the logs. The few trusted nodes are
+  -- then spared a check for each call of the third parties' clients.
+  local function stays_with_own_node(txn, pool, block, range_end)
+    local own = own_node(txn)
+    if not own or not is_up(txn, own.server) or (txn:get_var(Var.AHEAD) or own.server) ~= own.server then return false end
+    block = block == "latest" and block_hash(txn) or block
+    local lines = check(pool, block, { own })
+    if not lines or #parse_states(txn, lines).indexed == 0 then return false end
+    txn:set_var(Var.INDEXED, block .. " " .. range_end .. "\n" .. lines)
+    return true
+  end
+
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
   local function route(txn, reads, pool, block, range_end)
     local nodes = lane_nodes(txn, pool, 0)
-    if #nodes == 0 then return true end
+    if #nodes == 0 or stays_with_own_node(txn, pool, block, range_end) then return true end
     local lines = check(pool, block, nodes)
     if not lines then -- the relay is down
       local has_late, was_checked = guard.log_checks(pool)

@@ -204,6 +204,7 @@ class _LaneRules:
         yield from new_block_lines(self.gateway, self.name)
         if self.sticky:
             yield from monotonic.request_lines(self.gateway, self.name, self.lane)
+            yield from failover.partial_lane_lines(self.gateway, self.name, self.lane)
         yield from log_index_lines(self.gateway, self.name)
         if self.sticky:
             yield from writer_lines(self.gateway, self.name, self.lane)

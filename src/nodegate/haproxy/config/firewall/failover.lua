@@ -9,6 +9,8 @@
 --   ${NODEGATE_FOUND_ELSEWHERE}   a sample: absent if the native binding knows no better node for the current lookup
 --   lua.nodegate_retry_lookup     an action on a lookup's response: retries "not found" on a node that may have it
 --   lua.nodegate_finish_retry     an action on the last response after a retry: confirms the faults, or restores its status
+--   lua.nodegate_is_stray         a sample: 1 if a retry has ended at a third party, because the chosen node was dead
+--   lua.nodegate_own_or_trusted   an action, with a SOCKET: sets txn.ahead to a trusted node if the lane lacks the client's own
 --   lua.nodegate_pick             an action on a request from the relay: chooses its node
 --   lua.nodegate_report_quorum    an action on a response from the relay: records a quorum read's disagreement
 --   lua.nodegate_ring_key         a converter from the id of a server to a value for txn.hash_key that selects it
@@ -279,6 +281,24 @@ do
       if not BLAMELESS[fault] then guard.count(f:be_name(), server, "confirmed-" .. fault, method) end
     end
   end)
+
+  core.register_fetches("nodegate_is_stray", function(txn)
+    return (is_trusted(txn, txn.f:srv_id()) or tried_by(txn)[txn.f:srv_name()]) and 0 or 1
+  end)
+
+  core.register_action("nodegate_own_or_trusted", { "http-req" }, function(txn, socket)
+    if not has_third_parties(txn) or txn:get_var(Var.PINNED) or is_up(txn, txn:get_var(Var.AHEAD) or "?") then return end
+    local home = guard.home_of(txn:get_var(Var.POOL), txn:get_var(Var.DECISION))
+    if home == 0 then find_own_node(txn, socket) end
+    local own = own_node(txn)
+    local own_id = own and tonumber(own.id) or home
+    local servers = reachable_servers(txn.f:be_name())
+    for _, server in ipairs(servers) do
+      if server.id == own_id then return end
+    end
+    local best = ranked(txn, servers, own_id, function(server) return is_trusted(txn, server.id) end)[1]
+    if best then txn:set_var(Var.AHEAD, best.name) end
+  end, 1)
 
   -- txn.pick is `SEED INDEX`, or `SEED INDEX primary` to leave out backups while there are other nodes. Sets txn.pinned; if
   -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead. `0 0 =SERVER` names

@@ -69,7 +69,25 @@ def lane_lines(
     if not is_grpc:
         lines = [*_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
     finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
+    if gateway.traffic_of(pool).third_parties:
+        is_stray = (*if_found(Var.TRIED), *cond("lua.nodegate_is_stray", "eq", 1))
+        lines.append(words("http-response", "deny", "if", *is_stray))
     return (*lines, finish, use_pinned)
+
+
+def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """For a sticky lane that may lack some nodes, whose clients load balancing would give to third parties. Must follow
+    the routing by height."""
+    config = gateway.guarded.lanes(pool).get(lane)
+    is_partial = (
+        config is not None and config.feature is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
+    )
+    if not is_partial or not gateway.traffic_of(pool).third_parties:
+        return ()
+    return (
+        words("http-request", "lua.nodegate_own_or_trusted", gateway.paths.reads_socket),
+        words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)),
+    )
 
 
 def _lookup_rules() -> tuple[Words, ...]:

@@ -8,6 +8,7 @@ const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
+const node_heights = @import("../node_heights.zig");
 const pools = @import("../pools.zig");
 const writes = @import("../writes.zig");
 const Store = @import("../cache/store.zig").Store;
@@ -144,6 +145,9 @@ fn recordWrite(input: []const u8) []const u8 {
 /// From `CLIENT|POOL` to the id of the server that has just taken its transaction.
 fn lastWrite(input: []const u8) []const u8 {
     const server = writes.serverOf(input, clock.monotonic()) orelse return "";
+    // A third party could keep a busy sender for good, after load balancing has moved it.
+    _, const pool = std.mem.cutScalar(u8, input, '|') orelse return "";
+    if (!node_heights.isTrusted(pool, server)) return "";
     return std.fmt.bufPrint(&digits, "{d}", .{server}) catch "";
 }
 
