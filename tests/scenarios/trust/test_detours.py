@@ -10,6 +10,7 @@ import pytest
 from nodegate.common.model import ChangeKind, ServerState
 from nodegate.common.model.trust import Trust
 from nodegate.relay.members import Members
+from support.dataplane.dataplane_support import http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -17,11 +18,12 @@ pytestmark = pytest.mark.scenario
 BALANCE = rpc("eth_getBalance", ADDRESS, "latest")
 RIGHT = responding({"result": "0x1"})
 FALSE = responding({"result": "0xbad"})
+UNAVAILABLE = responding(MISSING, lambda body: http(body, status=503))
 
 
 async def set_owners(pool: RpcPool, **owners: str) -> None:
     """The other nodes are trusted."""
-    pool.rig.traffic = replace(pool.rig.traffic, third_parties=True)
+    pool.rig.main_traffic = replace(pool.rig.main_traffic, third_parties=True)
     await pool.rig.pass_()
     servers = {node.name: node.name for node in pool.nodes}
     trust = Trust(trusted=frozenset(servers.keys() - owners.keys()), owners=owners, voters=frozenset(owners))
@@ -67,12 +69,12 @@ async def test_status_503_and_a_dead_trusted_node_take_no_client_to_a_third_part
     async with rpc_pool() as pool:
         await set_owners(pool, node0="alice", node2="eve")
         client = await client_of(pool, 0)
-        pool.reset(responding(MISSING, status=503), RIGHT, FALSE)
+        pool.reset(UNAVAILABLE, RIGHT, FALSE)
         assert (await pool.rig.ask(encoded(BALANCE), by=client)).json["result"] == "0x1"
         await pool.nodes[1].stop()
         assert "error" in (await pool.rig.ask(encoded(BALANCE), by=client)).json
         await set_owners(pool, node0="alice", node1="bob", node2="eve")
-        pool.reset(responding(MISSING, status=503), RIGHT, FALSE)
+        pool.reset(UNAVAILABLE, RIGHT, FALSE)
         assert (await pool.rig.ask(encoded(BALANCE), by=client)).status == 503
         assert not pool.reached[2]
 

@@ -50,7 +50,7 @@ class PolicyRig(Rig):
         self, toml: str = BEHIND, kind: str = "iri", gateway: Mapping[str, Any] | None = None
     ) -> None:
         self.kind = kind
-        self.traffic = adapters()[kind].traffic
+        self.main_traffic = adapters()[kind].traffic
         self.asked = 0
         self._service = AsyncExitStack()
         self._toml = f'kind = "{kind}"\n{toml}'
@@ -85,7 +85,7 @@ class PolicyRig(Rig):
         guarded = self.policies.guarded(pools)
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool["main"]
-        self.shape = self.driver.static_config(pools, {"main": self.traffic}, guarded)
+        self.shape = self.driver.static_config(pools, {"main": self.main_traffic}, guarded)
         return self.shape
 
     def driver_text(self) -> str:

@@ -262,6 +262,8 @@ class HaproxyDriver:
     async def set_trust(self, pools: Mapping[str, Trust]) -> None:
         """Tell the guard which nodes are trusted. Raises as `NodeHeights.update`."""
         guarded = {name: trust for name, trust in pools.items() if self._static.guarded.of(name) is not None}
+        if not self._servers.ids and any(trust.owners for trust in guarded.values()):
+            await self.running()  # a reload has assigned the ids anew
         with self._tolerating_old_guard():
             await self._node_heights.update_trust(self.pid, guarded, self._servers.ids)
 
