@@ -55,10 +55,12 @@ class Lane:
         return await asyncio.gather(*self.requests)
 
     async def _all_arrived(self) -> bool:
+        """The backend's own sessions would also count a request that it is about to refuse."""
         stats = await self._socket.ask("show stat")
-        found = re.search(r"^pool_main:heavy,BACKEND,\d+,\d+,(\d+),", stats, re.MULTILINE)
-        assert found is not None
-        return int(found[1]) == sum(not request.done() for request in self.requests)
+        rows = re.findall(r"^pool_main:heavy,([^,]+),(\d+),\d+,(\d+),", stats, re.MULTILINE)
+        queued = sum(int(count) for _, count, _ in rows)
+        at_node = sum(int(sessions) for name, _, sessions in rows if name != "BACKEND")
+        return queued + at_node == sum(not request.done() for request in self.requests)
 
 
 async def test_a_standing_queue_sheds_new_requests_and_serves_those_in_it() -> None:
