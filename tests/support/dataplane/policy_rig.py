@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, Self
+from unittest.mock import patch
 
 from nodegate.common.documents import parse
 from nodegate.common.model import Change, ChangeKind, Plan, Routing
 from nodegate.common.model.lanes import backend_name
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
+from nodegate.haproxy.config import build
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -41,6 +43,13 @@ async def running_relay(state: Path) -> AsyncIterator[None]:
         finally:
             stop.set()
             await service
+
+
+def _one_thread() -> AbstractContextManager[object]:
+    """Tests of a policy's rules assert the order of counters and log lines. With two threads, a request can overtake the
+    end of the previous one. Tests of concurrency use `Rig` or `Gateway`, which have a thread for each core."""
+    usual = build._global_lines
+    return patch.object(build, "_global_lines", lambda gateway: (("nbthread", "1"), *usual(gateway)))
 
 
 class PolicyRig(Rig):
@@ -85,7 +94,8 @@ class PolicyRig(Rig):
         guarded = self.policies.guarded(pools)
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool["main"]
-        self.shape = self.driver.static_config(pools, {"main": self.main_traffic}, guarded)
+        with _one_thread():
+            self.shape = self.driver.static_config(pools, {"main": self.main_traffic}, guarded)
         return self.shape
 
     def driver_text(self) -> str:
