@@ -71,12 +71,14 @@ class Dispute:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """The chain in one round: each node's head, the pool's `finalized` height, and the block time."""
+    """The chain in one round: each node's head, the pool's `finalized` height, the block time, and when the pool's
+    height last changed."""
 
     heads: Mapping[str, int]
     finalized: int | None = None
     block_time: Seconds | None = None
     trust: Trust = field(default_factory=Trust)
+    advanced_at: float = inf
 
     def grace(self, node_id: str, dispute: Dispute) -> float:
         """Seconds after which the dispute has lasted too long to be harmless."""
@@ -93,6 +95,9 @@ class Progress:
     def _fork_grace(self, node_id: str, dispute: Dispute) -> float:
         head = median_low((self.trust.deciding(self.heads, float) or self.heads).values())
         own = self.heads[node_id]
+        may_have_stalled = own > head and self.advanced_at < dispute.since + RECHECK_DELAY
+        if may_have_stalled and not self.trust.is_trusted(node_id) and not self._is_finalized(dispute.height):
+            return inf  # the few trusted nodes may be stuck on an orphan
         grace = self._depth_grace(dispute.height, head)
         # A lagging node learns of a reorg after the majority, and a leading one before it. A tie may last until a
         # lagging node has the block.

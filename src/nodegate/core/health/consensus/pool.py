@@ -54,14 +54,14 @@ MAX_SPOT_INTERVAL = Seconds(12.0)
 
 def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidate]:
     """The nodes that can be compared. `facts` has the health from probes alone, so ejected nodes are among them.
-    Drained nodes are not, which lets an operator overrule a wrong majority."""
+    Drained nodes are not, which lets an operator overrule a wrong majority. Nor are trusted nodes that have stalled."""
     found = []
     for node in nodes:
         health = facts.health.nodes[node.id]
         observation = facts.observations.get(node.id)
         if node.intent is not Intent.SERVE or not health.status.is_healthy or facts.ages.get(node.id) == inf:
             continue
-        if observation is None:
+        if observation is None or (facts.health.pools[node.pool].by_owners and not node.is_third_party):
             continue
         reading = observation.outcome
         if isinstance(reading, Reading) and reading.height is not None:
@@ -283,7 +283,11 @@ class PoolState:
         if self.history.is_current and self.history.finalized is not None:
             finalized_height = self.history.finalized.height
         progress = Progress(
-            heads=heads, finalized=finalized_height, block_time=planned.view.step, trust=trust
+            heads=heads,
+            finalized=finalized_height,
+            block_time=planned.view.step,
+            trust=trust,
+            advanced_at=planned.view.height_at or inf,
         )
         state = replace(
             self,

@@ -2,10 +2,11 @@
 
 import pytest
 
-from nodegate.common.model import BlockRef, BlockReport, BlockSample
+from nodegate.common.model import BlockRef, BlockReport, BlockSample, Check, Mismatch
 from nodegate.common.model.blooms import bloom_of, entries_of
 from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus import samples, votes
+from nodegate.core.health.consensus.disputes import Disputes, Progress
 from support.daemon.consensus import Pool
 from support.daemon.volunteers import nodes_of, with_owners
 
@@ -56,6 +57,17 @@ def test_every_turn_of_a_large_pool_has_its_trusted_node():
     for _ in range(3):
         pool.run(3)
         assert pool.state.schedule.checked_at["n149"] == pool.state.round_at
+
+
+@pytest.mark.parametrize(("advanced_at", "is_ejected"), [(99, False), (104, True)])
+def test_a_trusted_node_ejects_those_ahead_of_it_only_while_it_advances(advanced_at, is_ejected):
+    trust = Trust.of(nodes_of("-A").values())
+    progress = Progress(heads={"n0": 8, "n1": 12}, block_time=1, trust=trust, advanced_at=advanced_at)
+    fork = votes.Result("n1", Check.FORK, 8, Mismatch(check=Check.FORK, text="fork"), "0xaa", "0xbb")
+    disputes = Disputes()
+    for now in range(100, 130, 3):
+        disputes = disputes.after([fork], progress.heads, progress, now)
+    assert bool(disputes.ejected) is is_ejected
 
 
 def test_a_header_that_matches_its_hash_beats_any_number_of_copies():
