@@ -6,7 +6,7 @@ It uses only the servers' ids and weights. Asking the gateway would not do, beca
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -30,15 +30,18 @@ class Ring:
             for index in range(weight * _POINTS_PER_WEIGHT)
         )
 
-    def node_of(self, address: str) -> str:
-        """The node with the nearest point; empty if none is in service."""
+    def node_of(self, address: str, dead: Collection[str] = ()) -> str:
+        """The node with the nearest point; empty if none is in service. From a `dead` node, HAProxy moves on to the next."""
         if not self._points:
             return ""
         key = _avalanche(_sdbm(address.encode()))
         index = bisect_left(self._points, (key, ""))
-        before, earlier = self._points[index - 1]
-        after, later = self._points[index % len(self._points)]
-        return earlier if (key - before) % _RING <= (after - key) % _RING else later
+        before, _ = self._points[index - 1]
+        after, _ = self._points[index % len(self._points)]
+        if (key - before) % _RING <= (after - key) % _RING:
+            index -= 1
+        names = (self._points[(index + step) % len(self._points)][1] for step in range(len(self._points)))
+        return next((name for name in names if name not in dead), "")
 
 
 @dataclass(slots=True)
@@ -62,9 +65,9 @@ class Balancing:
         rings = self.rings[first : bisect_left(self.requested, end) + 1]
         return list({id(ring): ring for ring in rings}.values())
 
-    def nodes_of(self, address: str, start: float, end: float) -> set[str]:
+    def nodes_of(self, address: str, start: float, end: float, dead: Collection[str] = ()) -> set[str]:
         """More than one only if the client has moved in this period."""
-        return {ring.node_of(address) for ring in self.during(start, end)}
+        return {ring.node_of(address, without) for ring in self.during(start, end) for without in ((), dead)}
 
 
 def parse_ring(state: str, names: Mapping[str, str]) -> Ring:

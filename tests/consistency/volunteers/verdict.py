@@ -46,8 +46,10 @@ class Record:
 
     def homes(self, operation: Operation) -> set[str]:
         """The client's node during this call."""
+        has_died = self.plan.shape is Shape.OWN_DIE and operation.completed >= self.own_failed
+        dead = self.plan.nodes_of(OPERATOR) if has_died else ()
         return self.balancing.nodes_of(
-            self.addresses[operation.client], operation.invoked, operation.completed
+            self.addresses[operation.client], operation.invoked, operation.completed, dead
         )
 
     def responder(self, operation: Operation) -> str | None:
