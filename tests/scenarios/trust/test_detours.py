@@ -30,7 +30,7 @@ async def set_owners(pool: RpcPool, **owners: str) -> None:
     pool.rig.driver.paths.members.write_bytes(
         msgspec.json.encode({"main": Members(trust=trust, servers=servers)})
     )
-    await pool.rig.driver.set_trust({"main": trust})
+    await pool.rig.driver.set_trust({"main": trust}, (await pool.rig.driver.running()).routing)
 
 
 async def test_a_failed_call_is_retried_only_on_a_trusted_node() -> None:

@@ -315,7 +315,7 @@ class Reconciler:
         outcome = applied(running.routing, plan.changes)
         await self.members.publish(facts.health, outcome)
         refused = await driver.apply(plan, outcome, static_config)
-        await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()})
+        await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()}, outcome)
         websockets = await driver.streams.run(outcome, facts.health, facts.now)
         heights = heights_of_pools(facts, static_config.lanes, outcome)
         await driver.set_heights(await self.cache.update(facts, heights))

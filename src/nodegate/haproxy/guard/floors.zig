@@ -246,6 +246,8 @@ pub const Client = struct {
     home: u64 = 0,
     /// The same for the lanes that may lack some nodes: those for old data and for features.
     partial_lane_home: u64 = 0,
+    /// The `Trust.revision` for which both are valid.
+    trust_revision: u32 = 0,
     /// Until then, in ms, only `home` may have the effects of the client's last write.
     writing_until: i64 = 0,
     /// Until then, in ms, the client counts as spread over all nodes. A read that is routed with affinity resets it.
@@ -260,6 +262,11 @@ pub const Client = struct {
 
     /// Bring the floor up to date with the pool's announcements and its nodes' heads.
     pub fn update(self: *Client, pool: *Pool, now: i64) void {
+        if (self.trust_revision != pool.trust.revision) { // a third party must not keep a client that has moved
+            self.trust_revision = pool.trust.revision;
+            self.home = 0;
+            self.partial_lane_home = 0;
+        }
         if (self.floor.at < pool.rewound_at and self.floor.block.height > pool.rewound_to) self.reopenFloor(pool);
         if (self.announced_at != pool.announced.at and now < pool.announced_until) {
             self.recordAnnounced(pool, pool.announced, pool.announced_reorg_at > self.announced_at);

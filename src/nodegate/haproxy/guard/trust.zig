@@ -15,6 +15,8 @@ pub const Trust = struct {
     /// Server ids, in ascending order.
     ids: [max_trusted]u32 = undefined,
     count: usize = 0,
+    /// Counts the reports of a pool with third parties. The daemon repeats its report whenever weights change.
+    revision: u32 = 0,
 
     pub fn includes(self: *const Trust, id: u64) bool {
         if (!self.has_third_parties) return true;
@@ -26,6 +28,7 @@ pub const Trust = struct {
         self.has_third_parties = !std.mem.eql(u8, text, everybody);
         self.count = 0;
         if (!self.has_third_parties) return;
+        self.revision +%= 1;
         defer std.mem.sortUnstable(u32, self.ids[0..self.count], {}, std.sort.asc(u32));
         var ids = std.mem.tokenizeScalar(u8, text, ',');
         while (ids.next()) |id| {

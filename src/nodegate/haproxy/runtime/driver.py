@@ -259,13 +259,13 @@ class HaproxyDriver:
         if GUARD in self._static.maps:
             await self._maps.set_heights(heights, self.pid)
 
-    async def set_trust(self, pools: Mapping[str, Trust]) -> None:
-        """Tell the guard which nodes are trusted. Raises as `NodeHeights.update`."""
+    async def set_trust(self, pools: Mapping[str, Trust], routing: Routing) -> None:
+        """Send the trusted nodes to the guard, once HAProxy has the `routing`. Raises as `NodeHeights.update`."""
         guarded = {name: trust for name, trust in pools.items() if self._static.guarded.of(name) is not None}
         if not self._servers.ids and any(trust.owners for trust in guarded.values()):
             await self.running()  # a reload has assigned the ids anew
         with self._tolerating_old_guard():
-            await self._node_heights.update_trust(self.pid, guarded, self._servers.ids)
+            await self._node_heights.update_trust(self.pid, guarded, self._servers.ids, routing)
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
         """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""

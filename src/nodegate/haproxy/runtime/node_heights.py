@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
-from nodegate.common.model import Server
+from nodegate.common.model import Routing, Server
+from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
@@ -61,7 +62,7 @@ def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
     """`all`, or the ids of the trusted ones among the `servers`, each after a comma."""
     if not trust.owners:
         return "all"
-    ids = [str(number) for number, server in servers.items() if trust.is_trusted(server.node_id)]
+    ids = [str(number) for number, server in sorted(servers.items()) if trust.is_trusted(server.node_id)]
     return "," + ",".join(ids[:MAX_TRUSTED])
 
 
@@ -81,20 +82,27 @@ class NodeHeights:
         self._runtime = runtime
         self._process: int | None = None
         self._sent: Mapping[str, PoolHeights] = {}
-        self._sent_trust: tuple[int | None, list[str]] = (None, [])
+        self._sent_trust: Mapping[str, object] = {}
 
     async def update_trust(
-        self, process: int | None, pools: Mapping[str, Trust], servers: Mapping[int, Server]
+        self, process: int | None, pools: Mapping[str, Trust], servers: Mapping[int, Server], routing: Routing
     ) -> None:
-        """Send the pools' trusted nodes if they changed. `servers` are by numeric id. Raises as `update`."""
-        commands = [
-            f"nodegate trusted {command_word(name)} {encode_trusted(trust, servers)}"
-            for name, trust in pools.items()
-        ]
-        if commands and (process, commands) != self._sent_trust:
-            for reply in await self._runtime.send(commands):
-                check_reply(reply)
-            self._sent_trust = (process, commands)
+        """Send a pool's trusted nodes if they have changed, or if clients may have moved. `servers` are by numeric id.
+        Raises as `update`."""
+        commands = []
+        states = {}
+        for name, trust in pools.items():
+            command = f"nodegate trusted {command_word(name)} {encode_trusted(trust, servers)}"
+            members = (
+                routing.servers.get((backend_name(name), node)) for node in (*trust.trusted, *trust.owners)
+            )
+            weights = {each.name: (each.weight, each.backup) for each in members if each and each.is_up}
+            states[name] = (process, command, weights)
+            if states[name] != self._sent_trust.get(name):
+                commands.append(command)
+        for reply in await self._runtime.send(commands) if commands else ():
+            check_reply(reply)
+        self._sent_trust = states
 
     async def update(self, process: int | None, pools: Mapping[str, PoolHeights]) -> None:
         """Send the pools that changed to HAProxy's `process`. Raises Refused, Unavailable."""

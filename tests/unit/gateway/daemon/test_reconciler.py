@@ -112,7 +112,7 @@ class Data:
     async def set_heights(self, heights: Mapping[str, Heights]) -> None:
         pass
 
-    async def set_trust(self, pools: object) -> None:
+    async def set_trust(self, pools: object, routing: object) -> None:
         pass
 
     async def set_node_heights(self, pools: object) -> None:
