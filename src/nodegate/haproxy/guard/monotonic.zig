@@ -94,6 +94,16 @@ const Ticket = struct {
         return .{ .block = .{ .height = self.height, .hash = self.hash }, .node = self.node, .at = self.at };
     }
 
+    /// The floor, advanced over the open reads at other nodes than this one; null if one cannot be closed yet.
+    fn floorFor(self: *const Ticket, node: u64, pool: *node_heights.Pool, now: i64) ?floors.Floor {
+        var advanced = self.floor();
+        for (self.openReads()) |*open| {
+            const read = open.parse();
+            if (read.node != node and !advanced.close(pool, read, now)) return null;
+        }
+        return advanced;
+    }
+
     fn options(self: *const Ticket) Options {
         return @bitCast(@as(OptionBits, @truncate(self.flags)));
     }
@@ -443,11 +453,7 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and !is_null;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan) {
-        var floor = ticket.floor();
-        for (ticket.openReads()) |*open| {
-            const open_read = open.parse();
-            if (open_read.node != id and !floor.close(pool, open_read, now)) return false;
-        }
+        const floor = ticket.floorFor(id, pool, now) orelse return false;
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
         // Only a lookup has a reason to leave the client's branch before its own node does.
@@ -588,7 +594,11 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     const pool = node_heights.lock(ticket.pool) orelse return;
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor.release(pool, now);
-    ticket.copyFrom(client);
+    // Several owners announce blocks, but only the client's own node may serve it. If that lags by more than a block,
+    // it never has the latest announcement. The floor at the request's start suffices.
+    const has_risen = client.floor.node == 0 and ticket.height > 0 and client.floor.block.height > ticket.height;
+    const keeps_floor = pool.trust.has_third_parties and has_risen and !release and !pool.isForked(now);
+    if (!keeps_floor) ticket.copyFrom(client);
     ticket.route = .any;
     ticket.routed = pool.stamp(now);
     try lines.writeFields(out, &ticket);
@@ -603,7 +613,8 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
             if (read.node == node.id) break ticket.options().follows_open_reads;
         } else false;
         const next_read: floors.Read = .{ .node = node.id, .started = ticket.routed };
-        const has_floor = ticket.allows(ticket.floor(), pool, next_read, null, now);
+        const closed = if (keeps_floor) ticket.floorFor(node.id, pool, now) else null;
+        const has_floor = ticket.allows(closed orelse ticket.floor(), pool, next_read, null, now);
         try out.print("{d} ", .{node.id});
         const is_home = is_sticky and node.id == home_id;
         const is_usable = node.listed and node.isReachable(now);
