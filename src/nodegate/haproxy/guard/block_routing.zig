@@ -60,6 +60,8 @@ fn serverWith(request: Request, at: i64) []const u8 {
         const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
         return if (may_be_missing) undecided else "";
     }
+    // Most third parties of a large pool are not tracked, so all their clients would go to the few trusted nodes.
+    if (pool.trust.has_third_parties and !pool.is_complete and !is_named) return "";
     // No lookup is retried on a third party, so its writer would not find its way back.
     if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, at))) return "";
     if (needs_newest) {
