@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any, Self
 from unittest.mock import patch
@@ -29,6 +29,8 @@ BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
 
 VERSION = {"X-IOTA-API-Version": "1"}
 
+_USUAL_GLOBAL_LINES = build._global_lines
+
 
 @asynccontextmanager
 async def running_relay(state: Path) -> AsyncIterator[None]:
@@ -48,8 +50,9 @@ async def running_relay(state: Path) -> AsyncIterator[None]:
 def _one_thread() -> AbstractContextManager[object]:
     """Tests of a policy's rules assert the order of counters and log lines. With two threads, a request can overtake the
     end of the previous one. Tests of concurrency use `Rig` or `Gateway`, which have a thread for each core."""
-    usual = build._global_lines
-    return patch.object(build, "_global_lines", lambda gateway: (("nbthread", "1"), *usual(gateway)))
+    return patch.object(
+        build, "_global_lines", lambda gateway: (("nbthread", "1"), *_USUAL_GLOBAL_LINES(gateway))
+    )
 
 
 class PolicyRig(Rig):
@@ -62,16 +65,20 @@ class PolicyRig(Rig):
         self.main_traffic = adapters()[kind].traffic
         self.asked = 0
         self._service = AsyncExitStack()
+        self._patches = ExitStack()
         self._toml = f'kind = "{kind}"\n{toml}'
         super().__init__({"pools": {"main": {"kind": kind}}, "gateway": dict(gateway or {})})
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
+        # The driver also generates the configuration by itself, to decide whether a new policy needs a reload.
+        self._patches.enter_context(_one_thread())
         if self.kind in {"evm", "rebased"}:
             await self._service.enter_async_context(running_relay(self.state))
         return self
 
     async def __aexit__(self, *details: object) -> None:
+        self._patches.close()
         await self.stop_relay()
         await super().__aexit__(*details)
 
