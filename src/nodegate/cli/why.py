@@ -54,13 +54,19 @@ def _facts(found: Explanation) -> dict[str, object]:
         "limit": found.limit,
         "node": found.node if found.alias is None else f"{found.node}, to clients {found.alias}",
         "time": ": ".join(filter(None, (total, spent))) or None,
-        "tries": found.retries + 1 if found.retries else None,
+        "tries": found.retries + 1 if found.retries and not found.attempts else None,
         "ended": None if ended is None else f"{ended.text} ({ended.code})",
     }
     facts: dict[str, object] = {"request": found.id, "asked": found.asked, "outcome": found.outcome}
     facts |= {name: value for name, value in optional.items() if value is not None}
     others = "in its batch" if found.websocket is None else "in its WebSocket"
-    lists = {others: found.batch, "in its trace": found.same_trace, "what to do": found.advice}
+    attempts = tuple(f"{number}. {each.text}" for number, each in enumerate(found.attempts, start=1))
+    lists = {
+        "attempts": attempts,
+        others: found.batch,
+        "in its trace": found.same_trace,
+        "what to do": found.advice,
+    }
     for name, texts in lists.items():
         for number, text in enumerate(texts):
             facts[" " * len(facts) if number else name] = text  # further rows have blank, but distinct names

@@ -26,7 +26,8 @@ class AccessLine:
     `client` is the originating address behind trusted proxies, `peer` the other end of the connection, `key` the API
     key's name. `websocket` identifies the WebSocket that carried the call. `http` is the HTTP method, `method` the API
     method. `reason` is the message sent to the client, `cache` is `hit` for a cache hit, and `moved` means that a retry
-    went to another node. `trace` is the trace id of the request's W3C `traceparent` header.
+    went to another node. `trace` is the trace id of the request's W3C `traceparent` header. `tried` has a word
+    `NODE=REASON` for each attempt that was discarded.
     """
 
     at: Instant
@@ -60,7 +61,14 @@ class AccessLine:
     moved: bool = False
     termination: str | None = None
     cache: str | None = None
+    tried: str | None = None
     body: str | None = None
+
+    @property
+    def discarded(self) -> tuple[tuple[str, str], ...]:
+        """The node and reason of each discarded attempt, in order."""
+        words = (word.rpartition("=") for word in (self.tried or "").split())
+        return tuple((node, reason) for node, _, reason in words if node and reason)
 
 
 _STRING_FIELDS = [

@@ -31,6 +31,7 @@ from nodegate.core.views.key_activity import (
 )
 from nodegate.core.views.requests import RequestRow, request_row
 from nodegate.core.views.why import SLOW_MS, UPGRADED
+from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 
 MAX_REQUESTS = 20
 """Requests in each of a record's three lists."""
@@ -93,7 +94,7 @@ def digest(chunks: Iterable[bytes]) -> Digest:
     """Summarise the requests with a key in `chunks` of whole lines. It shares no state, so it may run in a thread."""
     found = Digest()
     for chunk in filter(_HAS_KEY.search, chunks):
-        for line in chunk.split(b"\n"):
+        for line in without_repeated_failures(chunk.split(b"\n")):
             if b'"key":"-"' not in line and (match := _LINE.match(line)):
                 _add_line(found, line, *match.groups())
     return found

@@ -7,9 +7,12 @@ from typing import Any
 import pytest
 
 from nodegate.cli.why import _facts
+from nodegate.core.views.attempts import Attempt
 from nodegate.core.views.why import Explanation, Stretch, Termination
 
-NOTHING = dict.fromkeys(Explanation.model_fields) | {"times": (), "batch": (), "same_trace": (), "advice": ()}
+NOTHING = dict.fromkeys(Explanation.model_fields) | dict.fromkeys(
+    ("times", "attempts", "batch", "same_trace", "advice"), ()
+)
 WAIT = (Stretch(name="queue", ms=2), Stretch(name="node", ms=5))
 
 
@@ -30,6 +33,7 @@ def extra_fields(**known: Any) -> dict[str, object]:
         ({"times": WAIT}, {"time": "queue 2 ms, node 5 ms"}),
         ({"retries": 0}, {}),
         ({"retries": 2}, {"tries": 3}),
+        ({"retries": 1, "attempts": (Attempt(node="a", reason=None, text="one"),)}, {"attempts": "1. one"}),
         ({"node": "a"}, {"node": "a"}),
         ({"node": "a", "alias": "b"}, {"node": "a, to clients b"}),
         ({"batch": ("one",)}, {"in its batch": "one"}),

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
@@ -58,3 +59,52 @@ class MethodStats:
 
 CallStats = Mapping[str, Mapping[str, MethodStats]]
 """By node id and method."""
+
+
+class RetryReason(StrEnum):
+    """Why an attempt at a node was discarded. Those without a comment are as in `CallOutcome`."""
+
+    FAILED = "failed"  # no response, or status 502 or 503
+    BROKEN = "broken"  # the response broke off
+    INTERNAL = "internal"
+    MISSING = "missing"
+    PRUNED = "pruned"
+    UNSUPPORTED = "unsupported"
+    REFUSED = "refused"
+    BEHIND = "behind"  # the node did not have the item yet
+    OLDER = "older"  # the node may have been behind what the client has seen
+    ELSEWHERE = "elsewhere"  # a status in the method's `retry_statuses`
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RescueCount:
+    """A number of requests that succeeded after a discarded attempt, with the node (None if it is gone) and the reason
+    of the first such attempt."""
+
+    pool: str
+    node_id: str | None
+    reason: RetryReason
+    count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rescues:
+    """The rescued requests since the daemon started. A pool's include those of its former nodes."""
+
+    by_pool: Mapping[str, Mapping[RetryReason, int]] = field(default_factory=dict)
+    by_node: Mapping[str, Mapping[RetryReason, int]] = field(default_factory=dict)
+
+    @property
+    def total(self) -> Mapping[RetryReason, int]:
+        return sum(map(Counter, self.by_pool.values()), Counter[RetryReason]())
+
+    def with_counts(self, counts: Iterable[RescueCount], node_ids: Container[str]) -> Rescues:
+        """Add `counts`, and forget the nodes that are not among `node_ids`."""
+        by_pool = dict(self.by_pool)
+        by_node = dict(self.by_node)
+        for each in counts:
+            added = Counter({each.reason: each.count})
+            by_pool[each.pool] = Counter(by_pool.get(each.pool, {})) + added
+            if each.node_id is not None:
+                by_node[each.node_id] = Counter(by_node.get(each.node_id, {})) + added
+        return Rescues(by_pool=by_pool, by_node={name: by_node[name] for name in by_node if name in node_ids})

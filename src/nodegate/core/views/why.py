@@ -14,6 +14,7 @@ from pydantic import Field
 
 from nodegate.common.model.lanes import HISTORY_FEATURES
 from nodegate.core.access_line import AccessLine, line_fields
+from nodegate.core.views.attempts import Attempt, attempts_of, earlier_attempts, superseded
 from nodegate.core.views.formats import plural
 from nodegate.core.views.models import View
 from nodegate.core.views.requests import method_or_path
@@ -94,6 +95,7 @@ class Explanation(View):
     times: tuple[Stretch, ...] = ()
     total_ms: int | None = None
     retries: int | None = None
+    attempts: tuple[Attempt, ...] = Field((), description="in order; empty unless one was discarded")
     termination: Termination | None = None
     websocket: str | None = Field(None, description="the WebSocket that the call came through")
     batch: tuple[str, ...] = Field(
@@ -124,7 +126,12 @@ def termination(code: str) -> Termination:
 
 def main_line(lines: tuple[AccessLine, ...]) -> tuple[AccessLine, tuple[AccessLine, ...]]:
     """Split the lines of a batch or trace (newest first) into the one to explain and the others, oldest first. The one to explain
-    is the first refused, else the first failed, else the newest."""
+    is the first refused, else the first failed, else the newest. Attempts that were repeated are left out."""
+    repeated = superseded(lines)
+    return _split(tuple(line for index, line in enumerate(lines) if index not in repeated))
+
+
+def _split(lines: tuple[AccessLine, ...]) -> tuple[AccessLine, tuple[AccessLine, ...]]:
     oldest_first = lines[::-1]
     unsuccessful = [line for word in ("refused", "failed") for line in oldest_first if line.verdict == word]
     line = (*unsuccessful, lines[0])[0]
@@ -145,6 +152,7 @@ def explain(
         "asked": describe_request(line),
         "outcome": _outcome(line),
         "limit": None if limit == line.reason else limit,  # do not repeat the reason
+        "attempts": attempts_of(line, _outcome(line)),
         "times": _times(line),
         "termination": None if line.termination is None else termination(line.termination),
         "websocket": next((each.websocket for each in (line, *batch) if each.websocket is not None), None),
@@ -159,7 +167,7 @@ def explain(
 def _others(lines: tuple[AccessLine, ...]) -> tuple[str, ...]:
     """The outcome of each call. A WebSocket may have thousands, so equal ones are grouped."""
     calls = [line for line in lines if line.status != UPGRADED]
-    outcomes = [f"{line.method or 'a call'}: {_outcome(line)}" for line in calls]
+    outcomes = [f"{line.method or 'a call'}: {_summary(line)}" for line in calls]
     if not any(line.websocket for line in calls):
         return tuple(outcomes)
     return tuple(
@@ -173,8 +181,8 @@ def _other_requests(lines: Iterable[AccessLine]) -> tuple[str, ...]:
     by_id: defaultdict[str, list[AccessLine]] = defaultdict(list)
     for line in reversed(list(lines)):
         by_id[line.id].append(line)
-    shown = [main_line(tuple(each))[0] for each in islice(by_id.values(), MAX_OTHER_OUTCOMES)]
-    texts = [f"{line.id} {method_or_path(line)}: {_outcome(line)}" for line in shown]
+    shown = [_split(tuple(each))[0] for each in islice(by_id.values(), MAX_OTHER_OUTCOMES)]
+    texts = [f"{line.id} {method_or_path(line)}: {_summary(line)}" for line in shown]
     if len(by_id) > len(shown):
         texts.append(f"and {len(by_id) - len(shown):,} more")
     return tuple(texts)
@@ -194,6 +202,11 @@ def describe_request(line: AccessLine) -> str:
     facts += [f"lane {line.lane}"] if line.lane not in {None, line.class_} else []
     aside = f" ({', '.join(facts)})" if facts else ""
     return f"{who} requested {method_or_path(line)}{aside}{where} at {line.time}"
+
+
+def _summary(line: AccessLine) -> str:
+    earlier = ", ".join(f"{node} ({reason})" for node, reason in earlier_attempts(line))
+    return _outcome(line) + (f", after {earlier}" if earlier else "")
 
 
 def _outcome(line: AccessLine) -> str:
@@ -234,7 +247,7 @@ def _advice(line: AccessLine, remedy: str | None) -> list[str]:
         advice_lines.append("status and body are the node's own; the gateway let the request through")
     if line.verdict == "failed" and (past := HISTORY_FEATURES.get(line.lane or "")):
         advice_lines.append(f"it reads {past}, which only some nodes have: see `nodegate nodes list --json`")
-    if line.retries:
+    if line.retries and line.retries > len(line.discarded):  # refused connections and hedges are not listed
         where = ", the last on another node" if line.moved else ""
         tries = "1 retry" if line.retries == 1 else f"{line.retries} retries"
         advice_lines.append(f"it took {tries}{where}; `nodegate nodes list` shows which nodes fail")

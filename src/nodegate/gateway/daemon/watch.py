@@ -21,6 +21,7 @@ from nodegate.gateway.daemon.dominant_client import DominantClient
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.monitoring.key_activity import digest
+from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 
 CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""
@@ -188,7 +189,7 @@ class LogTail:
         whole, newline, partial = data.rpartition(b"\n")
         self._offset = size - len(partial) if newline else begin
         found = Sample(weight=max(1.0, (size - unread) / MAX_SAMPLE_BYTES))
-        for line in whole.split(b"\n"):
+        for line in without_repeated_failures(whole.split(b"\n")):
             with suppress(Malformed):  # such as a partial first line
                 found.add(parse_line(line), jsonrpc_1_pools)
         return found

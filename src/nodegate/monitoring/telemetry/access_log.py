@@ -8,13 +8,14 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, NotFound, Unavailable
 from nodegate.core.access_line import AccessLine, parse_line, trace_id_of
+from nodegate.core.views.attempts import superseded
 
 NAME = "access.log"
 MAX_ROTATED_FILES = 9
@@ -25,6 +26,8 @@ MAX_SEARCH_BYTES = 64 * CHUNK_BYTES
 """Bytes at the end of the log that are searched for a client's requests."""
 _SUCCESS = re.compile(rb'"verdict": ?"served".*?"status": ?[123]')
 """Matches the line of a successful request. Client input has its quotes escaped, so it cannot match."""
+_HAS_TRIED = re.compile(rb'"tried": ?"[^"]*=')
+_ID = re.compile(rb'"id": ?"([^"]*)"')
 MAX_LINE_BYTES = 262_144
 """Maximum line length; the gateway writes no longer ones."""
 MAX_TRACE_LINES = 1000
@@ -64,20 +67,41 @@ def _lines_with(files: tuple[Path, ...], value: str) -> Iterator[Iterator[Access
 
 
 def newest(
-    directory: Path, text: str = '"time"', *, size: int = CHUNK_BYTES, errors_only: bool = False
+    directory: Path,
+    text: str = '"time"',
+    *,
+    size: int = CHUNK_BYTES,
+    errors_only: bool = False,
+    all_attempts: bool = False,
 ) -> Iterator[AccessLine]:
     """The lines with `text` in the last `size` bytes of the log, newest first; with `errors_only`, only requests that
-    were refused, failed, or got a status of 400 or above. Raises Unavailable."""
+    were refused, failed, or got a status of 400 or above. Failures that were repeated need `all_attempts`. Raises Unavailable."""
     needle = text.encode("utf-8", "replace")
     chunks = max(1, size // CHUNK_BYTES)
     for path in _existing(directory):
         for chunk in _chunks_with(path, needle):
-            for raw in chunk:
+            for raw in chunk if all_attempts else without_repeated_failures(chunk):
                 if not (errors_only and _SUCCESS.search(raw)) and (line := _line_or_none(raw)) is not None:
                     yield line
             chunks -= 1
             if chunks == 0:
                 return
+
+
+def without_repeated_failures(lines: Sequence[bytes]) -> Sequence[bytes]:
+    """Leave out the unsuccessful attempts that another of the `lines` has repeated, because no client saw them.
+    Parsing is slow, so it is limited to the requests that have such lines."""
+    retried = {index for index, raw in enumerate(lines) if _HAS_TRIED.search(raw)}
+    if not retried:
+        return lines
+    failed = {index for index, raw in enumerate(lines) if not _SUCCESS.search(raw)}
+    ids = {index: match[1] for index in retried | failed if (match := _ID.search(lines[index]))}
+    shared = set(map(ids.get, retried)) & set(map(ids.get, failed))
+    parsed = [
+        (index, line) for index in ids if ids[index] in shared and (line := _line_or_none(lines[index]))
+    ]
+    dropped = {parsed[position][0] for position in superseded([line for _, line in parsed])}
+    return [raw for index, raw in enumerate(lines) if index not in dropped]
 
 
 def _existing(directory: Path) -> tuple[Path, ...]:

@@ -144,7 +144,7 @@ def group_errors(requests: Iterable[RequestRow]) -> list[dict[str, Any]]:
 def read_methods(directory: Path, node_id: str) -> tuple[list[dict[str, Any]], str]:
     """One row per method that the node served recently, and a note with the period covered or why there is no log."""
     try:
-        lines = list(newest(directory))
+        lines = list(newest(directory, all_attempts=True))
     except Unavailable:
         return [], "The access log is disabled (gateway.access_log)."
     calls: defaultdict[str, list[AccessLine]] = defaultdict(list)

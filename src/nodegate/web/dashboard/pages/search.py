@@ -92,6 +92,7 @@ async def _request(frame: Frame, query: str, *, alone: bool) -> bool:
                 tag("span", " · ")
                 link(f"Node {found.node}", node_page(found.node))
     others = {
+        "Attempts": tuple(f"{number}. {each.text}" for number, each in enumerate(found.attempts, start=1)),
         "Other calls in the same batch or WebSocket": found.batch,
         "Other requests in the same trace": found.same_trace,
     }
@@ -111,7 +112,7 @@ def _explained(found: Explanation) -> dict[str, str]:
         "Rule": found.limit or found.rule or "",
         "What to do": "; ".join(found.advice),
         "Time": f"{found.total_ms} ms" + (f": {spent}" if spent else "") if found.total_ms else "",
-        "Attempts": str(found.retries + 1) if found.retries else "",
+        "Attempts": str(found.retries + 1) if found.retries and not found.attempts else "",
         "Termination": "" if found.termination is None else found.termination.text,
         "Request ID": found.id,
         "Trace ID": found.trace or "",
