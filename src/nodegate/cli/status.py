@@ -49,6 +49,8 @@ def _show(document: StatusDocument) -> None:
         "reconciled": f"{span(document.pass_age_seconds)} ago, took {document.pass_ms:.1f} ms",
         "plan": f"{plural(document.changes, 'change')}, {document.withheld} withheld",
     }
+    if document.rescued is not None:
+        facts["rescued"] = document.rescued.text
     if document.subscriptions is not None:
         facts["subscriptions"] = document.subscriptions.text
     if document.cluster is not None:

@@ -3,7 +3,7 @@
 Two resolutions: the last five minutes by the second, the last hour in steps of five seconds. Nodes have one ring
 of steps of 30 seconds each for height and latency. A value that was not known is a gap, never a zero.
 
-Memory: a series takes 8 kB, and there are some sixty at most, and a dozen more per pool; a node takes 2.1 kB, so 1,000
+Memory: a series takes 8 kB, and there are some seventy at most, and two dozen more per pool; a node takes 2.1 kB, so 1,000
 nodes take 2.1 MB and `MAX_NODES` 21 MB.
 """
 
@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from nodegate.common.model import Instant, Node, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.core.views.nodes import status_of
 from nodegate.monitoring.key_activity import KeyActivity
@@ -40,7 +41,9 @@ MAX_EVENTS = 1_000
 REQUESTS = "requests"
 """Requests per second that went to nodes."""
 ERRORS = "errors"
-"""Of these, per second, those with a failed connection, a broken response, or a retry (or hedge) on another node."""
+"""Of these, per second, those with a failed connection, a broken response, a hedge, or a retry for a node's fault."""
+RESCUED = "rescued"
+"""Requests per second that succeeded after a discarded attempt; `rescued/REASON` for each reason."""
 REFUSALS = "refusals"
 """Requests per second that the policy refused; `refusals/RULE` for each rule. A pool's are estimated from a sample of the
 access log, because HAProxy counts them by policy."""
@@ -156,6 +159,11 @@ class Charts:
         if before is not None and total >= before[1]:
             self.add_point(name, (total - before[1]) / (at - before[0]), at)
 
+    def add_rescues(self, totals: Mapping[RetryReason, int], at: Instant) -> None:
+        self.add_total(RESCUED, sum(totals.values()), at)
+        for reason in RetryReason:
+            self.add_total(f"{RESCUED}/{reason}", totals.get(reason, 0), at)
+
     def add_refusals(self, totals: Mapping[str, int], at: Instant) -> None:
         self.add_total(REFUSALS, sum(totals.values()), at)
         for rule, total in totals.items():
@@ -208,6 +216,7 @@ class History(Charts):
         """Add the current state. Call it once a second."""
         traffic = {} if snapshot.running is None else snapshot.running.traffic
         self.add_state(snapshot, snapshot.nodes, list(traffic.values()), now)
+        self.add_rescues(snapshot.rescues.total, snapshot.at)
         self._add_pools(snapshot, traffic, now)
         for view in snapshot.health.pools.values():
             if view.height is not None:
@@ -236,6 +245,7 @@ class History(Charts):
         self.pools = {pool: self.pools.get(pool) or Charts() for pool in sorted(nodes)[:MAX_POOLS]}
         for pool, charts in self.pools.items():
             charts.add_state(snapshot, nodes[pool], by_pool[pool], now)
+            charts.add_rescues(snapshot.rescues.by_pool.get(pool, {}), snapshot.at)
 
     def _sample_nodes(self, snapshot: Snapshot, ids: list[str], now: Instant) -> None:
         health_by_node = snapshot.health.nodes

@@ -253,7 +253,7 @@ async def test_the_overview_shows_each_node_and_keeps_its_layout_at_both_widths(
         await expect(page.locator(".tile", has_text="Cache hit rate")).to_contain_text(
             "no cacheable calls yet"
         )
-        await expect(page.locator(".plot svg")).to_have_count(4)
+        await expect(page.locator(".plot svg")).to_have_count(5)
         await page.evaluate("document.fonts.ready")
 
         for width, height in ((1440, 900), PHONE):

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -7,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nodegate.common.model import FleetHealth, Instant, Inventory, Seconds, ServerTraffic, Snapshot, Status
+from nodegate.common.model.call_stats import Rescues, RetryReason
 from nodegate.monitoring.history import (
     HEIGHT,
     LATENCY,
@@ -50,6 +52,18 @@ def test_a_counter_becomes_a_rate_and_a_restart_of_haproxy_a_gap() -> None:
     assert [point.at - T0 for point in points] == [1, 2, 4]
     assert history.latest(REQUESTS) == 4
     assert values(history.series("nodes/up", since=T0, points=100)) == [1] * 5
+
+
+def test_rescues_become_rates_by_reason() -> None:
+    history = History()
+    history.add_snapshot(snapshot(0, 0), at(0))
+    for second, total in enumerate([4, 5], start=1):
+        rescues = Rescues(by_pool={"main": {RetryReason.BEHIND: total}})
+        history.add_snapshot(replace(snapshot(second, 0), rescues=rescues), at(second))
+    for charts in (history, history.pools["main"]):
+        names = "rescued", "rescued/behind", "rescued/failed"
+        rates = {name: values(charts.series(name, since=T0, points=9)) for name in names}
+        assert rates == {"rescued": [4, 1], "rescued/behind": [4, 1], "rescued/failed": [0, 0]}
 
 
 def test_the_last_minutes_come_by_the_second_and_the_hour_by_five() -> None:

@@ -33,7 +33,7 @@ from nodegate.common.model import (
     Usage,
     Withheld,
 )
-from nodegate.common.model.call_stats import CallOutcome, MethodStats
+from nodegate.common.model.call_stats import CallOutcome, MethodStats, Rescues, RetryReason
 from nodegate.core.views.api_keys import KeyRow
 from nodegate.core.views.cache import CacheSummary, PersistentCacheView, PoolCacheRow
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
@@ -93,6 +93,8 @@ def busy() -> DaemonDouble:
     daemon.refresh()
     view = PoolView(pool="main", height=1204)
     after = replace(daemon.snapshot, health=replace(daemon.snapshot.health, pools={"main": view}))
+    rescues = Rescues(by_pool={"main": {RetryReason.BEHIND: 5}}, by_node={"a": {RetryReason.BEHIND: 3}})
+    after = replace(after, rescues=rescues)
     stats = MethodStats(at=T0, outcomes={CallOutcome.INTERNAL: 2}, faults=1)
     daemon.telemetry.record_reconciliation(daemon.snapshot, replace(after, calls={"a": {"eth_call": stats}}))
     daemon.telemetry.record_probe(observed(Reading()), "iri")
@@ -141,6 +143,13 @@ def test_nodes_are_counted_by_pool_kind_and_status_also_where_there_are_none():
     assert found["nodegate_nodes{kind=iri,pool=main,status=up}"] == 2
     assert found["nodegate_nodes{kind=iri,pool=main,status=down}"] == 0
     assert found["nodegate_nodes{kind=iri,pool=old,status=unknown}"] == 1
+
+
+def test_rescued_calls_are_counted_by_reason_from_zero():
+    found = samples(busy().telemetry)
+    assert found["nodegate_rescued_total{pool=main,reason=behind}"] == 5
+    assert found["nodegate_rescued_total{pool=main,reason=failed}"] == 0
+    assert found["nodegate_node_rescued_total{node=a,reason=behind}"] == 3
 
 
 def test_a_pool_that_is_gone_leaves_no_metric_behind():

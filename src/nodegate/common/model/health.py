@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from nodegate.common.model.call_stats import CallStats
+from nodegate.common.model.call_stats import CallStats, Rescues
 from nodegate.common.model.consensus import Consensus
 from nodegate.common.model.inventory import Inventory, Node
 from nodegate.common.model.probing import Observation
@@ -174,6 +174,7 @@ class Snapshot:
     websockets: Mapping[str, int] = field(default_factory=dict)
     usage: Mapping[str, Usage] = field(default_factory=dict)
     calls: CallStats = field(default_factory=dict)
+    rescues: Rescues = field(default_factory=Rescues)
     validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)
     suspensions: Mapping[str, Suspension] = field(default_factory=dict)  # by owner
     registry_error: str | None = None

@@ -1,4 +1,4 @@
-"""A node's error rates by method, and the errors that the error table lacks, as documents."""
+"""A node's error rates by method, rescued calls, and the errors that the error table lacks, as documents."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Collection, Mapping
 
 from pydantic import Field
 
-from nodegate.common.model.call_stats import CallOutcome, MethodStats
+from nodegate.common.model.call_stats import CallOutcome, MethodStats, RetryReason
 from nodegate.common.model.node_errors import UnmatchedErrors
 from nodegate.common.redaction import without_secrets
 from nodegate.core.views.formats import iso
-from nodegate.core.views.models import MethodErrors, View
+from nodegate.core.views.models import MethodErrors, RescuesView, View
 
 
 class UnmatchedErrorRow(View):
@@ -44,6 +44,11 @@ def unmatched_errors_document(errors: UnmatchedErrors, node_ids: Collection[str]
         if error.node_id in node_ids
     )
     return UnmatchedErrorsDocument(errors=tuple(rows))
+
+
+def rescues_view(counts: Mapping[RetryReason, int]) -> RescuesView:
+    ranked = sorted(counts, key=lambda reason: (-counts[reason], reason))
+    return RescuesView(total=sum(counts.values()), reasons={each.value: counts[each] for each in ranked})
 
 
 def method_errors(methods: Mapping[str, MethodStats]) -> tuple[MethodErrors, ...]:

@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from nodegate.common.model import BlockParameter, ChangeKind, Intent, Ownership, ServerState, Source, Status
 from nodegate.common.model.validators import RegistrationState
 from nodegate.common.settings import ProviderSettings, Scalar
-from nodegate.core.views.formats import money
+from nodegate.core.views.formats import money, plural
 
 
 class View(BaseModel):
@@ -149,7 +149,9 @@ class NodeRow(View):
         description="WebSockets and gRPC streams among them; counted while the node is drained, removed or down",
     )
     requests: int | None = Field(description="requests since HAProxy started")
-    errors: int | None = Field(description="failed requests since HAProxy started")
+    errors: int | None = Field(
+        description="failed requests since HAProxy started, without retries that the node is not to blame for"
+    )
 
 
 class ServerRow(View):
@@ -202,6 +204,18 @@ class MethodErrors(View):
         return ", ".join(f"{count:,} {cause}" for cause, count in sorted(self.causes.items()))
 
 
+class RescuesView(View):
+    """Requests that succeeded after an attempt was discarded, since nodegate started. A batch counts once."""
+
+    total: int
+    reasons: Mapping[str, int] = Field(description="by the first discarded attempt, most frequent first")
+
+    @property
+    def text(self) -> str:
+        reasons = ", ".join(f"{count:,} {reason}" for reason, count in self.reasons.items())
+        return f"{plural(self.total, 'call')} ({reasons})" if self.total else "none"
+
+
 class ValidatorRegistrations(View):
     """Whether a beacon node has the validators' registrations. `detail` says which are stored, or why it lacks them."""
 
@@ -238,6 +252,7 @@ class NodeDetail(NodeRow):
     observed: ObservationView | None
     servers: tuple[ServerRow, ...]
     methods: tuple[MethodErrors, ...] = ()
+    rescued: RescuesView | None = Field(None, description="those whose first discarded attempt was here")
     validator_registrations: ValidatorRegistrations | None = None
     suspension: SuspensionView | None = None
 
@@ -336,6 +351,7 @@ class PoolRow(View):
     chain_name: str | None = Field(None, description="the name of a well-known chain")
     max_lag: int | None = Field(None, description="the lag limit in effect, in heights")
     max_stall_seconds: float | None = Field(None, description="the stall limit in effect, once known")
+    rescued: RescuesView | None = None
 
 
 class ClusterView(View):
@@ -413,6 +429,7 @@ class StatusDocument(View):
     notes: tuple[str, ...] = Field(
         (), description="advice that does not affect the state, such as a changed file"
     )
+    rescued: RescuesView | None = None
     cluster: ClusterView | None = Field(None, description="null without a cluster")
     subscriptions: SubscriptionsView | None = Field(None, description="null if no pool has subscriptions")
     panic_threshold: float | None = Field(

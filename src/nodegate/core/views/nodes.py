@@ -32,7 +32,7 @@ from nodegate.common.model.trust import is_on_probation, owner_of
 from nodegate.common.node_alias import alias
 from nodegate.common.settings import ProviderSettings
 from nodegate.core.access import stopped_by_operator
-from nodegate.core.views.calls import method_errors
+from nodegate.core.views.calls import method_errors, rescues_view
 from nodegate.core.views.costs import usage_fields
 from nodegate.core.views.formats import iso, milliseconds, readable
 from nodegate.core.views.models import (
@@ -140,6 +140,7 @@ def detail_of(node: Node, snapshot: Snapshot) -> NodeDetail:
         observed=observed,
         servers=tuple(ServerRow(**asdict(server)) for server in by_node[node.id].servers),
         methods=method_errors(snapshot.calls.get(node.id, {})),
+        rescued=rescues_view(snapshot.rescues.by_node.get(node.id, {})),
         validator_registrations=registrations,
         suspension=evidence,
     )

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pydantic import Field
 
 from nodegate.common.model import Instant, Node, PoolView, Snapshot, Status, by_pool
+from nodegate.core.views.calls import rescues_view
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.formats import age, iso, milliseconds, plural, readable, span
 from nodegate.core.views.models import (
@@ -52,6 +53,7 @@ def status_document(
         changes=len(snapshot.plan.changes),
         withheld=len(snapshot.plan.withheld),
         faults=tuple(readable(text) for text in faults),
+        rescued=rescues_view(snapshot.rescues.total),
         cluster=cluster_view(cluster),
         subscriptions=subscriptions,
         panic_threshold=panic_threshold,
@@ -104,6 +106,7 @@ def _pool_row(
         chain_name=view.criteria.chain_names.get(view.chain or ""),
         max_lag=view.criteria.max_lag,
         max_stall_seconds=None if view.stall_after is None else round(view.stall_after, 1),
+        rescued=rescues_view(snapshot.rescues.by_pool.get(name, {})),
     )
 
 

@@ -24,7 +24,7 @@ from nodegate.common.model import (
     Seconds,
     Snapshot,
 )
-from nodegate.common.model.call_stats import CallOutcome, CallStats
+from nodegate.common.model.call_stats import CallOutcome, CallStats, Rescues
 from nodegate.common.model.trust import Trust
 from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
@@ -72,7 +72,7 @@ Send = Callable[[Node, str | None, Question], Awaitable[Answer | None]]
 
 @dataclass(eq=False, kw_only=True)
 class Outliers:
-    """`stats` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take` collects HAProxy's
+    """`stats`, `rescues` and `ejections` (by node id) are for the reconciler, which `wake` triggers. `take` collects HAProxy's
     counts, and `spent` is called with a node's id for each call that it gets from here. `guard_of` returns
     the guard with a pool's error table."""
 
@@ -85,6 +85,7 @@ class Outliers:
     spent: Callable[[str], None]
     guard_of: Callable[[str], Guard | None]
     stats: CallStats = field(default_factory=dict)
+    rescues: Rescues = field(default_factory=Rescues)
     ejections: dict[str, Ejection] = field(default_factory=dict)
     _urls: dict[str, str] = field(default_factory=dict)
     _next_test: dict[str, Instant] = field(default_factory=dict)
@@ -94,6 +95,7 @@ class Outliers:
     def inherit(self, previous: Outliers) -> None:
         """Continue with the state from before a reload of the settings."""
         self.stats = previous.stats
+        self.rescues = previous.rescues
         self.ejections = dict(previous.ejections)
         self._urls = previous._urls
         self._next_test = dict(previous._next_test)
@@ -106,21 +108,22 @@ class Outliers:
                 await asyncio.sleep(POLL_INTERVAL)
 
     async def collect(self) -> list[tuple[Node, Collection[str]]]:
-        """Update `stats`. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""
+        """Update `stats` and `rescues`. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""
         snapshot = self.snapshot()
         if snapshot.running is None:
             return []
         try:
-            counts, disagreements = await self.take(snapshot.running.routing)
+            counts, disagreements, rescues = await self.take(snapshot.running.routing)
         except Unavailable:  # the reconciler reports it
             return []
         now = self.clock.now()
         self._report(disagreements, now)
+        nodes = {node.id: node for node in snapshot.nodes}
+        self.rescues = self.rescues.with_counts(rescues, nodes)
         self.stats = with_counts(self.stats, counts, now)
         due: dict[str, Collection[str]] = dict(suspects(self.stats, counts))
         if not self.stats:
             return []
-        nodes = {node.id: node for node in snapshot.nodes}
         self._forget_changed(nodes)
         for node_id, ejection in self.ejections.items():
             if ejection.is_active:

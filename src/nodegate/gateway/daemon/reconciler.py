@@ -26,7 +26,7 @@ from nodegate.common.model import (
     Status,
     by_pool,
 )
-from nodegate.common.model.call_stats import CallStats
+from nodegate.common.model.call_stats import CallStats, Rescues
 from nodegate.common.model.standby import idle_providers
 from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.validators import NodeRegistrations
@@ -106,6 +106,7 @@ class Reconciler:
     storage_faults: Callable[[], tuple[str, ...]] = lambda: ()
     ejections: Callable[[], Mapping[str, Ejection]] = dict
     call_stats: Callable[[], CallStats] = dict
+    rescues: Callable[[], Rescues] = Rescues
     validator_registrations: Callable[[], Mapping[str, NodeRegistrations]] = dict
     suspensions: Callable[[], Mapping[str, Suspension]] = dict
     awaits_cluster: Callable[[], bool] = lambda: False
@@ -251,6 +252,7 @@ class Reconciler:
             inventory=self.snapshot.inventory,
             storage_faults=self.storage_faults(),
             calls=self.call_stats(),
+            rescues=self.rescues(),
             validator_registrations=self.validator_registrations(),
             suspensions=self.suspensions(),
             ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),

@@ -199,6 +199,7 @@ class Daemon:
         return Reconciler(
             ejections=lambda: self.outliers.ejections,
             call_stats=lambda: self.outliers.stats,
+            rescues=lambda: self.outliers.rescues,
             validator_registrations=lambda: self.replay.states,
             suspensions=lambda: self.suspensions.by_owner,
             context=self.context,
@@ -391,6 +392,7 @@ class Daemon:
     async def _take_over(self, previous: Daemon) -> None:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
         self.outliers.inherit(previous.outliers)
+        self.driver.outcomes.inherit(previous.driver.outcomes)
         await self.reconciler.inherit(previous.reconciler)
         if self.settings is previous.settings:  # a rollback, which must not read changed policy files
             self.policies.inherit(previous.policies)

@@ -195,7 +195,8 @@ def parse_sessions(stat: str) -> int:
 
 def parse_failures(stat: str) -> dict[tuple[str, str], int]:
     """Failed attempts by backend and server name, for servers that have any. Raises Malformed."""
-    # HAProxy counts a failure as an error only if no retry follows.
+    # HAProxy counts a failure as an error only if no retry follows. Blameless redispatches count too: they only delay
+    # a deletion.
     rows = stat_rows(stat, ("type", "pxname", "svname", "econ", "wretr", "wredis"))
     return {(backend, name): count for backend, name, *counts in rows if (count := sum(map(_count, counts)))}
 
@@ -235,7 +236,7 @@ def _server(
 def _traffic(total: str, errors: tuple[str, ...], current: str) -> ServerTraffic:
     return ServerTraffic(
         requests=_count(total),
-        errors=sum(map(_count, errors)),  # includes those that a retry recovered
+        errors=sum(map(_count, errors)),  # with all redispatches; see `error_counts`
         sessions=_count(current),
     )
 

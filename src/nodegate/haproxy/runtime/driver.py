@@ -97,7 +97,7 @@ class HaproxyDriver:
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
         self.streams = StreamReleaser(self._process.runtime, settings)
-        self.outcomes = OutcomeCounters(self._process.runtime)
+        self.outcomes = OutcomeCounters(self._process.runtime, self.paths.directory / "error-counts.json")
         self.provider_counters = ProviderCounters(self._process.runtime, self.paths.quotas)
         self._exporter = Exporter(self.paths.exporter_socket)
         self.obeys = self._exporter.obeys
@@ -142,6 +142,9 @@ class HaproxyDriver:
 
     async def running(self) -> Running:
         """Read the current state from HAProxy. Raises Unavailable if it does not respond."""
+        return await self.outcomes.without_blameless(self._read_running)
+
+    async def _read_running(self) -> Running:
         names = tuple(dict.fromkeys((*MAPS, SECRETS, *self._static.maps)))
         commands = (
             wire.SHOW_INFO,

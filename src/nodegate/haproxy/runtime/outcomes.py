@@ -2,15 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
-from nodegate.common.model import Instant, Routing
-from nodegate.common.model.call_stats import CallCount, CallOutcome
+from nodegate.common.errors import Unavailable
+from nodegate.common.model import Instant, Routing, Running
+from nodegate.common.model.call_stats import CallCount, CallOutcome, RescueCount, RetryReason
 from nodegate.common.model.lanes import pool_and_lane
 from nodegate.common.model.node_errors import UnmatchedError, UnmatchedErrors, with_occurrences
+from nodegate.common.systemfile.private import read_private, write_private
+from nodegate.haproxy.protocol.error_counts import (
+    ErrorCount,
+    ErrorCounts,
+    ServerKey,
+    with_blameless,
+    with_totals,
+)
+from nodegate.haproxy.protocol.wire import SHOW_INFO
+from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
 TAKE_COUNTS = "nodegate outcomes"
@@ -18,6 +34,11 @@ TAKE_COUNTS = "nodegate outcomes"
 _OUTCOMES = {
     prefix + outcome: (outcome, bool(prefix)) for outcome in CallOutcome for prefix in ("", "confirmed-")
 }
+_RESCUES = {f"rescued-{reason}": reason for reason in RetryReason}
+_NO_ERRORS = ErrorCount()
+
+Row = tuple[str, str, str, str]
+"""Backend, server, outcome and subject."""
 
 
 class Collected(NamedTuple):
@@ -25,46 +46,113 @@ class Collected(NamedTuple):
 
     calls: tuple[CallCount, ...]
     disagreements: Mapping[tuple[str, str], int]
+    rescues: tuple[RescueCount, ...] = ()
 
 
 class OutcomeCounters:
-    """`unmatched` has the errors without an entry in the error table that `take` has collected, most frequent first."""
+    """`unmatched` has the errors without an entry in the error table that `take` has collected, most frequent first.
 
-    def __init__(self, runtime: RuntimeSocket) -> None:
+    The guard reports each count once, while HAProxy's error counters outlive the daemon. So `file` keeps what has been
+    subtracted from them."""
+
+    def __init__(self, runtime: RuntimeSocket, file: Path) -> None:
         self._runtime = runtime
+        self._file = file
+        self._errors = self._saved = _load(file)
+        self._rows = Counter[Row]()  # until the next `take`
+        self._lock = asyncio.Lock()  # replies must be applied in the order in which HAProxy wrote them
         self.unmatched: UnmatchedErrors = {}
+
+    def inherit(self, previous: OutcomeCounters) -> None:
+        """Continue with the counts from before a reload of the settings."""
+        self._errors = previous._errors
+        self._rows = previous._rows
 
     async def take(self, routing: Routing) -> Collected:
         """What was counted since the last call, for the servers of `routing`. Raises Unavailable."""
-        (reply,) = await self._runtime.send([TAKE_COUNTS])
-        collected, unmatched = parse_counts(reply, routing)
+        async with self._lock:
+            await self._poll()
+        await self._save()
+        rows, self._rows = self._rows, Counter()
+        collected, unmatched = _collect(rows, routing)
         if unmatched:
             self.unmatched = with_occurrences(self.unmatched, unmatched, Instant(time.time()))
         return collected
 
+    async def without_blameless(self, read: Callable[[], Awaitable[Running]]) -> Running:
+        """The result of `read`, without the redispatches that were no errors of their nodes. Raises Unavailable."""
+        async with self._lock:
+            running = await read()
+            keys = {
+                (running.pid, server.backend, server.host or server.name): key
+                for key, server in running.routing.servers.items()
+            }
+            totals = {server: running.traffic[key].errors for server, key in keys.items()}
+            if any(total != self._errors.get(server, _NO_ERRORS).total for server, total in totals.items()):
+                await self._poll()  # after the totals, so that it has every blameless redispatch in them
+            self._errors = with_totals(self._errors, totals)
+        traffic = dict(running.traffic)
+        for server, count in self._errors.items():
+            traffic[keys[server]] = replace(traffic[keys[server]], errors=count.errors)
+        return replace(running, traffic=traffic)
 
-def parse_counts(reply: str, routing: Routing) -> tuple[Collected, Counter[UnmatchedError]]:
-    """Parse lines `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without the command prints its help: no counts."""
-    rows = [row for line in reply.splitlines() if len(row := line.split(" ", 4)) == 5 and row[0].isdecimal()]
+    async def _poll(self) -> None:
+        """Read lines `COUNT BACKEND SERVER OUTCOME SUBJECT`. An HAProxy without the command prints its help: no counts."""
+        info, reply = await self._runtime.send([SHOW_INFO, TAKE_COUNTS])
+        pid = read_info(info).pid
+        blameless = Counter[ServerKey]()
+        for line in reply.splitlines():
+            match line.split(" ", 4):
+                case [count, backend, server, "redispatched", _] if count.isdecimal():
+                    blameless[pid, backend, server] += int(count)
+                case [count, backend, server, name, subject] if count.isdecimal():
+                    self._rows[backend, server, name, subject] += int(count)
+        self._errors = with_blameless(self._errors, blameless)
+
+    async def _save(self) -> None:
+        counts = {key: each for key, each in self._errors.items() if each.credit or each.errors != each.total}
+        if counts != self._saved:
+            text = json.dumps([(*key, *each) for key, each in counts.items()])
+            with suppress(Unavailable):  # only the next daemon's statistics depend on it
+                await asyncio.to_thread(write_private, self._file, text)
+                self._saved = counts
+
+
+def _load(file: Path) -> ErrorCounts:
+    """The saved counts; none if the file is missing or damaged."""
+    try:
+        return {
+            (pid, backend, server): ErrorCount(int(total), int(errors), int(credit))
+            for pid, backend, server, total, errors, credit in json.loads(read_private(file) or "[]")
+        }
+    except (Unavailable, ValueError, TypeError):
+        return {}
+
+
+def _collect(rows: Mapping[Row, int], routing: Routing) -> tuple[Collected, Counter[UnmatchedError]]:
     servers = routing.servers.values() if rows else ()
     node_ids = {(each.backend, each.host or each.name): each.node_id for each in servers}
     calls = []
+    rescues = []
     disagreements = Counter[tuple[str, str]]()
     unmatched = Counter[UnmatchedError]()
-    for count, backend, server, name, subject in rows:
+    for (backend, server, name, subject), count in rows.items():
         if name == "quorum":
-            disagreements[pool_and_lane(backend)[0], subject] += int(count)
+            disagreements[pool_and_lane(backend)[0], subject] += count
+        elif reason := _RESCUES.get(name):
+            pool = pool_and_lane(backend)[0]
+            rescues.append(
+                RescueCount(pool=pool, node_id=node_ids.get((backend, server)), reason=reason, count=count)
+            )
         elif name == "unmatched" and (node_id := node_ids.get((backend, server))):
             code, message, data = subject.split("|")
             error = UnmatchedError(
                 node_id=node_id, code=int(code) if code else None, message=message, data=data
             )
-            unmatched[error] += int(count)
+            unmatched[error] += count
         elif name in _OUTCOMES and (node_id := node_ids.get((backend, server))):
             outcome, confirmed = _OUTCOMES[name]
             calls.append(
-                CallCount(
-                    node_id=node_id, method=subject, outcome=outcome, count=int(count), confirmed=confirmed
-                )
+                CallCount(node_id=node_id, method=subject, outcome=outcome, count=count, confirmed=confirmed)
             )
-    return Collected(tuple(calls), disagreements), unmatched
+    return Collected(tuple(calls), disagreements, tuple(rescues)), unmatched

@@ -1,4 +1,4 @@
-"""Metrics of the outcomes of clients' calls, by node and method."""
+"""Metrics of the outcomes of clients' calls, by node and method, and of rescued calls."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from prometheus_client.registry import Collector
 
 from nodegate.common.model import Snapshot
+from nodegate.common.model.call_stats import RetryReason
 from nodegate.monitoring.telemetry.catalog import Family, family
 
 MAX_NODES_BY_METHOD = 100
@@ -30,3 +31,26 @@ class CallCollector(Collector):
                 calls.update({(*labels, outcome.value): count for outcome, count in method.outcomes.items()})
         yield family("nodegate_node_calls_total", calls)
         yield family("nodegate_node_faults_total", faults)
+        if snapshot is not None:
+            yield from _rescues(snapshot)
+
+
+def _rescues(snapshot: Snapshot) -> Iterator[Family]:
+    rescues = snapshot.rescues
+    # With zeros, because Prometheus does not see a series' first value as an increase.
+    yield family(
+        "nodegate_rescued_total",
+        {
+            (pool, reason.value): rescues.by_pool.get(pool, {}).get(reason, 0)
+            for pool in snapshot.health.pools
+            for reason in RetryReason
+        },
+    )
+    yield family(
+        "nodegate_node_rescued_total",
+        {
+            (node_id, reason.value): count
+            for node_id, counts in rescues.by_node.items()
+            for reason, count in counts.items()
+        },
+    )

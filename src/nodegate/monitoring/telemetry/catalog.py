@@ -55,6 +55,11 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
             "the method is always `*`.", "node", "method", "outcome"),
         "nodegate_node_faults_total": _counter(
             "Requests that failed at this node and then succeeded at another.", "node", "method"),
+        "nodegate_rescued_total": _counter(
+            "Requests that succeeded after an attempt was discarded, by the reason of the first such attempt.",
+            "pool", "reason"),
+        "nodegate_node_rescued_total": _counter(
+            "Rescued requests whose first discarded attempt was at this node.", "node", "reason"),
         "nodegate_probes_total": _counter("Probes by outcome: `ok`, or the type of failure.", "kind", "outcome"),
         "nodegate_probe_duration_seconds": _histogram(
             "Duration of probes, from the first request to the last byte.", "kind"),

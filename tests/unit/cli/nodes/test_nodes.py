@@ -16,6 +16,7 @@ from nodegate.cli.common.client import AdminClient
 from nodegate.cli.nodes import parse_options
 from nodegate.common.errors import BadDocument
 from nodegate.common.model import Intent, Provider, Seconds, ServerState, ServerTraffic, Source, Status, Usage
+from nodegate.common.model.call_stats import Rescues, RetryReason
 from nodegate.core.views.models import NodeDetail
 from support import until_sync
 from support.daemon.daemon_double import Command, DaemonDouble, a_server, a_verdict, an_iri
@@ -244,6 +245,16 @@ def test_add_can_wait_until_the_node_serves(daemon: DaemonDouble, command: Comma
     helper.join(5)
     assert done.code == 0
     assert json.loads(done.out)["serving"] is True
+
+
+def test_rescued_calls_are_shown_for_the_gateway_its_pools_and_a_node(daemon: DaemonDouble, command: Command):
+    by_pool = {"main": {RetryReason.FAILED: 1, RetryReason.BEHIND: 1200}, "old": {RetryReason.FAILED: 2}}
+    daemon.facts = {"rescues": Rescues(by_pool=by_pool, by_node={"a": {RetryReason.FAILED: 1}})}
+    daemon.add(an_iri("a"), a_verdict("a"), a_server("a"))
+    assert "1,203 calls (1,200 behind, 3 failed)" in command("status").out
+    [pool] = json.loads(command("status", "--json").out)["pools"]
+    assert pool["rescued"] == {"total": 1201, "reasons": {"behind": 1200, "failed": 1}}
+    assert "1 call (1 failed)" in command("nodes", "show", "a").out
 
 
 def test_an_add_that_times_out_reports_the_nodes_status(daemon: DaemonDouble, command: Command):

@@ -23,7 +23,7 @@ from nodegate.common.model import (
     Snapshot,
     Status,
 )
-from nodegate.common.model.call_stats import CallCount, CallOutcome
+from nodegate.common.model.call_stats import CallCount, CallOutcome, RescueCount, Rescues, RetryReason
 from nodegate.core.health.outliers import MAX_EJECTION, with_ejections
 from nodegate.core.planner.diff import applied
 from nodegate.core.planner.steps import plan_changes
@@ -46,6 +46,7 @@ class Pool:
         self.time = NOW
         self.nodes = [Node(id=f"n{n}", url=f"http://192.0.2.{n + 1}:8545", kind="evm") for n in range(size)]
         self.broken: dict[str, Callable[[], bool]] = {}
+        self.rescued: tuple[RescueCount, ...] = ()
         self.spent = Counter[str]()
         self.events: list[Event] = []
         self.routing = Routing(config_hash="s")
@@ -78,7 +79,7 @@ class Pool:
         for _ in range(seconds):
             self.time = Instant(self.time + 1)
             served = tuple(each for each in calls if each.node_id in self.weights)
-            self._collected = Collected(served, {("main", report): 1 for report in reports})
+            self._collected = Collected(served, {("main", report): 1 for report in reports}, self.rescued)
             for node, methods in await self.outliers.collect():
                 await self.outliers.test(node, methods)
             self._reconcile()
@@ -196,3 +197,14 @@ def test_a_reason_has_no_key_no_control_character_and_no_megabyte() -> None:
     text = describe(response({"error": {"message": "key abc123 is \x1b[0m" + "x" * 2**20}}, 403), "abc123")
     assert text.startswith('status 403 "key {key} is \\u001b')
     assert len(text) < 150
+
+
+async def test_a_pools_rescues_outlast_their_node_and_a_reload() -> None:
+    pool = Pool()
+    pool.rescued = (RescueCount(pool="main", node_id="n2", reason=RetryReason.BEHIND, count=10),)
+    await pool.run(2)
+    assert pool.outliers.rescues.by_node == {"n2": {"behind": 20}}
+    smaller = Pool(size=2)
+    smaller.outliers.inherit(pool.outliers)
+    await smaller.run(1)
+    assert smaller.outliers.rescues == Rescues(by_pool={"main": {RetryReason.BEHIND: 20}})

@@ -25,6 +25,7 @@ from nodegate.common.model import (
     Status,
     Withheld,
 )
+from nodegate.common.model.call_stats import Rescues, RetryReason
 from nodegate.common.model.suspensions import Lie, Suspension
 from nodegate.core.access import Role
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
@@ -144,6 +145,7 @@ async def a_daemon(directory: Path) -> DaemonDouble:
         changes=(change,), withheld=(Withheld(change=change, rule="panic", why="2 of 3 are out"),)
     )
     daemon.facts = {"storage_faults": tuple(f"disk {number} is full" for number in range(3))}
+    daemon.facts["rescues"] = Rescues(by_pool={"main": {RetryReason.FAILED: 1, RetryReason.BEHIND: 1200}})
     daemon.refresh()
     empty_pools = {f"p{number}": PoolView(pool=f"p{number}") for number in range(8)}
     daemon.snapshot = replace(daemon.snapshot, health=replace(daemon.snapshot.health, pools=empty_pools))

@@ -158,6 +158,7 @@ def test_the_overview_lists_the_most_urgent_nodes_of_a_large_pool_and_links_to_t
     assert rows == [["bad", "down"], *([f"n{number:03}", "unknown"] for number in range(7))]
     assert page["links"]["Show all 123 nodes of main"] == "/ui/nodes?nodes=main"
     assert page["texts"][page["texts"].index("Cache hit rate") :][1:3] == ["75%", "3 calls saved"]
+    assert page["texts"][page["texts"].index("Rescued calls") :][1:3] == ["1,201", "top reason: behind"]
 
 
 def test_the_overview_limits_pools_and_problems_and_begins_with_the_worst(pages: Pages) -> None:

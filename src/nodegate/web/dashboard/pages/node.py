@@ -154,6 +154,7 @@ def _facts(detail: NodeDetail, zone: Zone, now: Instant) -> dict[str, str]:
         "Status since": zone.date(detail.since),
         "Height": number(detail.height) + (f", {age}" if age else ""),
         "Lag": number(detail.lag),
+        "Rescued from this node": detail.rescued.text if detail.rescued and detail.rescued.total else "-",
         "Peers": number(detail.peers),
         "Software": detail.software_version or "-",
         "Chain": (None if observed is None else named_chain(observed.chain, observed.chain_name)) or "-",

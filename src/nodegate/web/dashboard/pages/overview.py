@@ -39,8 +39,8 @@ from nodegate.web.dashboard.summaries import hit_rate
 STATUSES = ("up", "degraded", "down", "unknown")
 MAX_PROBLEMS = 4
 MAX_EVENTS = 6
-MAX_RULES = 7
-"""Only the rules with the most refusals get a line in the chart."""
+MAX_PARTS = 7
+"""Only the most frequent rules or reasons get a line in their chart."""
 FIGURE_SECONDS = 10.0
 """The key figures are means over this time: the values of single seconds jump too much to be read."""
 
@@ -52,6 +52,7 @@ async def build(frame: Frame) -> None:
     with ui.element("div") as filled:
         with ui.element("div").classes("tiles"):
             _figures(frame)
+            _rescued_figure(frame)
             _cache_figure(frame)
         pool_cards(frame)
         subscriptions = note()
@@ -182,6 +183,20 @@ def _figures(frame: Frame) -> None:
     frame.on_update(show)
 
 
+def _rescued_figure(frame: Frame) -> None:
+    tile, figure, caption = _tile("Rescued calls", "/#rescued", "")
+    with tile:
+        sparkline(frame, past.RESCUED, "Rescued calls")
+
+    def show(data: LiveData) -> None:
+        if (rescued := data.status.rescued) is not None:
+            figure.set_text(f"{rescued.total:,}")
+            reason = next(iter(rescued.reasons), None)
+            caption.set_text(f"top reason: {reason}" if reason else "since the start")
+
+    frame.on_update(show)
+
+
 def _cache_figure(frame: Frame) -> None:
     tile, figure, caption = _tile("Cache hit rate", "/cache", "")
     with tile, ui.element("span").classes("meter"):
@@ -212,7 +227,7 @@ def _charts(frame: Frame) -> None:
         for show in redraws:
             show(data)
 
-    def draw(title: str, names: Callable[[Instant], Mapping[str, str]], *, unit: float = 1) -> None:
+    def draw(title: str, names: Callable[[Instant], Mapping[str, str]], *, unit: float = 1) -> Element:
         def lines(since: Instant) -> dict[str, Sequence[past.Point]]:
             points = points_between(since, frame.context.clock.now())
             return {
@@ -220,8 +235,9 @@ def _charts(frame: Frame) -> None:
                 for label, name in names(since).items()
             }
 
-        with card(title):
+        with card(title) as box:
             redraws.append(chart(frame, title, lines, unit=unit))
+        return box
 
     with ui.element("div").classes("tools") as tools:
         pool = page_choice("pool", pool_options(history.pools), "Charts of", redraw)
@@ -232,19 +248,24 @@ def _charts(frame: Frame) -> None:
     with ui.element("div").classes("cards"):
         draw("Requests and errors per second", lambda since: traffic)
         draw("Latency (ms)", lambda since: latency, unit=1000)
-        draw("Refused requests per second, by rule", lambda since: _rules(chosen(), since))
+        draw("Refused requests per second, by rule", lambda since: _breakdown(chosen(), past.REFUSALS, since))
         draw("Nodes by status", lambda since: nodes)
+    rescued = draw(
+        "Rescued calls per second, by reason", lambda since: _breakdown(chosen(), past.RESCUED, since)
+    )
+    with rescued:
+        ui.link_target("rescued")
 
 
-def _rules(history: past.Charts, since: Instant) -> dict[str, str]:
-    """The series of all refusals, and of the rules that refused most since then."""
+def _breakdown(history: past.Charts, whole: str, since: Instant) -> dict[str, str]:
+    """The series `whole`, and its largest parts since then."""
     sums = {}
     for name in history.names():
-        if name.startswith(f"{past.REFUSALS}/"):
+        if name.startswith(f"{whole}/"):
             sums[name] = sum(point.value for point in history.series(name, since=since, points=60))
-    top_rules = sorted((name for name, total in sums.items() if total > 0), key=lambda name: -sums[name])
-    rules = {name.removeprefix(f"{past.REFUSALS}/"): name for name in top_rules[:MAX_RULES]}
-    return {"all": past.REFUSALS, **rules}
+    largest = sorted((name for name, total in sums.items() if total > 0), key=lambda name: -sums[name])
+    parts = {name.removeprefix(f"{whole}/"): name for name in largest[:MAX_PARTS]}
+    return {"all": whole, **parts}
 
 
 def _events(frame: Frame) -> None:
