@@ -47,6 +47,7 @@ class Chain:
     branch: str = "a"
     compresses: bool = False
     preconfirms: bool = False
+    has_backends: bool = False
 
     def hash(self, height: int) -> str:
         return "0x" + f"{height}{self.branch}".ljust(64, "0")
@@ -93,7 +94,15 @@ class Pool:
         for chain, node in ((self.own, self.own_node), (self.other, self.other_node), *more):
             block_hash = chain.hash(chain.height) if with_hashes else ""
             head = ProbedHead(height=chain.height, hash=block_hash, started=Instant(started or time.time()))
-            nodes.append(NodeHeight(server=server(node), height=chain.height, preferred=True, head=head))
+            nodes.append(
+                NodeHeight(
+                    server=server(node),
+                    height=chain.height,
+                    preferred=True,
+                    head=head,
+                    has_backends=chain.has_backends,
+                )
+            )
         height = min(self.own.height, self.other.height)
         await self.rig.driver.running()
         await self.rig.driver.set_node_heights(
@@ -493,6 +502,80 @@ async def test_a_preconfirmed_receipt_does_not_let_its_node_serve_a_client_that_
         assert any(TRANSACTION.encode() in each.body for each in pool.other_node.requests)
         assert receipt["blockHash"] == pool.own.hash(6)
         assert await pool.read(*NONCE) == "6a"
+
+
+@asynccontextmanager
+async def at_a_provider() -> AsyncIterator[Pool]:
+    """The client's node has backends. The client has seen block 6 there, which no probe has found on either node."""
+    async with two_nodes(policy=POLICY.replace("cache = 600", "cache = 0")) as pool:
+        pool.own.has_backends = True
+        await pool.rig.driver.set_heights({"main": Heights(head=5)})
+        await pool.probe()
+        pool.own.height = pool.other.height = 6
+        assert await pool.read("eth_blockNumber") == "0x6"
+        yield pool
+
+
+@pytest.mark.parametrize("call", [("eth_blockNumber",), LATEST, ("eth_getBlockByNumber", "0x6", False)])
+async def test_a_response_that_shows_a_providers_lagging_backend_is_replaced(call: tuple[Any, ...]) -> None:
+    async with at_a_provider() as pool:
+        pool.own.height = 5
+        assert await pool.read(*call) == pool.other.result(call[0], list(call[1:]))
+        assert await pool.read(*NONCE) == "6a"
+        pool.own.height = 6
+
+        async def has_returned() -> bool:
+            return (await pool.send(*NONCE)).headers["x-nodegate-node"] == pool.own_node.name
+
+        await until(has_returned, what="the client reads from the provider again")
+
+
+async def test_a_block_that_a_provider_may_have_shown_through_state_is_not_null_at_another_backend() -> None:
+    async with at_a_provider() as pool:
+        pool.own.height = 7
+        await pool.reorganise(pool.own, "a")
+        assert await pool.read(*NONCE) == "7a"
+        pool.own.height = 6
+        pool.other.height = 7
+        assert await pool.read("eth_getBlockByNumber", "0x7", False) is not None
+
+
+async def test_a_probe_of_a_providers_lagging_backend_lowers_no_floor() -> None:
+    async with at_a_provider() as pool:
+        pool.own.height = 5
+        await pool.reorganise(pool.own, "a")
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_a_client_follows_a_providers_reorg_to_a_lower_height_at_once() -> None:
+    async with at_a_provider() as pool:
+        pool.own.height = 5
+        pool.own.branch = "b"
+        assert (await pool.read(*LATEST))["hash"] == pool.own.hash(5)
+
+
+async def test_a_client_follows_a_provider_that_stays_rewound() -> None:
+    async with at_a_provider() as pool:
+        await pool.other_node.stop()
+        pool.own.height = 3
+
+        async def result() -> Any:
+            return (await pool.send("eth_blockNumber")).json.get("result")
+
+        assert await until(result, what="the client gets a result") == "0x3"
+
+
+async def test_a_client_follows_a_rewind_at_once_if_a_node_without_backends_shows_it() -> None:
+    async with at_a_provider() as pool:
+        pool.own.height = pool.other.height = 3
+        assert await pool.read("eth_blockNumber") == "0x3"
+
+
+async def test_a_providers_preconfirmed_receipt_does_not_make_its_head_look_late() -> None:
+    async with at_a_provider() as pool:
+        pool.own.preconfirms = True
+        assert (await pool.read(*RECEIPT))["blockNumber"] == "0x7"
+        assert await pool.read("eth_blockNumber") == "0x6"
 
 
 async def test_after_a_rewind_the_probed_height_of_another_node_does_not_count() -> None:

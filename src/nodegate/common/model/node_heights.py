@@ -19,13 +19,15 @@ class ProbedHead:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeHeight:
-    """A node that may get requests. It is `preferred` unless it is a backup or deprioritised."""
+    """A node that may get requests. It is `preferred` unless it is a backup or deprioritised. It `has_backends` if
+    several nodes may respond at its address, as at a provider's."""
 
     server: Server
     height: int
     preferred: bool
     head: ProbedHead | None = None
     trusted: bool = True
+    has_backends: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

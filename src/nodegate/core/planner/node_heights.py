@@ -29,6 +29,7 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
                     height=health.height or 0,
                     preferred=preferred,
                     trusted=not node.is_third_party,
+                    has_backends=node.is_provider and not node.is_third_party,
                     head=_probed_head(facts.observations.get(node.id)),
                 )
             )

@@ -68,7 +68,8 @@ pub const History = struct {
     kept_height: u64 = 0,
     /// When its head was last found to be lower than before.
     rewound_at: Stamp = 0,
-    /// Another node went back at `doubted_at`. So blocks above `ceiling` do not count until this one shows them again.
+    /// Another node, or a backend of this one, went back at `doubted_at`. So blocks above `ceiling` do not count until
+    /// this node shows them again.
     ceiling: u64 = no_ceiling,
     doubted_at: Stamp = 0,
 
@@ -176,6 +177,12 @@ pub const History = struct {
     /// True if the node is known to have had exactly this block at `at`.
     pub fn contained(self: *const History, block: Block, at: Stamp) bool {
         for (self.records()) |record| if (record.since <= at and std.meta.eql(record.block, block)) return true;
+        return false;
+    }
+
+    /// True if the node had shown a block above `height` before `at`, regardless of the ceiling.
+    pub fn wasAbove(self: *const History, height: u64, at: Stamp) bool {
+        for (self.records()) |record| if (record.block.height > height and record.since < at) return true;
         return false;
     }
 

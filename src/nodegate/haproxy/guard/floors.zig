@@ -3,7 +3,7 @@
 //! The invariant: a client has seen nothing newer than its *floor* (a block) and its *open reads* (responses that did
 //! not name their block, each bounded by the next head that is observed at its node). A response, cached or not,
 //! reaches it only if, for each of these, its request started later at the same node, or at a node known to have that
-//! block.
+//! block. A node with backends can break that order, so its response must also not show a lower block.
 //!
 //! Everything here needs the lock of `shared.zig`. See docs/decisions/monotonic-reads.md.
 
@@ -98,6 +98,7 @@ pub const Floor = struct {
 
     /// Advance to `head`, which `read`'s node had at `observed_at` and which bounds what `read` has shown.
     fn advanceToHead(self: *Floor, pool: *Pool, read: Read, head: Block, observed_at: Stamp) void {
+        if (self.isAboveBackend(pool, read.node, head.height)) return;
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
         // After a reorg, clients follow their node, even to a lower height. Another node may be late with an old reorg.
         const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
@@ -168,6 +169,9 @@ pub const Floor = struct {
     /// True if the response to `read` is not older than the floor. `head` is the node's head, if the response names it.
     pub fn allows(self: Floor, pool: *Pool, read: Read, head: ?Block, now: i64) bool {
         if (self.block.height == 0) return true;
+        if (head) |block| {
+            if (self.isAboveBackend(pool, read.node, block.height)) return false;
+        } else if (pool.lagged_at != 0 and self.followsLag(pool, read)) return false;
         if (read.node == self.node and read.started > self.at) return true;
         if (self.block.hash == either_branch) return self.isSettledFor(pool, read);
         const needs_hash = self.needsHash(pool, now) or (pool.isForked(now) and self.isMissedBy(pool, read.node));
@@ -188,6 +192,22 @@ pub const Floor = struct {
         }
         // The node may have another block of that height. The floor's own node may have replaced it.
         return read.node != self.node and pool.branches.winnerAt(self.block.height).hash == 0;
+    }
+
+    /// True if a response that has no block above `height` comes from a lagging backend of the node with this id, and
+    /// lacks the floor. Some node must have proved a higher block, since the floor may be preconfirmed.
+    pub inline fn isAboveBackend(self: Floor, pool: *Pool, id: u64, height: u64) bool {
+        if (height >= self.block.height) return false;
+        const node = pool.byId(id) orelse return false;
+        if (!node.has_backends or self.isDroppedBy(pool, id)) return false;
+        return height < (pool.highestNode() orelse node).history.top().height;
+    }
+
+    /// True if `read` started after a backend of its node had lacked the floor, which the node has not shown since.
+    fn followsLag(self: Floor, pool: *Pool, read: Read) bool {
+        const node = pool.byId(read.node) orelse return false;
+        if (!pool.isLagging(node) or read.started < node.history.doubted_at) return false;
+        return self.isAboveBackend(pool, read.node, node.history.ceiling);
     }
 
     /// For a floor on `either_branch`: true if the node of `read` had a higher block, or the one that has won.

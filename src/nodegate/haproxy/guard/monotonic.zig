@@ -145,6 +145,30 @@ const Ticket = struct {
         return floor_now.allows(pool, read, head, now);
     }
 
+    /// `closed`, advanced over an open read at a node with backends. The best of them may have served that read.
+    fn floorAtBackends(
+        self: *const Ticket,
+        closed: floors.Floor,
+        pool: *const node_heights.Pool,
+        node: *const node_heights.Node,
+    ) floors.Floor {
+        var advanced = closed;
+        for (self.openReads()) |*open| {
+            const read = open.parse();
+            if (read.node != node.id) continue;
+            advanced.advance(pool, .{ .block = node.history.top(), .node = node.id, .at = read.ended });
+        }
+        return advanced;
+    }
+
+    /// The greatest height that a node can have whose result is null; null if the result does not show that. The
+    /// named block must be known to exist, because some chains skip heights.
+    fn heightAfterNull(self: *const Ticket, seen: floors.Floor, pool: *const node_heights.Pool) ?u64 {
+        if (!self.options().null_lacks_block or !self.options().reads_named_only or self.named == 0) return null;
+        const exists = self.named == seen.block.height or pool.branches.winnerAt(self.named).hash != 0;
+        return if (exists) self.named - 1 else null;
+    }
+
     /// True if the client has an open read at another node than this one.
     fn isOpenElsewhere(self: *const Ticket, node: u64) bool {
         for (self.openReads()) |*open| if (open.parse().node != node) return true;
@@ -152,7 +176,7 @@ const Ticket = struct {
     }
 };
 
-const OptionBits = u16;
+const OptionBits = u32;
 const Options = packed struct(OptionBits) {
     /// The request goes to a node that has the floor.
     is_routed: bool = false,
@@ -182,6 +206,9 @@ const Options = packed struct(OptionBits) {
     has_batched_lookups: bool = false,
     /// Its node must have what the client's open reads may have shown.
     follows_open_reads: bool = false,
+    /// Its result is null only if the node lacks the block.
+    null_lacks_block: bool = false,
+    unused: u15 = 0,
 };
 
 /// The most that `writeState` writes for one node.
@@ -213,6 +240,7 @@ fn optionsOf(
         .reads_named_only = is_single and method.range == null and newest > 0 and newest < decisions.any_block,
         .requires_named = newest >= blocks.required,
         .needs_branch_only = is_single and is_old_range,
+        .null_lacks_block = method.null_is_missing != null,
         .is_batch = !is_single,
         .has_batched_lookups = !is_single and newest > 0 and newest <= decisions.any_block,
         .is_lookup = is_single and newest == decisions.any_block,
@@ -454,6 +482,15 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
     if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan) {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
+        if (node.has_backends) {
+            const seen = ticket.floorAtBackends(floor, pool, node);
+            const limit = if (head) |block| block.height else if (is_null) ticket.heightAfterNull(seen, pool) else null;
+            if (limit != null and seen.isAboveBackend(pool, id, limit.?)) {
+                if (seen.block.height > floor.block.height) client.floor.advance(pool, seen);
+                pool.learnLag(node, limit.?, now);
+                return false;
+            }
+        }
         const routed: floors.Read = .{ .node = id, .started = ticket.routed };
         const is_found_beyond = is_found_elsewhere and floor.allowsFound(pool, read, shown.?.block, now);
         // Only a lookup has a reason to leave the client's branch before its own node does.

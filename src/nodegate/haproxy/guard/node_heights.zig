@@ -32,6 +32,8 @@ pub const reorg_blocks = 64;
 const fork_ms = 15_000;
 /// How long a node that has not responded to the gateway's own call is not asked again.
 pub const unreachable_ms = 2000;
+/// How long a node with backends must stay below a block that it has shown, until that counts as a rewind.
+const backend_lag_ms = 5000;
 
 /// The highest block that a node's responses have named. It may be preconfirmed, or on a branch that the node has left.
 /// Only the node's head lowers it: the blocks above a reorg that is noticed late may be those of the new branch.
@@ -62,6 +64,8 @@ pub const Node = struct {
     name_buffer: [max_name_bytes]u8 = undefined,
     name_length: usize = 0,
     preferred: bool = true,
+    /// Several nodes may respond at its address, so a later response may be older.
+    has_backends: bool = false,
     listed: bool = false,
     listed_at: i64 = 0,
     probed: u64 = 0,
@@ -173,6 +177,8 @@ pub const Pool = struct {
     reorg_at: Stamp = 0,
     rewound_at: Stamp = 0,
     rewound_to: u64 = 0,
+    /// When a node's backend was last found to lag; 0 if never.
+    lagged_at: Stamp = 0,
     last_stamp: Stamp = 0,
     /// Cached responses to requests that started earlier are invalid, unless they are final.
     fence: Stamp = 0,
@@ -268,8 +274,12 @@ pub const Pool = struct {
         verify(ended > node.history.reorg_at); // stamps increase, so `rewound_at == ended` below means this response
         if (!self.trust.includes(node.id)) return node.learnUnconfirmed(shown, started, ended);
         if (node.history.hasRivalSince(block, started)) return self.learnUnordered(node, block, ended, now);
+        if (node.has_backends and shown.evidence == .head and self.isLaggingHead(node, block, started, now)) {
+            node.no_head_until = now +| unreachable_ms; // it does not bound what other backends have shown
+            return self.learnLag(node, block.height, now);
+        }
         const is_new = block.hash != 0 and !node.history.contained(block, ended);
-        const was_doubted = node.history.isDoubted();
+        const was_doubted = node.history.isDoubted() and !self.isLagging(node);
         const is_after_reorgs = started >= @max(self.rewound_at, node.history.reorg_at);
         if (is_after_reorgs) self.branches.add(block, node.history.blockAt(block.height).hash);
         const has_dropped_blocks = node.history.add(block, shown.evidence == .head, started, ended);
@@ -289,6 +299,29 @@ pub const Pool = struct {
             if (!self.trust.includes(other.id)) continue;
             if (other.history.blockAt(block.height).conflictsWith(block)) self.forked_until = now +| fork_ms;
         };
+    }
+
+    /// True if `head` is below a block that `node` has shown, and nothing else indicates a reorg or a rewind.
+    fn isLaggingHead(self: *const Pool, node: *const Node, head: Block, started: Stamp, now: i64) bool {
+        const history = &node.history;
+        if (!history.wasAbove(head.height, started)) return false;
+        const is_rival = history.blockAt(head.height).conflictsWith(head) or self.branches.isNewRival(head);
+        if (is_rival and !self.branches.hasLost(head)) return false;
+        if (!history.isDoubted() or history.ceiling >= history.top().height) return true;
+        return self.isLagging(node) and history.doubted_at > block_history.stampAt(now -| backend_lag_ms);
+    }
+
+    /// A backend of `node` has no block above `height`. Only the first of a series counts: under load, no request
+    /// would otherwise be recent enough to end the doubt.
+    pub fn learnLag(self: *Pool, node: *Node, height: u64, now: i64) void {
+        if (height >= node.history.ceiling) return;
+        self.lagged_at = self.stamp(now);
+        node.history.doubtAbove(height, self.lagged_at);
+    }
+
+    /// True if the node is doubted because of its own backend, and not because another node has gone back.
+    pub fn isLagging(self: *const Pool, node: *const Node) bool {
+        return node.history.isDoubted() and node.history.doubted_at > self.rewound_at;
     }
 
     /// `node` has shown `block` and a rival to requests that overlapped, such as a slow probe. Either may be the newer.
@@ -553,7 +586,12 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
         node.preferred = preferred != 0;
         node.listed = true;
         node.listed_at = now;
+        node.has_backends = false;
         if (node.height(now) != before) node.changed_at = now;
+    }
+    while (header.peek() != null) {
+        const id = (try numbers(1, &header))[0];
+        if (pool.byId(id)) |node| node.has_backends = true;
     }
 }
 

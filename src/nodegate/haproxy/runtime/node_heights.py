@@ -28,13 +28,15 @@ begins with zeros. `guard/shown_block.zig` reads the same from responses."""
 
 
 def encode(pool: PoolHeights) -> str:
-    """`HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then `|ID,HEIGHT,PREFERRED,SERVER` for each of the best nodes."""
+    """`HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then `|ID,HEIGHT,PREFERRED,SERVER` for each of the best nodes. The ids of
+    those with backends follow COMPLETE, where an older guard ignores them."""
     nodes = _best_nodes(pool)
     names = [server_name(node.server) for node in nodes]
     ids = server_ids(node.server.name for node in nodes)
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
+    with_backends = (ids[node.server.name] for node in nodes if node.has_backends)
     records = (
-        (pool.height, block_ms, pool.level, pool.common, int(len(nodes) == len(pool.nodes))),
+        (pool.height, block_ms, pool.level, pool.common, int(len(nodes) == len(pool.nodes)), *with_backends),
         *(
             (ids[node.server.name], node.height, int(node.preferred), name)
             for name, node in zip(names, nodes, strict=True)
