@@ -70,8 +70,9 @@ class Consensus:
     `verified` are the ids of the nodes whose data may be cached: they are on the majority's chain, and no check of
     theirs is failing. `mismatches` are the confirmed failures, by node id.
 
-    `doubts` describe differences that eject no node, by node id. They raise an alert. `gaps` has the kinds of history
-    (`lanes.HISTORY_FEATURES`) of which a node has returned wrong data.
+    `doubts` describe differences that eject no node, by node id. They raise an alert. `outvoted` has such a difference
+    for each node that calls should avoid. `gaps` has the kinds of history (`lanes.HISTORY_FEATURES`) of which a node has
+    returned wrong data.
 
     EVM only: `first_logs` has the block from which each node has logs, 0 if no gap was found. A node is absent there
     and in `block_parameter` until it has been probed."""
@@ -83,6 +84,7 @@ class Consensus:
     verified: frozenset[str] = frozenset()
     mismatches: Mapping[str, tuple[Mismatch, ...]] = field(default_factory=dict)
     doubts: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    outvoted: Mapping[str, str] = field(default_factory=dict)
     gaps: Mapping[str, frozenset[str]] = field(default_factory=dict)
     first_logs: Mapping[str, int] = field(default_factory=dict)
     block_parameter: Mapping[str, BlockParameter] = field(default_factory=dict)

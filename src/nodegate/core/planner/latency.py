@@ -11,10 +11,10 @@ from dataclasses import dataclass, replace
 from statistics import median_low
 
 from nodegate.common.model import Instant, Intent, Node, NodeHealth, Seconds, Server
-from nodegate.common.model.lanes import UPGRADE_LANE, backend_name
+from nodegate.common.model.lanes import UPGRADE_LANE
 from nodegate.common.model.latency import ClientVotes
 from nodegate.core.facts import ReconcileFacts
-from nodegate.core.planner.plan import RESERVE_WEIGHT
+from nodegate.core.planner.reserve import takes_clients
 
 PROBES = 3
 """Consecutive probes that must be slow, and that must be fast again."""
@@ -86,7 +86,11 @@ def with_slow_nodes(facts: ReconcileFacts, states: Mapping[str, Slowness]) -> Re
         return facts
     nodes = [node for node in facts.inventory.nodes if node.id in states]
     health_by_node = facts.health.nodes
-    covered = {(node.pool, node.tier) for node in nodes if node.id not in slow and _serves(node, facts)}
+    covered = {
+        (node.pool, node.tier)
+        for node in nodes
+        if node.id not in slow and takes_clients(node.id, node.pool, facts)
+    }
     healths = [
         health_by_node[node.id] for node in nodes if node.id in slow and (node.pool, node.tier) in covered
     ]
@@ -133,7 +137,9 @@ def _update_tier(
             name: replace(states[name], pending_since=None) for name in reasons if states[name].pending_since
         }
     peers = [
-        node for node in nodes if not (reasons[node.id] or states[node.id].reason) and _serves(node, facts)
+        node
+        for node in nodes
+        if not (reasons[node.id] or states[node.id].reason) and takes_clients(node.id, node.pool, facts)
     ]
     if not trust.confirms([node.id for node in peers]):
         peers = []
@@ -190,13 +196,6 @@ def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: f
     if is_needed or (has_recovered and now - state.changed_at >= state.hold):
         return replace(state, reason="", changed_at=now, pending_since=None)
     return replace(state, pending_since=busy_since)
-
-
-def _serves(node: Node, facts: ReconcileFacts) -> bool:
-    health = facts.health.nodes[node.id]
-    server = facts.main.servers.get((backend_name(node.pool), node.id))
-    has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
-    return has_weight and not health.reserve and health.rests_until is None
 
 
 def _is_metered(node: Node) -> bool:

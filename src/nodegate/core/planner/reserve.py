@@ -3,6 +3,8 @@
 A node behind the pool would show the client older blocks than it has seen, and one whose last probe failed may not
 respond at all. Such nodes get the minimum weight while better ones serve: few clients hash to them, yet they take over
 immediately if all others fail. See docs/decisions/sticky-sessions.md.
+
+The same weight keeps calls from a node whose data is in doubt, with or without sticky sessions.
 """
 
 from __future__ import annotations
@@ -49,6 +51,44 @@ def with_reserve(facts: ReconcileFacts) -> ReconcileFacts:
                 if (reason := reasons.get(health.node_id)) is not None
             }
     return facts.with_health(deprioritised)
+
+
+def with_outvoted_nodes(facts: ReconcileFacts) -> ReconcileFacts:
+    """Deprioritise the nodes whose data is in doubt, if the rest of their tier can take their clients. It follows
+    `with_reserve`: a doubt concerns few calls, and a late head all of them."""
+    outvoted = {
+        name: text for view in facts.health.pools.values() for name, text in view.consensus.outvoted.items()
+    }
+    if not outvoted:
+        return facts
+    tiers: dict[tuple[str, int], list[NodeHealth]] = {}
+    for node in facts.inventory.nodes:
+        health = facts.health.nodes.get(node.id)
+        if node.intent is Intent.SERVE and health is not None and health.status.is_healthy:
+            tiers.setdefault((node.pool, node.tier), []).append(health)
+    deprioritised: dict[str, NodeHealth] = {}
+    for (pool, _), healths in tiers.items():
+        trust = facts.trust_of(pool)
+        voters = [each.node_id for each in healths if trust.has_vote(each.node_id)]
+        # One trusted node outvotes any number of third parties, but cannot carry their load.
+        if 2 * sum(name in outvoted for name in voters) > len(voters):
+            continue
+        if trust.confirms(
+            [name for name in voters if name not in outvoted and takes_clients(name, pool, facts)]
+        ):
+            deprioritised |= {
+                each.node_id: replace(each, reserve=True, reasons=(*each.reasons, f"deprioritised: {text}"))
+                for each in healths
+                if (text := outvoted.get(each.node_id))
+            }
+    return facts.with_health(deprioritised)
+
+
+def takes_clients(node_id: str, pool: str, facts: ReconcileFacts) -> bool:
+    health = facts.health.nodes[node_id]
+    server = facts.main.servers.get((backend_name(pool), node_id))
+    has_weight = server is not None and server.is_up and server.weight > RESERVE_WEIGHT
+    return has_weight and not health.reserve and health.rests_until is None
 
 
 def seconds_behind(health: NodeHealth, view: PoolView) -> float:

@@ -14,7 +14,7 @@ from nodegate.core.planner.latency import Slowness, with_slow_nodes
 from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.providers import rewritten_nodes, with_key_errors, with_upstreams
 from nodegate.core.planner.quotas import with_cooldowns
-from nodegate.core.planner.reserve import with_reserve
+from nodegate.core.planner.reserve import with_outvoted_nodes, with_reserve
 from nodegate.core.planner.safety import withhold_unsafe
 from nodegate.core.planner.third_parties import with_probation_cap
 from nodegate.core.planner.tiers import Overflow, with_standby, with_tiers
@@ -28,6 +28,7 @@ def assign_roles(
     facts = with_cooldowns(facts)
     facts = with_key_errors(facts)
     facts = with_reserve(facts)
+    facts = with_outvoted_nodes(facts)
     facts = with_slow_nodes(facts, slow)
     return with_tiers(facts, crowded)
 

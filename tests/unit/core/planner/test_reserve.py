@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import (
+    Consensus,
     FleetHealth,
     Instant,
     Intent,
@@ -19,9 +20,11 @@ from nodegate.common.model import (
     ServerState,
     Status,
 )
+from nodegate.common.model.trust import Trust
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.planner.plan import desired_routing
 from nodegate.core.planner.reserve import seconds_behind, with_reserve
+from nodegate.core.planner.steps import assign_roles
 from support.daemon.planning import NOW, a_shape, facts_of
 
 VIEW = PoolView(pool="main", height=100, height_at=NOW, step=Seconds(2.0))
@@ -177,3 +180,30 @@ def test_a_node_at_the_pools_height_is_not_late() -> None:
     level = NodeHealth(node_id="a", status=Status.UP, since=NOW, height=100, observed_at=Instant(NOW + 50))
     assert seconds_behind(level, VIEW) == 0
     assert seconds_behind(replace(level, height=99), VIEW) == 50
+
+
+def deprioritised_with(pool: Pool, outvoted: str, affine: Sequence[str] = ("main",)) -> set[str]:
+    pool.view = replace(pool.view, consensus=Consensus(outvoted=dict.fromkeys(outvoted, "finality differs")))
+    facts = assign_roles(replace(pool.facts, affine=set(affine)), {}, {})
+    return {name for name, health in facts.health.nodes.items() if health.reserve}
+
+
+@pytest.mark.parametrize("affine", [["main"], []])
+def test_an_outvoted_node_is_deprioritised_but_not_most_of_a_tier(pool: Pool, affine: list[str]) -> None:
+    assert deprioritised_with(pool, "a", affine) == {"a"}
+    assert deprioritised_with(pool, "ab", affine) == set()
+
+
+def test_an_outvoted_node_keeps_its_clients_while_the_others_are_late_or_down(pool: Pool) -> None:
+    pool.set_health("b", height=90)
+    pool.runs("c", marked_down=True)
+    assert deprioritised_with(pool, "a") == {"b"}
+
+
+@pytest.mark.parametrize(("owner", "expected"), [("one", set()), ("two", {"a"})])
+def test_an_outvoted_nodes_clients_are_not_left_to_one_third_party(
+    pool: Pool, owner: str, expected: set[str]
+) -> None:
+    trust = Trust(trusted=frozenset("a"), owners={"b": "one", "c": owner}, voters=frozenset("bc"))
+    pool.view = replace(pool.view, trust=trust)
+    assert deprioritised_with(pool, "a") == expected

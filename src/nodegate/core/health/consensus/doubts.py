@@ -1,4 +1,4 @@
-"""Differences between nodes that prove nothing. If one lasts, it raises an alert; the node keeps serving."""
+"""Differences between nodes that prove nothing. If one lasts, it raises an alert, and calls avoid the outvoted node."""
 
 from __future__ import annotations
 
@@ -7,10 +7,13 @@ from dataclasses import dataclass, field
 
 from nodegate.common.model import Check, Instant, Seconds
 from nodegate.core.health.consensus.disputes import INDEX_GRACE, Key
-from nodegate.core.health.consensus.votes import Result
+from nodegate.core.health.consensus.votes import Result, Side
 
 FINALITY_GRACE = Seconds(900.0)
 """Seconds for a jump of finality to reach all nodes."""
+
+BEHIND_GRACE = Seconds(5.0)
+"""Seconds until calls avoid a node whose finality is behind. Its results are outdated even if it is only late for a jump."""
 
 MAX_DOUBT_AGE = Seconds(600.0)
 """Seconds for which a doubt is kept after it was last seen. Few blocks have system logs, and the alert must not flap."""
@@ -24,6 +27,13 @@ class Doubt:
     since: Instant
     seen_at: Instant
     is_raised: bool
+    side: Side
+
+    @property
+    def is_outvoted(self) -> bool:
+        if self.side is Side.BEHIND:
+            return self.seen_at - self.since >= BEHIND_GRACE
+        return self.side is Side.MINORITY and self.is_raised
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +55,11 @@ class Doubts:
                 texts[name] = (*texts.get(name, ()), doubt.text)
         return texts
 
+    @property
+    def outvoted(self) -> dict[str, str]:
+        """`Consensus.outvoted`."""
+        return {name: doubt.text for (name, _), doubt in self.open.items() if doubt.is_outvoted}
+
     def without(self, node_ids: Collection[str]) -> Doubts:
         return Doubts(open={key: each for key, each in self.open.items() if key[0] not in node_ids})
 
@@ -59,7 +74,9 @@ class Doubts:
             if result.doubt:
                 since = now if old is None else old.since
                 is_raised = now - since >= _grace(result.check)
-                doubts[key] = Doubt(text=result.doubt, since=since, seen_at=now, is_raised=is_raised)
+                doubts[key] = Doubt(
+                    text=result.doubt, since=since, seen_at=now, is_raised=is_raised, side=result.side
+                )
             elif old is not None and (not old.is_raised or result.check is Check.FINALITY):
                 del doubts[key]
         return Doubts(open=doubts)

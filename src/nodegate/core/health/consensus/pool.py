@@ -133,6 +133,7 @@ class PoolState:
             verified=frozenset(trusted - {name for name, _ in self.disputes.open}),
             mismatches=mismatches,
             doubts=self.doubts.raised,
+            outvoted=self.doubts.outvoted,
         )
 
     def without(self, node_ids: Collection[str]) -> PoolState:

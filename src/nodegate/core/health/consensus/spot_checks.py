@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from nodegate.common.model import BlockRef, Check, Evidence, Mismatch, Plausibility, SpotCheck
 from nodegate.common.model.trust import Trust
 from nodegate.core.health.consensus.disputes import Key
-from nodegate.core.health.consensus.votes import Electorate, Result, contrast_of, short_hash
+from nodegate.core.health.consensus.votes import Electorate, Result, Side, contrast_of, short_hash
 from nodegate.core.health.formats import format_number
 
 
@@ -93,7 +93,8 @@ class _Comparison:
             if not any(_states_conflict(own, rival, block) for rival in rivals):
                 return None
         elif not is_implausible and not any(_is_refuted(own, rival, is_decided) for rival in rivals):
-            return passed._replace(doubt=f"different {self.check}: {difference}")
+            side = Side.MINORITY if is_decided else Side.UNDECIDED
+            return passed._replace(doubt=f"different {self.check}: {difference}", side=side)
         if is_implausible:
             cause = "missing"
         elif is_decided:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
+from enum import Enum, auto
 from typing import NamedTuple
 
 from nodegate.common.model import (
@@ -21,13 +22,21 @@ FORGED = "forged"
 
 FINALITY_FACTOR = 2
 FINALITY_SLACK_BLOCKS = 32
-"""A node's finalized block may be twice or half as far below the head as the pool's, plus this slack."""
+"""A node's safe or finalized block may be twice or half as far below the head as the pool's, plus this slack."""
+
+
+class Side(Enum):
+    """Where the vote leaves a node whose difference proves nothing."""
+
+    UNDECIDED = auto()
+    MINORITY = auto()
+    BEHIND = auto()  # others have confirmed a much newer safe or finalized block
 
 
 class Result(NamedTuple):
     """One check of one node at one height; `mismatch` is None if it passed. `expected` is the hash that others have,
     and `actual` the node's own in a fork check. `may_be_late`: a late index can explain the mismatch. `doubt` describes a
-    difference that proves nothing."""
+    difference that proves nothing, and `side` is the node's in it."""
 
     node_id: str
     check: Check
@@ -37,6 +46,7 @@ class Result(NamedTuple):
     actual: str | None = None
     may_be_late: bool = False
     doubt: str = ""
+    side: Side = Side.UNDECIDED
 
 
 class Electorate(NamedTuple):
@@ -163,22 +173,29 @@ def majority_block(
 def compare_finality(
     reports: Mapping[str, BlockReport], heads: Mapping[str, int], unit: str, trust: Trust
 ) -> Iterator[Result]:
-    """A result for each node with a finalized block, which may be much further below its head than on other nodes, or
-    much closer. Finality advances in jumps that nodes see minutes apart, so that is only a doubt. A node fails if it
-    calls its head final while the others do not."""
-    heights = {
-        name: report.finalized.height
-        for name, report in reports.items()
-        if report.finalized is not None and heads[name] in report.hashes
-    }
+    """A result for each node with a finalized block. That or its safe block may be much further below its head than on
+    other nodes, or much closer. Finality advances in jumps that nodes see minutes apart, so that is only a doubt. A node
+    fails if it calls its head final while the others do not."""
+    reports = {name: report for name, report in reports.items() if heads[name] in report.hashes}
+    finalized = {name: each.finalized.height for name, each in reports.items() if each.finalized}
+    safe = {name: each.safe.height for name, each in reports.items() if each.safe}
+    by_safe = {each.node_id: each for each in _compare_tag("safe", safe, heads, unit, trust)}
+    for result in _compare_tag("finalized", finalized, heads, unit, trust):
+        yield result if result.mismatch or result.doubt else by_safe.get(result.node_id, result)
+
+
+def _compare_tag(
+    tag: str, heights: Mapping[str, int], heads: Mapping[str, int], unit: str, trust: Trust
+) -> Iterator[Result]:
     depths = {name: max(0, heads[name] - height) for name, height in heights.items()}
     ordered = sorted(trust.deciding(depths, float), key=lambda name: depths[name])
     if not ordered:
         return
     for name, own in heights.items():
+        side = _side(depths[name], {each: depths[each] for each in ordered}, trust)
         decided = len(ordered) > 2 or (name not in ordered and trust.is_trusted(ordered[0]))
         if decided:
-            other = ordered[len(ordered) // 2]
+            other = ordered[(len(ordered) - (side is Side.BEHIND)) // 2]
             whose = "the pool's"
             cause = "wrong finality"
         else:  # of two nodes either may be wrong, so each is compared with the other
@@ -187,14 +204,30 @@ def compare_finality(
             cause = "finality differs, and no majority decides"
         pool = heights[other]
         (near, far) = sorted((depths[name], depths[other]))
-        if far <= FINALITY_FACTOR * near + FINALITY_SLACK_BLOCKS:
+        if not _is_much_deeper(far, near):
             yield Result(name, Check.FINALITY, 0)
             continue
         distance = format_heights(abs(own - pool), unit)
         direction = "behind" if own < pool else "ahead of"
-        text = f"its finalized {unit} {format_number(own)} is {distance} {direction} {whose}"
-        if depths[name]:
-            yield Result(name, Check.FINALITY, 0, doubt=f"finality differs: {text}")
+        text = f"its {tag} {unit} {format_number(own)} is {distance} {direction} {whose}"
+        if depths[name] or tag == "safe":
+            yield Result(name, Check.FINALITY, 0, doubt=f"finality differs: {text}", side=side)
             continue
         mismatch = Mismatch(check=Check.FINALITY, text=f"{cause}: {text}", decided=decided)
         yield Result(name, Check.FINALITY, 0, mismatch)
+
+
+def _side(depth: int, votes: Mapping[str, int], trust: Trust) -> Side:
+    """Where a node stands whose tagged block has this `depth`, given the depths of the deciding nodes. Finality stalls
+    more often than it runs ahead, so a tie counts against the older block, unless the newer one is the head."""
+    newer = {name: each for name, each in votes.items() if _is_much_deeper(depth, each)}
+    wins_tie = 2 * len(newer) == len(votes) and all(newer.values())
+    if (2 * len(newer) > len(votes) or wins_tie) and trust.confirms(newer):
+        return Side.BEHIND
+    if 2 * sum(_is_much_deeper(each, depth) for each in votes.values()) > len(votes):
+        return Side.MINORITY
+    return Side.UNDECIDED
+
+
+def _is_much_deeper(depth: int, other: int) -> bool:
+    return depth > FINALITY_FACTOR * other + FINALITY_SLACK_BLOCKS

@@ -14,6 +14,7 @@ from nodegate.core.health.consensus.doubts import FINALITY_GRACE
 from nodegate.nodes.kinds.checks import evm
 from nodegate.tools.lab.evm import logs_of
 from support.daemon.consensus import Pool
+from support.daemon.volunteers import with_owners
 
 SYSTEM_ADDRESS = "0x" + "10" * 20
 
@@ -47,6 +48,7 @@ def test_a_node_with_more_logs_than_its_peers_raises_a_doubt_and_stays_verified(
     pool.run(30)
     assert (pool.ever_ejected, pool.consensus.verified) == (set(), pool.lab.keys())
     assert pool.consensus.doubts["n0"][0].startswith("different logs: block 19,000,")
+    assert pool.consensus.outvoted.keys() == ({"n0"} if size == 3 else set())
 
 
 def test_a_node_that_hides_logs_outside_the_bloom_is_not_ejected() -> None:
@@ -217,9 +219,11 @@ def test_wrong_state_is_found_whether_or_not_the_chain_honours_the_block_paramet
     assert pool.ever_ejected == {"n0"}
 
 
-def with_finalized(pool: Pool, heights: dict[str, int]) -> None:
+def with_finalized(
+    pool: Pool, heights: dict[str, int], tags: tuple[str, ...] = ("safe", "finalized")
+) -> None:
     def block(name: str, params: list[Any]) -> Any:
-        tag = hex(heights[name]) if params[0] in {"safe", "finalized"} else params[0]
+        tag = hex(heights[name]) if params[0] in tags else params[0]
         return pool.usual_result(name, "eth_getBlockByNumber", [tag, False])
 
     pool.replace_method("eth_getBlockByNumber", block)
@@ -241,7 +245,7 @@ def test_balances_at_different_heads_of_one_height_do_not_contradict_each_other(
     assert not pool.ever_ejected
 
 
-def test_a_jump_of_finality_that_nodes_see_minutes_apart_changes_nothing() -> None:
+def test_a_jump_of_finality_that_nodes_see_minutes_apart_raises_no_doubt() -> None:
     pool = Pool(tick=4.0)
     head = pool.chain.height(pool.now)
     heights = dict.fromkeys(pool.lab, head - 2250)
@@ -265,6 +269,47 @@ def test_finality_that_stays_behind_raises_a_doubt_until_it_catches_up() -> None
     assert not pool.consensus.doubts
 
 
+@pytest.mark.parametrize("tag", ["safe", "finalized"])
+@pytest.mark.parametrize(
+    ("owners", "depths", "outvoted"),
+    [
+        ("---", (5000, 64, 64), {"n0"}),
+        ("--", (5000, 64), {"n0"}),
+        ("----", (5000, 5000, 64, 64), {"n0", "n1"}),
+        ("---", (5000, 5000, 64), set()),  # n2 is the first to see a jump
+        ("---", (96, 64, 64), set()),
+        ("A-", (5000, 64), {"n0"}),
+        ("ABC", (5000, 64, 64), {"n0"}),
+        ("-AB", (5000, 64, 64), set()),  # owners do not overrule a trusted node
+        ("ALL", (5000, 64, 64), set()),  # one owner confirms nothing
+    ],
+)
+def test_a_node_is_outvoted_while_others_confirm_much_newer_finality(
+    tag: str, owners: str, depths: tuple[int, ...], outvoted: set[str]
+) -> None:
+    pool = Pool(len(owners), tick=1.0)
+    pool.nodes = with_owners(pool.nodes, owners)
+    head = pool.chain.height(pool.now)
+    heights = {name: head - depth for name, depth in zip(pool.lab, depths, strict=True)}
+    with_finalized(pool, heights, (tag,))
+    pool.run(3)
+    assert not pool.consensus.outvoted
+    pool.run(7)
+    assert (pool.consensus.outvoted.keys(), pool.ever_ejected) == (outvoted, set())
+    assert all(f"its {tag} block" in text for text in pool.consensus.outvoted.values())
+    heights.update(dict.fromkeys(heights, head - 64))
+    pool.run(3)
+    assert not pool.consensus.outvoted
+
+
+def test_a_node_whose_finality_stays_ahead_of_the_majority_is_outvoted() -> None:
+    pool = Pool(block_time=30.0, tick=30.0)
+    head = pool.chain.height(pool.now)
+    with_finalized(pool, {"n0": head - 5, "n1": head - 450, "n2": head - 450})
+    assert pool.run(FINALITY_GRACE + 60, until=lambda: pool.consensus.outvoted) >= FINALITY_GRACE
+    assert pool.consensus.outvoted.keys() == {"n0"}
+
+
 def test_on_an_idle_chain_a_node_may_be_the_first_to_finalize_the_head() -> None:
     pool = Pool(block_time=1000.0, tick=1.0)
     head = pool.chain.height(pool.now)
@@ -278,6 +323,7 @@ def test_in_a_pool_of_two_the_node_that_calls_every_head_final_is_disputed() -> 
     pool.fault("false-finality", "n0")
     pool.run(20)
     assert (pool.consensus.mismatches.keys(), pool.ever_ejected) == ({"n0"}, set())
+    assert not pool.consensus.outvoted
 
 
 def test_a_system_transaction_that_only_some_nodes_list_needs_no_receipt() -> None:
