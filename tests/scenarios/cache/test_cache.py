@@ -17,8 +17,8 @@ import pytest
 
 from nodegate.common.model import PoolView, Seconds
 from nodegate.common.model.lanes import backend_name
+from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall import program
-from nodegate.haproxy.config.firewall.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab, LabOptions
 from support import until

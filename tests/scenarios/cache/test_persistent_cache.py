@@ -17,7 +17,7 @@ import pytest
 
 from nodegate.common.model import PoolView
 from nodegate.common.model.lanes import HISTORY_LANE, backend_name
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.relay.cache import reader, sqlite
 from nodegate.relay.http import client
 from support import free_port, until

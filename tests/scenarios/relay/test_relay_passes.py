@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from nodegate.common.model import PoolView
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import until
 from support.dataplane.cache_rig import (

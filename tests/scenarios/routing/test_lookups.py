@@ -18,7 +18,7 @@ from nodegate.common.model import ChangeKind, Heights, PoolView, Retention
 from nodegate.common.model.lanes import BLOCKS_LANE, HISTORY_LANE, RECEIPTS_LANE
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.haproxy.config.backend.server_names import server_ids
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.relay.announcements import announce_block
 from nodegate.tools.lab.transaction import GENESIS, with_fields
 from support.dataplane.dataplane_support import Node, Request, http, resting, server

@@ -19,7 +19,7 @@ from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix

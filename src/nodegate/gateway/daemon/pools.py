@@ -21,7 +21,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import criteria_of
 from nodegate.haproxy.config.backend.affinity import has_affinity
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.nodes.kinds import adapter_of, adapters
 
 MAX_NODES_WITH_LANES = 1000

@@ -59,7 +59,7 @@ from nodegate.gateway.daemon.pools import (
 from nodegate.gateway.daemon.quotas import Quotas
 from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.gateway.relay.members import MembersPublisher
-from nodegate.haproxy.config.firewall.generations import cacheable_of
+from nodegate.haproxy.config.caching.generations import cacheable_of
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver

@@ -4,8 +4,10 @@
 change, and `rendering` adds the servers. To follow a request, start with `frontend/request_rules.py`.
 
 - `frontend`: listeners, the order of request rules, pool lookup, backend selection, the access log's format
-- `firewall`: policy enforcement: guard calls, rate limits, bans, refusals, the response cache, load shedding
-- `backend`: load balancing, sticky sessions, retries, timeouts, headers sent to nodes, error responses
+- `firewall`: policy enforcement: guard calls, rate limits, bans, refusals, load shedding
+- `caching`: the head cache
+- `backend`: load balancing, sticky sessions, timeouts, headers sent to nodes, error responses
+- `retries`: failover, hedging, monotonic reads, pruned data, resent transactions
 - `relay`: requests that go through the relay: WebSockets, large bodies, split batches, gRPC
 - `providers`: nodes at RPC providers: request rewriting, quotas, key masking
 - `service_routes`: Fabio-compatible routes, access rules and basic authentication

@@ -8,7 +8,8 @@ from nodegate.common.model.lanes import MAIN_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
-from nodegate.haproxy.config.firewall import cache, history, program, sharing
+from nodegate.haproxy.config.caching import cache
+from nodegate.haproxy.config.firewall import program, sharing
 from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
 from nodegate.haproxy.config.frontend import acme, health, listeners, log_format, registration
@@ -17,6 +18,7 @@ from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, W
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes import access, rules
 
 HEADER_BYTES = 17_408

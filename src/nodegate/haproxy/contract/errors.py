@@ -77,7 +77,7 @@ def rpc_error(code: int | str, message: str) -> str:
     JSON-escaped, without the quotes. Both arguments may be log-format strings.
 
     Other errors are built elsewhere: refusals by `provider-*` rules (`firewall/provider_terms.lua`), oversized history
-    responses (`firewall/history.lua`), and the relay's own responses (`nodegate.relay`)."""
+    responses (`retries/history.lua`), and the relay's own responses (`nodegate.relay`)."""
     return f'{{"code":{code},"message":"{message}"}}'
 
 

@@ -56,7 +56,7 @@ FLOOR = "x-nodegate-floor"
 """To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
 
 LOG_INDEX = "x-nodegate-log-index"
-"""To the relay, from `guard/log_index.lua`: a block, and the servers that have to be checked for its logs."""
+"""To the relay, from `guard/routing/log_index.lua`: a block, and the servers that have to be checked for its logs."""
 
 SERVER = "x-nodegate-server"
 """The server that HAProxy has chosen."""
@@ -99,7 +99,7 @@ CACHED_CALLS = "x-nodegate-cached-calls"
 """Which calls of a batch are cached (0 or 1 for each), if it is split for that reason."""
 
 FILL = "x-nodegate-fill"
-"""The cache's state of a request whose large response it will store (`firewall.cache`)."""
+"""The cache's state of a request whose large response it will store (`caching.cache`)."""
 
 POOLED = "x-nodegate-pooled"
 """From the relay: if an old worker refuses this request, the relay sends it again on a new connection."""

@@ -17,7 +17,7 @@ NODES = "nodes"
 """The map from server names to node ids (`backend.server_names`). It changes with the servers."""
 
 HUNG_SERVERS = "silent"
-"""The map of servers whose nodes hang (`backend.hedging`). It is empty when HAProxy starts."""
+"""The map of servers whose nodes hang (`retries.hedging`). It is empty when HAProxy starts."""
 
 GUARD = "guard"
 """The map with the guard's programs, one per policy."""

@@ -65,7 +65,7 @@ class Var(StrEnum):
     BACKLOG = "txn.backlog"  # found a queue, and are unfinished
     COMPLETED = "txn.completed"  # found a queue, and were completed recently
 
-    # `firewall.failover`.
+    # `retries.failover`.
     TRIED = "txn.tried"  # the servers whose responses were discarded, each with its fault
     REPLACED = "txn.replaced"  # the last of these, and the status of its response
     LOOKUPS = "txn.lookups"  # what the request looks up (`Request` in guard/failover/lookups.zig)
@@ -73,12 +73,12 @@ class Var(StrEnum):
     PICK = "txn.pick"  # which node of its lane the relay wants
     PINNED = "txn.pinned"  # that node's server
 
-    # `firewall.transactions`.
+    # `retries.transactions`.
     TRANSACTION = "txn.transaction"  # the hash of a transaction that may be resent, or `-` if that is unknown
     DOUBTFUL = "txn.doubtful"  # a node has got it, and has neither accepted nor rejected it
     RESENT = "txn.resent"  # the same hash, once a second node has the request
 
-    # `firewall.history`.
+    # `retries.history`.
     RETRY_PATH = "txn.retry_path"  # path and query of a read that the node may have pruned
     HEADERS = "txn.headers"  # its headers
     RETRY_BODY = "txn.retry_body"  # its body
@@ -100,7 +100,7 @@ class Var(StrEnum):
     BANNED = "txn.banned"  # the end of an existing ban
     UNTIL = "txn.until"  # the end of the new ban
 
-    # `firewall.cache`.
+    # `caching.cache`.
     CACHE = "txn.cache"  # the cached response, or state that the cache needs later (`guard/cache/`)
     DECIDED = "txn.decided"  # the request has returned with a decision, so this is its last trip
     HITS = "txn.hits"  # the request only reports these hits of the persistent cache (`relay.finalized`)
@@ -121,9 +121,7 @@ class Var(StrEnum):
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
     # `monotonic`.
-    FLOOR = (
-        "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/monotonic.zig`)
-    )
+    FLOOR = "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)
     NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
     SIDE_LOOKUP = (
         "txn.side_lookup"  # nodes that may have what a response lacks, if HAProxy cannot retry there

@@ -14,11 +14,11 @@
 //!     key:NAME/ADDRESS    with any other key, which may have many users
 
 const std = @import("std");
-const clients = @import("client.zig");
+const clients = @import("validation/client.zig");
 const contract = @import("contract.zig");
 const decisions = @import("decision.zig");
 const table = @import("keys/table.zig");
-const find = @import("headers.zig").find;
+const find = @import("validation/headers.zig").find;
 const Key = @import("keys/key.zig").Key;
 
 const key_prefix = contract.key_client_prefix;

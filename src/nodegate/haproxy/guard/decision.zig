@@ -2,10 +2,10 @@
 
 const std = @import("std");
 const contract = @import("contract.zig");
-const policies = @import("policy.zig");
-const find = @import("headers.zig").find;
-const findLast = @import("headers.zig").findLast;
-const eql = @import("json.zig").eql;
+const policies = @import("validation/policy.zig");
+const find = @import("validation/headers.zig").find;
+const findLast = @import("validation/headers.zig").findLast;
+const eql = @import("validation/json.zig").eql;
 const fields = contract.fields;
 
 pub const any_block = contract.any_block;

@@ -3,14 +3,14 @@
 //! (scripts/fuzz_guard.py).
 
 const std = @import("std");
-const batches = @import("batches.zig");
+const batches = @import("validation/batches.zig");
 const cache = @import("fuzz/cache.zig");
 const errors = @import("fuzz/errors.zig");
 const gzip = @import("fuzz/gzip.zig");
-const json = @import("json.zig");
-const policies = @import("policy.zig");
+const json = @import("validation/json.zig");
+const policies = @import("validation/policy.zig");
 const support = @import("fuzz/support.zig");
-const Validator = @import("validator.zig").Validator;
+const Validator = @import("validation/validator.zig").Validator;
 const allocator = std.heap.page_allocator;
 const assert = @import("assertions.zig").assert;
 

@@ -1,20 +1,20 @@
 //! Per-pool state inside HAProxy: the active policy and the block heights.
 
 const std = @import("std");
-const arguments = @import("arguments.zig");
+const arguments = @import("validation/arguments.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
-const finalized = @import("finalized.zig");
+const finalized = @import("chain/finalized.zig");
 const guard = @import("guard.zig");
-const new_hashes = @import("new_hashes.zig");
-const node_heights = @import("node_heights.zig");
-const writes = @import("writes.zig");
-const validation = @import("validator.zig");
+const new_hashes = @import("chain/new_hashes.zig");
+const node_heights = @import("chain/node_heights.zig");
+const writes = @import("chain/writes.zig");
+const validation = @import("validation/validator.zig");
 const Lua = api.Lua;
 const address_limits = @import("keys/address_limits.zig");
 const admission = @import("cache/admission.zig");
 const verify = @import("assertions.zig").verify;
-const Policy = @import("policy.zig").Policy;
+const Policy = @import("validation/policy.zig").Policy;
 const allocator = std.heap.page_allocator;
 
 pub const max_decision_bytes = 16_384;

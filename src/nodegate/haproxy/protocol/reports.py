@@ -13,7 +13,7 @@ from nodegate.common.errors import Malformed, Refused
 from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
-from nodegate.haproxy.config.firewall import cache
+from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.frontend import acme, health, registration
 from nodegate.haproxy.config.providers import rewriting

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from nodegate.common.model import Server
 from nodegate.common.model.lanes import pool_and_lane
-from nodegate.haproxy.config.firewall.generations import Cacheable, Generations, PoolSnapshot
+from nodegate.haproxy.config.caching.generations import Cacheable, Generations, PoolSnapshot
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.wire import check_reply
 from nodegate.haproxy.runtime.socket import RuntimeSocket

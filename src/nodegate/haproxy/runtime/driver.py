@@ -33,7 +33,7 @@ from nodegate.common.offload import offload
 from nodegate.common.settings import Settings
 from nodegate.common.settings.fabio import read_users
 from nodegate.haproxy.config.backend.server_names import has_aliases, named_pools
-from nodegate.haproxy.config.firewall.generations import Cacheable, PoolSnapshot
+from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools, reload_reason
 from nodegate.haproxy.config.frontend.listeners import RESERVED_CONNECTIONS
 from nodegate.haproxy.config.relay import subscriptions

@@ -1,4 +1,4 @@
-"""Sends the heights of each pool's nodes to the guard, which routes by them (`guard/node_heights.zig`)."""
+"""Sends the heights of each pool's nodes to the guard, which routes by them (`guard/chain/node_heights.zig`)."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ MAX_LISTED_NODES = 48
 """Per pool: a command with this many of the longest names fits into HAProxy's buffer."""
 
 MAX_TRUSTED = 1000
-"""Per pool with third parties (`guard/trust.zig`). Further nodes are treated like those."""
+"""Per pool with third parties (`guard/chain/trust.zig`). Further nodes are treated like those."""
 
 CLOCK_MARGIN = 0.05
 """Seconds by which a probe may have started earlier than its record says: another gateway may have shared it."""
 
 _HASH_DIGITS = re.compile(r"(?:0x|[0-9a-fA-F]{52}(?=.{12}$))([0-9a-fA-F]{12})")
 """The digits by which the guard tells blocks apart: the first after `0x`, or else the last, because a proof of work
-begins with zeros. `guard/shown_block.zig` reads the same from responses."""
+begins with zeros. `guard/chain/shown_block.zig` reads the same from responses."""
 
 
 def encode(pool: PoolHeights) -> str:

@@ -40,7 +40,7 @@ from nodegate.gateway.daemon.pools import MAX_NODES_WITH_LANES, pools_of
 from nodegate.gateway.daemon.reconciler import Reconciler, only_adds
 from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.gateway.relay.members import MembersPublisher
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig, build_static_config
 from nodegate.haproxy.contract.paths import Paths

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from importlib import resources
 from pathlib import Path
 
+from nodegate import haproxy
 from nodegate.common.documents import parse
 from nodegate.common.model import Traffic
 from nodegate.common.routes import PlacedRoute, Redirect, RouteActions, Variant
@@ -82,12 +82,8 @@ def configurations() -> Iterator[str]:
 
 
 def programs() -> Iterator[str]:
-    for folder in ("config.firewall", "config.service_routes", "guard"):
-        for file in resources.files(f"nodegate.haproxy.{folder}").iterdir():
-            if file.name.endswith(".lua"):
-                yield from (
-                    Var[name] for name in re.findall(r"\bVar\.(\w+)", file.read_text(encoding="utf-8"))
-                )
+    for file in Path(haproxy.__file__).parent.rglob("*.lua"):
+        yield from (Var[name] for name in re.findall(r"\bVar\.(\w+)", file.read_text(encoding="utf-8")))
 
 
 def test_the_table_has_each_variable_that_is_used_and_no_other() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from nodegate.common.errors import Refused
 from nodegate.common.model import PoolView, Server, ServerState
-from nodegate.haproxy.config.firewall.generations import Cacheable, PoolSnapshot
+from nodegate.haproxy.config.caching.generations import Cacheable, PoolSnapshot
 from nodegate.haproxy.runtime.cache import Cache, CacheEntry, CacheStats
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support.dataplane.haproxy_double import HaproxyDouble

@@ -22,7 +22,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.node_heights import PoolHeights
 from nodegate.common.settings import Settings
-from nodegate.haproxy.config.firewall.generations import PoolSnapshot
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.binary import Binary

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 from aiohttp import web
 
-from nodegate.haproxy.config.firewall.failover import NO_SUCH_NODE
+from nodegate.haproxy.config.retries.failover import NO_SUCH_NODE
 from nodegate.haproxy.contract.decision import Decision, internal_call_line
 from nodegate.haproxy.contract.headers import CLIENT, CLIENT_NETWORK, ID, PICK, ROUTE
 from nodegate.relay.http.client import Client

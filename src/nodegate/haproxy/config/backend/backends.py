@@ -16,7 +16,7 @@ from nodegate.common.model.lanes import (
 )
 from nodegate.common.redaction import COOKIE_PREFIX
 from nodegate.common.settings import GatewaySettings, PoolSettings, Settings
-from nodegate.haproxy.config.backend import error_responses, monotonic, status_retries
+from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.affinity import (
     affinity_lines,
     has_affinity,
@@ -24,19 +24,20 @@ from nodegate.haproxy.config.backend.affinity import (
     new_block_lines,
     short_range_lines,
 )
-from nodegate.haproxy.config.backend.hedging import hedging_of
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.backend.unvalidated import trace_line
 from nodegate.haproxy.config.backend.writers import writer_lines
-from nodegate.haproxy.config.firewall import api_keys, failover, history, rules, tokens, transactions
-from nodegate.haproxy.config.firewall.cache import cache_store_lines
+from nodegate.haproxy.config.caching.cache import cache_store_lines
+from nodegate.haproxy.config.firewall import api_keys, rules, tokens
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
+from nodegate.haproxy.config.retries import failover, history, monotonic, status_retries, transactions
+from nodegate.haproxy.config.retries.hedging import hedging_of
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import METHODS, Paths, map_reference

@@ -27,7 +27,7 @@ def call_fields(trace: str | None = None) -> str:
 
 
 def trace_line(gateway: GatewaySpec) -> Words:
-    """Keep the trace id, if the request has exactly one `traceparent` and that is valid, like `guard/trace.zig`. Where
+    """Keep the trace id, if the request has exactly one `traceparent` and that is valid, like `guard/validation/trace.zig`. Where
     the log takes the fields from the decision, they are written now, so that other requests need none for the trace."""
     header = "req.fhdr(traceparent)"
     trace_id = f"{header},bytes(3,32)"

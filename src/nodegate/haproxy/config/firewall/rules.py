@@ -10,7 +10,8 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.common.redaction import COOKIE_PREFIX
-from nodegate.haproxy.config.firewall import api_keys, bans, cache, failover, tokens, trailers
+from nodegate.haproxy.config.caching import cache
+from nodegate.haproxy.config.firewall import api_keys, bans, tokens, trailers
 from nodegate.haproxy.config.firewall.counters import (
     CLIENTS,
     CLIENTS_1M,
@@ -37,6 +38,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_DELAY, Words, words
+from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Rules
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var

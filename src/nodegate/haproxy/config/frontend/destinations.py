@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.lanes import HISTORY_LANE, MAIN_LANE, ONCE_LANE, SUBSCRIPTIONS_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend.backends import SAFE_METHODS
-from nodegate.haproxy.config.firewall import cache
+from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.frontend import acme, registration

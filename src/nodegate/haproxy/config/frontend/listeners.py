@@ -9,7 +9,7 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend.backends import milliseconds
-from nodegate.haproxy.config.firewall import cache, failover, history
+from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall.counters import connection_lines
 from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
@@ -17,6 +17,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
+from nodegate.haproxy.config.retries import failover, history
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, SERVER, STREAM
 from nodegate.haproxy.contract.paths import certificate_name

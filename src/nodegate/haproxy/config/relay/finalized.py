@@ -7,7 +7,7 @@ a request without a body, because HAProxy still has to admit them.
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.firewall.cache import FILL_BACKEND
+from nodegate.haproxy.config.caching.cache import FILL_BACKEND
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_METHOD, TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.frontend.proxy_headers import REQUEST_ID

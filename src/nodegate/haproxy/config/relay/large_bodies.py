@@ -9,13 +9,13 @@ take the same path, because HAProxy cannot split a request.
 from __future__ import annotations
 
 from nodegate.haproxy.config.backend import error_responses
-from nodegate.haproxy.config.firewall import failover
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Backend, words
 from nodegate.haproxy.config.relay import finalized
 from nodegate.haproxy.config.relay.handover import relay_backend
+from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.contract.decision import Outcome, Part
 from nodegate.haproxy.contract.headers import (
     CACHED_CALLS,

@@ -1,6 +1,6 @@
 
 ---------------------------------------------------------------------------------------------------------
--- The response cache's Lua binding, appended to guard.lua. config/firewall/cache.py has the HAProxy rules that use it.
+-- The response cache's Lua binding, appended to guard.lua. config/caching/cache.py has the HAProxy rules that use it.
 --
 --   ${NODEGATE_CACHE_LOOKUP}    a sample: the cache's action for the current request, see lookup.zig
 --   ${NODEGATE_CACHE_SPLIT}     the cached calls of the current batch, if it should be split

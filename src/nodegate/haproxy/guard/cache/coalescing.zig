@@ -1,7 +1,7 @@
 //! Request coalescing: of several equal calls in flight, only the first (the leader) goes to a node; the others wait.
 
 const std = @import("std");
-const Stamp = @import("../block_history.zig").Stamp;
+const Stamp = @import("../chain/block_history.zig").Stamp;
 const verify = @import("../assertions.zig").verify;
 
 const max_pending = 50_000;

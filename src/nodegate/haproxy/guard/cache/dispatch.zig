@@ -4,9 +4,9 @@ const std = @import("std");
 const storage = @import("store.zig");
 const cache = @import("lookup.zig");
 const guard = @import("../guard.zig");
-const new_hashes = @import("../new_hashes.zig");
-const policies = @import("../policy.zig");
-const writes = @import("../writes.zig");
+const new_hashes = @import("../chain/new_hashes.zig");
+const policies = @import("../validation/policy.zig");
+const writes = @import("../chain/writes.zig");
 const parseFields = @import("miss.zig").parseFields;
 const Writer = std.Io.Writer;
 

@@ -2,7 +2,7 @@
 //! comes from a faulty node, and must not reach other clients through the cache.
 
 const std = @import("std");
-const json = @import("../json.zig");
+const json = @import("../validation/json.zig");
 const keys = @import("keys.zig");
 
 /// False if `result` contradicts `call`, or the pool's `chain` id (0 if unknown).

@@ -2,10 +2,10 @@
 //! entry.
 
 const std = @import("std");
-const json = @import("../json.zig");
-const policies = @import("../policy.zig");
-const find = @import("../headers.zig").find;
-const rawText = @import("../compare.zig").rawText;
+const json = @import("../validation/json.zig");
+const policies = @import("../validation/policy.zig");
+const find = @import("../validation/headers.zig").find;
+const rawText = @import("../validation/compare.zig").rawText;
 const assert = @import("../assertions.zig").assert;
 const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;

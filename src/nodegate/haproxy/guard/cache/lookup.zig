@@ -1,4 +1,4 @@
-//! Cache lookup and insertion for HAProxy's rules (config/firewall/cache.py). A lookup returns a string that starts
+//! Cache lookup and insertion for HAProxy's rules (config/caching/cache.py). A lookup returns a string that starts
 //! with a five-character action:
 //!
 //!   hit--|BODY   serve this response; `@ID|BYTES|ENCODING` instead of a body names a delivery (`delivery.zig`)
@@ -12,13 +12,13 @@
 //! are in ms.
 
 const std = @import("std");
-const json = @import("../json.zig");
-const policies = @import("../policy.zig");
-const floors = @import("../floors.zig");
-const node_heights = @import("../node_heights.zig");
-const shown_block = @import("../shown_block.zig");
-const writes = @import("../writes.zig");
-const rawText = @import("../compare.zig").rawText;
+const json = @import("../validation/json.zig");
+const policies = @import("../validation/policy.zig");
+const floors = @import("../chain/floors.zig");
+const node_heights = @import("../chain/node_heights.zig");
+const shown_block = @import("../chain/shown_block.zig");
+const writes = @import("../chain/writes.zig");
+const rawText = @import("../validation/compare.zig").rawText;
 const blobs = @import("blob.zig");
 const gzip = @import("gzip.zig");
 const identity = @import("identity.zig");

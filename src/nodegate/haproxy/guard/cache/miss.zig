@@ -1,10 +1,10 @@
 //! Miss lines: the state of a request that the cache could not serve. HAProxy holds it in a variable, and passes it
-//! back with the node's response. Its rules read the first five fields (config/firewall/cache.py).
+//! back with the node's response. Its rules read the first five fields (config/caching/cache.py).
 
 const std = @import("std");
 const append = @import("keys.zig").append;
-const find = @import("../headers.zig").find;
-const json = @import("../json.zig");
+const find = @import("../validation/headers.zig").find;
+const json = @import("../validation/json.zig");
 const Encoding = @import("responses.zig").Encoding;
 
 /// What HAProxy does with a request; `lookup.zig` describes each.

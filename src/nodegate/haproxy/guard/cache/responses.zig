@@ -1,12 +1,12 @@
 //! Response matching: finds each call's result in a node's response, and decides whether it may be cached.
 
 const std = @import("std");
-const json = @import("../json.zig");
-const policies = @import("../policy.zig");
+const json = @import("../validation/json.zig");
+const policies = @import("../validation/policy.zig");
 const keys = @import("keys.zig");
-const find = @import("../headers.zig").find;
-const rawText = @import("../compare.zig").rawText;
-const containsIgnoreCase = @import("../compare.zig").containsIgnoreCase;
+const find = @import("../validation/headers.zig").find;
+const rawText = @import("../validation/compare.zig").rawText;
+const containsIgnoreCase = @import("../validation/compare.zig").containsIgnoreCase;
 const verify = @import("../assertions.zig").verify;
 const Call = keys.Call;
 const Document = keys.Document;

@@ -7,13 +7,13 @@ const classify = @import("classify.zig");
 const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
 const error_patterns = @import("error_patterns.zig");
-const find = @import("../headers.zig").find;
+const find = @import("../validation/headers.zig").find;
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const pools = @import("../pools.zig");
 const transactions = @import("transactions.zig");
 const Lua = api.Lua;
-const Policy = @import("../policy.zig").Policy;
+const Policy = @import("../validation/policy.zig").Policy;
 const Sample = haproxy.Sample;
 const toString = api.toString;
 

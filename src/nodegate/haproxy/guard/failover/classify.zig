@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const error_table = @import("error_table.zig");
-const find = @import("../headers.zig").find;
+const find = @import("../validation/headers.zig").find;
 const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
 const Class = error_table.Class;

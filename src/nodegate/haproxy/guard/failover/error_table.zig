@@ -1,7 +1,7 @@
 //! Matches a node's error against the policy's error table. `core/policy/error_table.py` has the schema. Pure.
 
 const std = @import("std");
-const find = @import("../headers.zig").find;
+const find = @import("../validation/headers.zig").find;
 const verify = @import("../assertions.zig").verify;
 
 /// `nodegate.common.model.node_errors.ErrorClass`.

@@ -1,9 +1,9 @@
 //! The HAProxy binding for lookups: reads them from a request, and finds other nodes for those that a response has not
-//! found. `config/firewall/failover.py` has the rules.
+//! found. `config/retries/failover.py` has the rules.
 
 const std = @import("std");
 const api = @import("../lua.zig");
-const blocks = @import("../blocks.zig");
+const blocks = @import("../validation/blocks.zig");
 const cache = @import("../cache/lookup.zig");
 const classify = @import("classify.zig");
 const clock = @import("../clock.zig");
@@ -11,11 +11,11 @@ const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
 const failover = @import("binding.zig");
 const guard = @import("../guard.zig");
-const hash_digits = @import("../block_history.zig").hash_digits;
+const hash_digits = @import("../chain/block_history.zig").hash_digits;
 const haproxy = @import("../haproxy.zig");
 const lookups = @import("lookups.zig");
-const new_hashes = @import("../new_hashes.zig");
-const node_heights = @import("../node_heights.zig");
+const new_hashes = @import("../chain/new_hashes.zig");
+const node_heights = @import("../chain/node_heights.zig");
 const pools = @import("../pools.zig");
 const shared = @import("../shared.zig");
 const sightings = @import("sightings.zig");

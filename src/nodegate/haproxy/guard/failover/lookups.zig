@@ -2,16 +2,16 @@
 //! reads what a request looks up, and what the response has found. Pure.
 
 const std = @import("std");
-const blocks = @import("../blocks.zig");
+const blocks = @import("../validation/blocks.zig");
 const classify = @import("classify.zig");
 const decisions = @import("../decision.zig");
-const json = @import("../json.zig");
-const policies = @import("../policy.zig");
-const shown_block = @import("../shown_block.zig");
-const Block = @import("../block_history.zig").Block;
+const json = @import("../validation/json.zig");
+const policies = @import("../validation/policy.zig");
+const shown_block = @import("../chain/shown_block.zig");
+const Block = @import("../chain/block_history.zig").Block;
 const Document = @import("../cache/keys.zig").Document;
-const find = @import("../headers.zig").find;
-const rawText = @import("../compare.zig").rawText;
+const find = @import("../validation/headers.zig").find;
+const rawText = @import("../validation/compare.zig").rawText;
 const Value = json.Value;
 const Wyhash = std.hash.Wyhash;
 const assert = @import("../assertions.zig").assert;

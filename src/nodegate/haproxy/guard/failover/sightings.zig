@@ -5,8 +5,8 @@
 
 const std = @import("std");
 const lookups = @import("lookups.zig");
-const node_heights = @import("../node_heights.zig");
-const block_history = @import("../block_history.zig");
+const node_heights = @import("../chain/node_heights.zig");
+const block_history = @import("../chain/block_history.zig");
 const shared = @import("../shared.zig");
 const Node = node_heights.Node;
 

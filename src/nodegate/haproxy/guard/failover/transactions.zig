@@ -1,11 +1,11 @@
-//! Signed transactions, which may be sent to a second node. `config/firewall/transactions.py` explains the mechanism.
+//! Signed transactions, which may be sent to a second node. `config/retries/transactions.py` explains the mechanism.
 
 const std = @import("std");
 const api = @import("../lua.zig");
 const decisions = @import("../decision.zig");
-const find = @import("../headers.zig").find;
+const find = @import("../validation/headers.zig").find;
 const guard = @import("../guard.zig");
-const policies = @import("../policy.zig");
+const policies = @import("../validation/policy.zig");
 const pools = @import("../pools.zig");
 const Document = @import("../cache/keys.zig").Document;
 const Keccak256 = std.crypto.hash.sha3.Keccak256;

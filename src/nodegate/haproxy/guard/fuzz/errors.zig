@@ -4,9 +4,9 @@ const std = @import("std");
 const classify = @import("../failover/classify.zig");
 const error_patterns = @import("../failover/error_patterns.zig");
 const gzip = @import("gzip.zig");
-const shown_block = @import("../shown_block.zig");
+const shown_block = @import("../chain/shown_block.zig");
 const support = @import("support.zig");
-const Policy = @import("../policy.zig").Policy;
+const Policy = @import("../validation/policy.zig").Policy;
 const assert = @import("../assertions.zig").assert;
 
 /// Up to this length, all of a compressed body is read.

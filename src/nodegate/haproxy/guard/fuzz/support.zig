@@ -1,9 +1,9 @@
 //! What the fuzz targets share.
 
 const std = @import("std");
-const json = @import("../json.zig");
-const Policy = @import("../policy.zig").Policy;
-const Validator = @import("../validator.zig").Validator;
+const json = @import("../validation/json.zig");
+const Policy = @import("../validation/policy.zig").Policy;
+const Validator = @import("../validation/validator.zig").Validator;
 
 extern "c" fn dprintf(fd: c_int, format: [*:0]const u8, ...) c_int;
 

@@ -9,9 +9,9 @@ const pools = @import("../pools.zig");
 const table = @import("table.zig");
 const usage = @import("usage.zig");
 const usage_binding = @import("usage_binding.zig");
-const Headers = @import("../headers.zig").Headers;
+const Headers = @import("../validation/headers.zig").Headers;
 const Leaks = @import("leaks.zig").Leaks;
-const Policy = @import("../policy.zig").Policy;
+const Policy = @import("../validation/policy.zig").Policy;
 const Lua = api.Lua;
 
 const max_logged_path_bytes = 256;

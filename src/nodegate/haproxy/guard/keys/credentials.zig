@@ -5,10 +5,10 @@
 //! logs.
 
 const std = @import("std");
-const compare = @import("../compare.zig");
-const policies = @import("../policy.zig");
-const Headers = @import("../headers.zig").Headers;
-const find = @import("../headers.zig").find;
+const compare = @import("../validation/compare.zig");
+const policies = @import("../validation/policy.zig");
+const Headers = @import("../validation/headers.zig").Headers;
+const find = @import("../validation/headers.zig").find;
 const Policy = policies.Policy;
 const ascii = std.ascii;
 const verify = @import("../assertions.zig").verify;

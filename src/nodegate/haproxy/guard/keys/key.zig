@@ -1,8 +1,8 @@
 //! An API key, whether a policy declares it or `nodegate keys` stores it, and the index that finds it by its secret.
 
 const std = @import("std");
-const compare = @import("../compare.zig");
-const Glob = @import("../policy.zig").Glob;
+const compare = @import("../validation/compare.zig");
+const Glob = @import("../validation/policy.zig").Glob;
 
 /// Times are seconds since the epoch. For all numbers but `quorum`, 0 means none.
 pub const Key = struct {

@@ -7,10 +7,10 @@
 
 const std = @import("std");
 const credentials = @import("credentials.zig");
-const json = @import("../json.zig");
-const Headers = @import("../headers.zig").Headers;
-const find = @import("../headers.zig").find;
-const Policy = @import("../policy.zig").Policy;
+const json = @import("../validation/json.zig");
+const Headers = @import("../validation/headers.zig").Headers;
+const find = @import("../validation/headers.zig").find;
+const Policy = @import("../validation/policy.zig").Policy;
 const ascii = std.ascii;
 
 /// A shorter key occurs in headers by chance.

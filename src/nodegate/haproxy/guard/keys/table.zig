@@ -6,7 +6,7 @@
 const std = @import("std");
 const credentials = @import("credentials.zig");
 const keys = @import("key.zig");
-const policies = @import("../policy.zig");
+const policies = @import("../validation/policy.zig");
 const allocator = std.heap.c_allocator;
 
 extern "c" fn open(path: [*:0]const u8, flags: std.c.O, ...) c_int;

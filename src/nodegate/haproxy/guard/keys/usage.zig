@@ -10,7 +10,7 @@ const counters = @import("counters.zig");
 const decisions = @import("../decision.zig");
 const holding = @import("holds.zig");
 const table = @import("table.zig");
-const find = @import("../headers.zig").find;
+const find = @import("../validation/headers.zig").find;
 const Amount = holding.Amount;
 
 /// The calls of a batch by method. They travel in the decision, because HAProxy sees only the start of a large body.

@@ -1,6 +1,6 @@
 
 ---------------------------------------------------------------------------------------------------------
--- The latency tracker's Lua binding, appended to guard.lua. config/backend/hedging.py has the rules that use it.
+-- The latency tracker's Lua binding, appended to guard.lua. config/retries/hedging.py has the rules that use it.
 --
 --   lua.nodegate_sampled and others  converters: see binding.zig
 --   lua.nodegate_hedge_timer         an action: has the response rules evaluated again after txn.hedge_delay ms

@@ -1,4 +1,4 @@
-//! The latency tracker's HAProxy binding: converters for the rules of `config/backend/hedging.py`. `binding.lua`
+//! The latency tracker's HAProxy binding: converters for the rules of `config/retries/hedging.py`. `binding.lua`
 //! registers the same functions if native converters are not possible.
 
 const std = @import("std");
@@ -8,9 +8,9 @@ const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
-const node_heights = @import("../node_heights.zig");
+const node_heights = @import("../chain/node_heights.zig");
 const pools = @import("../pools.zig");
-const writes = @import("../writes.zig");
+const writes = @import("../chain/writes.zig");
 const Store = @import("../cache/store.zig").Store;
 const Kind = @import("tracker.zig").Kind;
 const Tracker = @import("tracker.zig").Tracker;

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from nodegate.haproxy.config.firewall.history import NOT_FOUND
+from nodegate.haproxy.config.retries.history import NOT_FOUND
 
 
 @pytest.mark.parametrize(

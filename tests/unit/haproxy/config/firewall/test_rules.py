@@ -7,11 +7,13 @@ from dataclasses import replace
 
 from nodegate.common.model.lanes import LaneConfig
 from nodegate.haproxy.config.build import build
-from nodegate.haproxy.config.firewall import cache, counters, history, refusals, rules, tokens
+from nodegate.haproxy.config.caching import cache
+from nodegate.haproxy.config.firewall import counters, refusals, rules, tokens
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
+from nodegate.haproxy.config.retries import history
 from support.dataplane.guarded import gateway, guarded, policy
 
 IRI = policy("iri")

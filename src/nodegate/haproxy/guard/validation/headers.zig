@@ -2,8 +2,8 @@
 //! line.
 
 const std = @import("std");
-const assert = @import("assertions.zig").assert;
-const is_fuzzing = @import("assertions.zig").is_fuzzing;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 
 extern "c" fn memchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;
 extern "c" fn memrchr(text: [*]const u8, char: c_int, length: usize) ?[*]const u8;

@@ -1,6 +1,6 @@
 """Monotonic reads: a client gets no result that is older than a block which it has seen (its *floor*).
 
-The guard routes each request to a node that has the floor (`guard/floors.zig` states the invariant). HAProxy may still
+The guard routes each request to a node that has the floor (`guard/chain/floors.zig` states the invariant). HAProxy may still
 take it elsewhere, by a retry, a hedge or a change of weights. So the guard also checks which node has responded, and a
 response that may be older is replaced. See docs/decisions/monotonic-reads.md.
 """

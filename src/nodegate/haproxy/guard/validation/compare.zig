@@ -5,7 +5,7 @@ const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Value = json.Value;
 const eql = std.mem.eql;
-const verify = @import("assertions.zig").verify;
+const verify = @import("../assertions.zig").verify;
 
 const max_name_bytes = 64;
 /// `0x` and the digits of a 64-bit number.

@@ -2,12 +2,12 @@
 
 const std = @import("std");
 const compare = @import("compare.zig");
-const contract = @import("contract.zig");
+const contract = @import("../contract.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Validator = @import("validator.zig").Validator;
-const assert = @import("assertions.zig").assert;
-const verify = @import("assertions.zig").verify;
+const assert = @import("../assertions.zig").assert;
+const verify = @import("../assertions.zig").verify;
 const any_block = contract.any_block;
 const Value = json.Value;
 const Error = json.Error;

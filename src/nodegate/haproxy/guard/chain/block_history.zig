@@ -1,9 +1,9 @@
 //! A node's recent blocks, with the times at which it is known to have had them. Pure.
 
 const std = @import("std");
-const assert = @import("assertions.zig").assert;
-const is_fuzzing = @import("assertions.zig").is_fuzzing;
-const verify = @import("assertions.zig").verify;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
+const verify = @import("../assertions.zig").verify;
 
 /// A point in time that orders events of the same millisecond: `stamps_per_ms` times the ms, plus a sequence number.
 pub const Stamp = u64;

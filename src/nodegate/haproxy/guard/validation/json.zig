@@ -2,9 +2,9 @@
 //! slices of the body, and all values are stored in document order in one array whose length the policy limits.
 
 const std = @import("std");
-const assert = @import("assertions.zig").assert;
-const is_fuzzing = @import("assertions.zig").is_fuzzing;
-const verify = @import("assertions.zig").verify;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
+const verify = @import("../assertions.zig").verify;
 
 pub const Error = error{Refused};
 pub const max_integer: i64 = 1 << 53;

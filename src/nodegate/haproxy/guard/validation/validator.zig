@@ -3,26 +3,26 @@
 
 const std = @import("std");
 const access = @import("access.zig");
-const accounts = @import("accounts.zig");
+const accounts = @import("../accounts.zig");
 const arguments = @import("arguments.zig");
 const batches = @import("batches.zig");
 const blocks = @import("blocks.zig");
 const compare = @import("compare.zig");
-const contract = @import("contract.zig");
-const credentials = @import("keys/credentials.zig");
-const finalized = @import("finalized.zig");
+const contract = @import("../contract.zig");
+const credentials = @import("../keys/credentials.zig");
+const finalized = @import("../chain/finalized.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
 const Client = @import("client.zig").Client;
 const AdmitGuess = @import("client.zig").AdmitGuess;
 const Address = @import("client.zig").Address;
 const Headers = @import("headers.zig").Headers;
-const Leaks = @import("keys/leaks.zig").Leaks;
+const Leaks = @import("../keys/leaks.zig").Leaks;
 const target = @import("target.zig");
 const trace = @import("trace.zig");
-const Output = @import("decision.zig").Output;
-const Flag = @import("decision.zig").Flag;
-const Tally = @import("keys/usage.zig").Tally;
+const Output = @import("../decision.zig").Output;
+const Flag = @import("../decision.zig").Flag;
+const Tally = @import("../keys/usage.zig").Tally;
 const Outcome = contract.Outcome;
 const Route = contract.Route;
 const Value = json.Value;
@@ -31,7 +31,7 @@ const Policy = policies.Policy;
 const Method = policies.Method;
 const Path = policies.Path;
 const eql = json.eql;
-const verify = @import("assertions.zig").verify;
+const verify = @import("../assertions.zig").verify;
 
 pub const Heights = blocks.Heights;
 

@@ -2,13 +2,13 @@
 //! `accounts.zig` derives from these who the request counts for.
 
 const std = @import("std");
-const credentials = @import("keys/credentials.zig");
+const credentials = @import("../keys/credentials.zig");
 const json = @import("json.zig");
-const key_table = @import("keys/table.zig");
+const key_table = @import("../keys/table.zig");
 const policies = @import("policy.zig");
 const Headers = @import("headers.zig").Headers;
 const Error = json.Error;
-const verify = @import("assertions.zig").verify;
+const verify = @import("../assertions.zig").verify;
 
 extern "c" fn inet_pton(family: c_int, text: [*:0]const u8, address: *anyopaque) c_int;
 extern "c" fn inet_ntop(family: c_int, address: *const anyopaque, text: [*]u8, size: c_uint) ?[*:0]const u8;

@@ -1,8 +1,8 @@
 //! What `log_index.lua` remembers about a pool, across threads and reloads.
 
-const api = @import("lua.zig");
-const clock = @import("clock.zig");
-const node_heights = @import("node_heights.zig");
+const api = @import("../lua.zig");
+const clock = @import("../clock.zig");
+const node_heights = @import("../chain/node_heights.zig");
 const Lua = api.Lua;
 
 /// How long after the relay's last check requests wait for it. It is normally restarted within seconds.

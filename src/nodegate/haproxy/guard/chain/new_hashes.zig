@@ -2,10 +2,10 @@
 //! lane for old data nor the persistent cache. Times are in ms. Each function takes the lock of `shared.zig`.
 
 const std = @import("std");
-const clock = @import("clock.zig");
+const clock = @import("../clock.zig");
 const floors = @import("floors.zig");
 const hash_digits = @import("block_history.zig").hash_digits;
-const shared = @import("shared.zig");
+const shared = @import("../shared.zig");
 
 const ttl_ms = 180_000;
 

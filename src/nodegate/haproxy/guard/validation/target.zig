@@ -10,7 +10,7 @@ const Request = @import("validator.zig").Request;
 const Error = json.Error;
 const Method = policies.Method;
 const eql = std.mem.eql;
-const verify = @import("assertions.zig").verify;
+const verify = @import("../assertions.zig").verify;
 
 /// The next step: none, parsing the body, or applying the rules of a REST method.
 const Next = union(enum) { decided, body, method: *const Method };

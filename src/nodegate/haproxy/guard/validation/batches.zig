@@ -6,13 +6,13 @@ const Call = @import("validator.zig").Call;
 const Validator = @import("validator.zig").Validator;
 const Request = @import("validator.zig").Request;
 const Totals = @import("validator.zig").Totals;
-const Output = @import("decision.zig").Output;
-const verify = @import("assertions.zig").verify;
+const Output = @import("../decision.zig").Output;
+const verify = @import("../assertions.zig").verify;
 const Value = json.Value;
 const Error = json.Error;
 
 const group_width = 5;
-const max_part_calls = @import("contract.zig").max_part_calls;
+const max_part_calls = @import("../contract.zig").max_part_calls;
 
 /// Consecutive calls of a batch that are sent to a node together.
 pub const Group = struct {

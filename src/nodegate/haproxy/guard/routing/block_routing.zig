@@ -2,17 +2,17 @@
 //! config/backend/affinity.py, the Lua part in `block_routing.lua`.
 
 const std = @import("std");
-const accounts = @import("accounts.zig");
-const api = @import("lua.zig");
-const blocks = @import("blocks.zig");
-const cache = @import("cache/lookup.zig");
-const clock = @import("clock.zig");
-const decisions = @import("decision.zig");
-const floors = @import("floors.zig");
-const guard = @import("guard.zig");
-const haproxy = @import("haproxy.zig");
-const node_heights = @import("node_heights.zig");
-const writes = @import("writes.zig");
+const accounts = @import("../accounts.zig");
+const api = @import("../lua.zig");
+const blocks = @import("../validation/blocks.zig");
+const cache = @import("../cache/lookup.zig");
+const clock = @import("../clock.zig");
+const decisions = @import("../decision.zig");
+const floors = @import("../chain/floors.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const node_heights = @import("../chain/node_heights.zig");
+const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const eql = std.mem.eql;
 

@@ -4,13 +4,13 @@
 //! hashes that are not. Further calls for those go straight to nodes, until finality has reached them.
 
 const std = @import("std");
-const api = @import("lua.zig");
-const blocks = @import("blocks.zig");
-const compare = @import("compare.zig");
-const json = @import("json.zig");
-const Condition = @import("policy.zig").Condition;
-const Method = @import("policy.zig").Method;
-const Validator = @import("validator.zig").Validator;
+const api = @import("../lua.zig");
+const blocks = @import("../validation/blocks.zig");
+const compare = @import("../validation/compare.zig");
+const json = @import("../validation/json.zig");
+const Condition = @import("../validation/policy.zig").Condition;
+const Method = @import("../validation/policy.zig").Method;
+const Validator = @import("../validation/validator.zig").Validator;
 const Value = json.Value;
 
 /// Direct-mapped: each slot has a hash's fingerprint and its block's height. A collision only costs a detour or a miss.

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from nodegate.common.model.lanes import LaneConfig
-from nodegate.haproxy.config.firewall import failover
 from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.config.retries import failover
 
 MIN_RETRIES = 5
 """In a lane whose methods all have such statuses, since a single node may have the data."""

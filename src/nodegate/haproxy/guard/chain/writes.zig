@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const floors = @import("floors.zig");
-const shared = @import("shared.zig");
+const shared = @import("../shared.zig");
 
 /// How long a client bypasses the head cache and hedging after a transaction, because its receipt may be newer.
 const writer_ttl_ms = 60_000;

@@ -6,9 +6,9 @@
 
 const std = @import("std");
 const Block = @import("block_history.zig").Block;
-const assert = @import("assertions.zig").assert;
-const is_fuzzing = @import("assertions.zig").is_fuzzing;
-const verify = @import("assertions.zig").verify;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
+const verify = @import("../assertions.zig").verify;
 
 const max_heights = 64;
 const max_rivals = 5;

@@ -2,10 +2,10 @@
 //! filled by reflection, so their names must match the JSON keys. Fields that end in `say` are error messages.
 
 const std = @import("std");
-const contract = @import("contract.zig");
-const error_table = @import("failover/error_table.zig");
+const contract = @import("../contract.zig");
+const error_table = @import("../failover/error_table.zig");
 const json = @import("json.zig");
-const api_keys = @import("keys/key.zig");
+const api_keys = @import("../keys/key.zig");
 const Network = @import("client.zig").Network;
 const Value = json.Value;
 

@@ -1,30 +1,30 @@
 //! Monotonic reads in the lanes: routes a request by its client's floor (`floors.zig`), checks the response, and
-//! records what it shows. The HAProxy rules are in config/backend/monotonic.py; whatever must wait is in
+//! records what it shows. The HAProxy rules are in config/retries/monotonic.py; whatever must wait is in
 //! `monotonic.lua`.
 
 const std = @import("std");
-const api = @import("lua.zig");
-const blocks = @import("blocks.zig");
-const cache = @import("cache/lookup.zig");
-const classify = @import("failover/classify.zig");
-const clock = @import("clock.zig");
-const decisions = @import("decision.zig");
-const floors = @import("floors.zig");
-const guard = @import("guard.zig");
-const haproxy = @import("haproxy.zig");
-const history = @import("block_history.zig");
-const lines = @import("cache/miss.zig");
-const new_hashes = @import("new_hashes.zig");
-const node_heights = @import("node_heights.zig");
-const policies = @import("policy.zig");
-const pools = @import("pools.zig");
-const shown_block = @import("shown_block.zig");
-const storage = @import("cache/store.zig");
-const writes = @import("writes.zig");
+const api = @import("../lua.zig");
+const blocks = @import("../validation/blocks.zig");
+const cache = @import("../cache/lookup.zig");
+const classify = @import("../failover/classify.zig");
+const clock = @import("../clock.zig");
+const decisions = @import("../decision.zig");
+const floors = @import("../chain/floors.zig");
+const guard = @import("../guard.zig");
+const haproxy = @import("../haproxy.zig");
+const history = @import("../chain/block_history.zig");
+const lines = @import("../cache/miss.zig");
+const new_hashes = @import("../chain/new_hashes.zig");
+const node_heights = @import("../chain/node_heights.zig");
+const policies = @import("../validation/policy.zig");
+const pools = @import("../pools.zig");
+const shown_block = @import("../chain/shown_block.zig");
+const storage = @import("../cache/store.zig");
+const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
-const assert = @import("assertions.zig").assert;
+const assert = @import("../assertions.zig").assert;
 
 /// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
 const hold_ms = 5000;

@@ -4,10 +4,10 @@
 const std = @import("std");
 const history = @import("block_history.zig");
 const Branches = @import("branches.zig").Branches;
-const Method = @import("policy.zig").Method;
+const Method = @import("../validation/policy.zig").Method;
 const Shown = @import("floors.zig").Shown;
-const find = @import("headers.zig").find;
-const verify = @import("assertions.zig").verify;
+const find = @import("../validation/headers.zig").find;
+const verify = @import("../assertions.zig").verify;
 const endsWith = std.mem.endsWith;
 const startsWith = std.mem.startsWith;
 

@@ -2,7 +2,7 @@
 
 const std = @import("std");
 const Headers = @import("headers.zig").Headers;
-const Output = @import("decision.zig").Output;
+const Output = @import("../decision.zig").Output;
 
 /// `VERSION-TRACE_ID-PARENT_ID-FLAGS`, where each `x` is a lower-case hexadecimal digit.
 const layout = "xx-xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx-xxxxxxxxxxxxxxxx-xx";

@@ -1,6 +1,6 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: the parts of monotonic reads (monotonic.zig) that wait. config/backend/monotonic.py has the rules.
+-- Appended to guard.lua: the parts of monotonic reads (monotonic.zig) that wait. config/retries/monotonic.py has the rules.
 --
 --   lua.nodegate_floor_route                 a converter to the request's ticket, for txn.floor
 --   ${NODEGATE_FLOOR_CHECK}                  a sample: present if the response may be older than the client's floor

@@ -13,9 +13,9 @@ const Pool = @import("node_heights.zig").Pool;
 const reorg_blocks = @import("node_heights.zig").reorg_blocks;
 const Block = history.Block;
 const Stamp = history.Stamp;
-const assert = @import("assertions.zig").assert;
-const is_fuzzing = @import("assertions.zig").is_fuzzing;
-const verify = @import("assertions.zig").verify;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
+const verify = @import("../assertions.zig").verify;
 
 /// One request to the node with this server id.
 pub const Read = struct { node: u64 = 0, started: Stamp = 0, ended: Stamp = 0 };

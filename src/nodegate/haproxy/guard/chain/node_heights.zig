@@ -4,17 +4,17 @@
 const std = @import("std");
 const floors = @import("floors.zig");
 const block_history = @import("block_history.zig");
-const log_index = @import("log_index.zig");
-const pools = @import("pools.zig");
-const shared = @import("shared.zig");
+const log_index = @import("../routing/log_index.zig");
+const pools = @import("../pools.zig");
+const shared = @import("../shared.zig");
 const Block = block_history.Block;
 const Branches = @import("branches.zig").Branches;
-const Heights = @import("blocks.zig").Heights;
+const Heights = @import("../validation/blocks.zig").Heights;
 const Stamp = block_history.Stamp;
 const Trust = @import("trust.zig").Trust;
-const assert = @import("assertions.zig").assert;
-const is_fuzzing = @import("assertions.zig").is_fuzzing;
-const verify = @import("assertions.zig").verify;
+const assert = @import("../assertions.zig").assert;
+const is_fuzzing = @import("../assertions.zig").is_fuzzing;
+const verify = @import("../assertions.zig").verify;
 
 /// Nodes tracked per pool. The daemon lists fewer, which leaves space for those known only from responses.
 pub const max_nodes = 96;

@@ -1,0 +1,1 @@
+"""The head cache: its rules, and the generations that end its entries."""

@@ -1,0 +1,1 @@
+"""When a lane discards a node's response, and where the next attempt goes. Start with `failover`."""
