@@ -21,7 +21,7 @@ from nodegate.enforcement.dry_run import GuardRequest
 from nodegate.enforcement.program import guard_entries
 from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
 from nodegate.haproxy.contract.decision import CachedFor, Decision, Outcome
-from nodegate.haproxy.contract.paths import GUARD, map_reference
+from nodegate.haproxy.contract.paths import GUARD, NODES, map_reference
 from nodegate.haproxy.guard import library
 from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.protocol import wire
@@ -164,6 +164,7 @@ class InHAProxy:
         self._config = place / "haproxy.cfg"
         self._connection: socket.socket | None = None
         (place / "maps").mkdir()
+        write_map(place / map_reference(NODES), {})
         write_map(place / self.map, guard_entries(policy))
         program = place / "guard.lua"
         source = "".join(part.read_text() for part in PROGRAM)

@@ -92,6 +92,8 @@ def parse_line(line: bytes | str) -> AccessLine:
     group = _string(data, "class")  # for a request that the guard refused, this field holds the status
     values: dict[str, Any] = {name: _string(data, name) for name in _STRING_FIELDS}
     values |= {name: _number(data, name) for name in _NUMBER_FIELDS}
+    if resent_to := _string(data, "resent_to"):  # HAProxy's own fields describe the discarded response
+        values |= {"node": resent_to, "termination": None}
     return AccessLine(
         at=parse_instant(time),
         time=time,

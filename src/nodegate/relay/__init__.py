@@ -4,7 +4,7 @@ HAProxy passes such requests to it on a UNIX socket. The relay reaches nodes onl
 and the access log still apply. Like HAProxy, it outlives the daemon.
 
 - `server`: the HTTP server, which routes each request to one of the next three. Start reading here.
-- `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`.
+- `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`. `executor` repeats failed calls.
 - `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
 - `grpc`: gRPC-Web and gRPC streams.
 - `http`: the HTTP server and client on the sockets to HAProxy.
@@ -27,6 +27,6 @@ Every handler keeps these invariants:
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
-REVISION = 8
+REVISION = 9
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
 of another revision is replaced, even if it has the same version."""

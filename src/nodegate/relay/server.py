@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from itertools import count
 from pathlib import Path
@@ -245,6 +246,7 @@ class Server:
             pool=request.headers[POOL],
             policy=request.headers[ROUTE].rpartition("/")[2],
             worker=request.headers[WORKER],
+            guard=partial(self._dispatcher.guards.for_pool, request.headers[POOL]),
             policy_version=request.headers.get(POLICY_VERSION, ""),
             target=request.rel_url.raw_path_qs,
             headers={**call_headers(request.headers), CONNECTION: name},

@@ -6,6 +6,7 @@ import asyncio
 import gzip
 import os
 import zlib
+from contextlib import suppress
 
 import aiohttp
 import pytest
@@ -13,7 +14,7 @@ import pytest
 from nodegate.common.model import ChangeKind, Heights
 from nodegate.core.policy.values import key_hash
 from support import until
-from support.dataplane.dataplane_support import http, read_request, resting
+from support.dataplane.dataplane_support import CutOff, http, read_request, resting
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -178,3 +179,58 @@ async def test_nodes_are_not_offered_encodings_that_hide_errors() -> None:
             [request] = [each for node in pool.nodes for each in node.requests]
             assert set(request.headers["accept-encoding"].replace(" ", "").split(",")) == {"gzip", "identity"}
             assert "x-api-key" not in request.headers
+
+
+def breaking(size: int) -> CutOff:
+    return CutOff(http(encoded({"jsonrpc": "2.0", "id": 1, "result": "0x" + "1" * size}))[:-10])
+
+
+async def test_a_response_that_breaks_off_and_cannot_be_repeated_becomes_an_error() -> None:
+    async with rpc_pool() as pool:
+        for call, attempts in ((rpc("eth_sendRawTransactionSync", "0x02f8"), 1), (NONCE, 6)):
+            pool.reset(*[lambda _: breaking(100)] * 3)
+            response = await pool.rig.ask(encoded(call))
+            assert (response.status, response.json["id"], sum(pool.reached)) == (502, 1, attempts)
+            assert (await pool.rig.last_line())["verdict"] == "failed"
+
+
+async def test_a_response_that_stalls_until_the_timeout_occupies_one_node() -> None:
+    async with rpc_pool("[methods.eth_call]\ntimeout = 1\n") as pool:
+        pool.reset(*[lambda _: bytes(breaking(100))] * 3)
+        with suppress(asyncio.IncompleteReadError):
+            await pool.rig.ask(encoded(rpc("eth_call", {"to": ADDRESS}, "latest")))
+        assert sum(pool.reached) == 1
+
+
+async def test_a_repeat_is_logged_with_the_earlier_attempts_and_costs_nothing() -> None:
+    async with rpc_pool() as pool, aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session:
+        pool.reset(lambda _: breaking(200_000))
+        async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
+            await socket.send_json(NONCE)
+            assert (await socket.receive_json())["result"] == "0x1"
+        (line,) = await until(lambda: [each for each in pool.rig.lines() if "tried" in each])
+        assert (line["tried"], line["cost"]) == (f"{pool.nodes[0].name}=broken", 0)
+
+
+async def test_a_late_error_of_all_nodes_reaches_the_client_with_the_other_results() -> None:
+    large = {"result": "0x" + "1" * 30_000}
+    async with rpc_pool() as pool, aiohttp.ClientSession() as session:
+        pool.reset(*[responding(lambda call: large if call["id"] == 1 else MISSING)] * 3)
+        async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
+            await socket.send_json([NONCE, NONCE | {"id": 2}])
+            first, second = await socket.receive_json()
+        assert (first["result"], second["error"], pool.reached) == (
+            large["result"],
+            MISSING["error"],
+            [1, 1, 1],
+        )
+        await until(lambda: any(line["status"] == 101 for line in pool.rig.lines()))
+        assert {line["status"] for line in pool.rig.lines()} == {101, 200}
+
+
+async def test_a_node_cannot_ask_for_a_repeat() -> None:
+    forged = responding({"result": "0x1"}, lambda body: http(body, headers="X-Nodegate-Tried: a=failed\r\n"))
+    async with rpc_pool() as pool:
+        pool.reset(*[forged] * 3)
+        assert (await pool.rig.ask(encoded(NONCE) + b" " * 40_000)).json["result"] == "0x1"
+        assert sum(pool.reached) == 1

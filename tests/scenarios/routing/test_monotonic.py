@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
+import aiohttp
 import pytest
 
 from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
@@ -24,8 +25,9 @@ from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from support import until
-from support.dataplane.dataplane_support import Node, Request, Response, drained, http, server
+from support.dataplane.dataplane_support import Answer, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
+from support.dataplane.rpc_nodes import encoded, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -274,6 +276,56 @@ async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_prob
         assert response.json["result"] == "6a"
         assert response.headers["x-nodegate-node"] == pool.other_node.name
         assert "x-nodegate-shown-node" not in response.headers
+        (line,) = await until(lambda: [each for each in pool.rig.lines() if "tried" in each])
+        assert (line["tried"], line["resent_to"]) == (f"{pool.other_node.name}=older", pool.other_node.name)
+
+
+def with_nonce_response(chain: Chain, response: bytes | None) -> Answer:
+    return lambda request: response if NONCE[0].encode() in request.body else chain.respond(request)
+
+
+async def test_a_call_does_not_return_to_the_node_that_has_failed_it() -> None:
+    unsupported = b'{"jsonrpc":"2.0","id":7,"error":{"code":-32601,"message":"Method not found"}}'
+    async with two_nodes() as pool:
+        for failure in (http(unsupported), None):
+            pool.own.height = pool.other.height = pool.own.height + 1
+            await pool.read(*RECEIPT)
+            pool.own_node.answer = with_nonce_response(pool.own, failure)
+            assert await pool.read(*NONCE) == f"{pool.own.height}a"
+
+
+async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
+    async with two_nodes() as pool:
+        behind = [(Chain(), await pool.rig.serve(f"behind{number}", Chain().respond)) for number in range(4)]
+        pool.own.height = pool.other.height = 6
+        await pool.probe(*behind)
+        nodes = (pool.own_node, pool.other_node)
+        clients = [f"192.0.2.{number}" for number in range(10, 50)]
+        padded = json.dumps({"jsonrpc": "2.0", "id": 7, "result": "6a" * 20_000}).encode()
+        nodes[0].answer = with_nonce_response(pool.own, None)
+        nodes[1].answer = with_nonce_response(pool.other, http(padded))
+        for client in clients:
+            if (await pool.rig.ask(encoded(rpc(*RECEIPT)), by=client)).json["result"]["blockNumber"] == "0x6":
+                assert (await pool.rig.ask(encoded(rpc(*NONCE)), by=client)).body == padded
+        assert any(NONCE[0].encode() in request.body for request in nodes[0].requests)
+
+
+@pytest.mark.parametrize(("request_padding", "result_bytes"), [(40_000, 2), (0, 200_000)])
+async def test_the_executor_repeats_a_call_of_any_size_whose_response_may_be_older(
+    request_padding: int, result_bytes: int
+) -> None:
+    result = "6" * result_bytes
+    async with (
+        two_nodes() as pool,
+        aiohttp.ClientSession(headers={"X-Forwarded-For": "192.0.2.1"}) as session,
+    ):
+        pool.own.height = pool.other.height = 6
+        pool.other_node.answer = with_nonce_response(pool.other, http(encoded({"id": 1, "result": result})))
+        await pool.read(*LATEST)
+        await pool.own_node.stop()
+        async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
+            await socket.send_str(json.dumps(rpc(*NONCE)) + " " * request_padding)
+            assert await socket.receive_json() == {"id": 1, "result": result}
 
 
 async def test_if_the_only_node_with_the_block_dies_the_client_gets_errors_for_a_bounded_time() -> None:

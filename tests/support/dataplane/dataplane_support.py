@@ -46,6 +46,10 @@ def http(body: bytes = b'{"ok":true}', status: int = 200, headers: str = "") -> 
     return b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n%s\r\n%s" % (status, len(body), headers.encode(), body)
 
 
+class CutOff(bytes):
+    """The beginning of a response, after which the node closes the connection."""
+
+
 @dataclass
 class Node:
     """A node on the loopback. `answer` gives the response's bytes, None closes the connection instead."""
@@ -89,6 +93,8 @@ class Node:
                     return
                 writer.write(answer)
                 await writer.drain()
+                if isinstance(answer, CutOff):
+                    return
         except (ConnectionError, asyncio.IncompleteReadError, ssl.SSLError):
             pass
         finally:

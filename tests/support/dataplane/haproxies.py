@@ -15,7 +15,14 @@ VERSIONS = {"wheel": "2.8", "debian-13": "3.0"}
 
 
 ON_BOTH = frozenset(
-    {"test_access_log.py", "test_failover.py", "test_reload.py", "test_second_tries.py", "test_tls.py"}
+    {
+        "test_access_log.py",
+        "test_failover.py",
+        "test_failure_matrix.py",
+        "test_reload.py",
+        "test_second_tries.py",
+        "test_tls.py",
+    }
 )
 """Scenario files that run on each of `VERSIONS`. `pytest --haproxy NAME` runs any test on one of them."""
 

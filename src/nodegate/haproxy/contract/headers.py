@@ -62,14 +62,15 @@ SERVER = "x-nodegate-server"
 """The server that HAProxy has chosen."""
 
 ANSWERED = "x-nodegate-answered"
-"""The id and name of the server that responded to one of the gateway's own requests."""
+"""The id and name of the server that has responded. For a call from the relay, the discarded attempts follow. With
+`PICK`, it is only the node's id."""
 
 PICK = "x-nodegate-pick"
 """`SEED INDEX`: the call is for that node of its lane, counted from 0 in an order that depends on the seed. With
 ` primary` appended, backups count only if there is no other node."""
 
 TRIED = "x-nodegate-tried"
-"""The servers that have failed a request which HAProxy could not retry. With `PICK`, they are skipped."""
+"""A request's discarded attempts (`contract.attempts`). In a response, it asks the relay's executor for another one."""
 
 RESENT = "x-nodegate-resent"
 """From the relay: the hash of the request's transaction, which an earlier request may have delivered to a node."""

@@ -3,6 +3,9 @@
 MAX_BUFFERED_BODY_BYTES = 8192
 """A body up to this size always fits into HAProxy's buffer."""
 
+INSPECTED_BYTES = 12_288
+"""A lane always sees this much of a response before it accepts it."""
+
 MAX_PART_CALLS = 100
 """What nearly every node takes in one batch. The relay sends a longer one, and splits it if the node refuses."""
 

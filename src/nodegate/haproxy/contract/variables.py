@@ -66,8 +66,9 @@ class Var(StrEnum):
     COMPLETED = "txn.completed"  # found a queue, and were completed recently
 
     # `retries.failover`.
-    TRIED = "txn.tried"  # the servers whose responses were discarded, each with its fault
-    REPLACED = "txn.replaced"  # the last of these, and the status of its response
+    TRIED = "txn.tried"  # the discarded attempts (`contract.attempts`)
+    REJECTED = "txn.rejected"  # the request needs another attempt, which only the relay's executor can make
+    REPLACED = "txn.replaced"  # the server and the status of the last discarded response
     LOOKUPS = "txn.lookups"  # what the request looks up (`Request` in guard/failover/lookups.zig)
     OWN_NODE = "txn.own_node"  # `ID HEIGHT SERVER` of the node that load balancing chooses, in a pool with third parties
     PICK = "txn.pick"  # which node of its lane the relay wants

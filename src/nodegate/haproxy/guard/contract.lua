@@ -77,6 +77,7 @@ local Var = {
   BACKLOG = "txn.backlog",
   COMPLETED = "txn.completed",
   TRIED = "txn.tried",
+  REJECTED = "txn.rejected",
   REPLACED = "txn.replaced",
   LOOKUPS = "txn.lookups",
   OWN_NODE = "txn.own_node",

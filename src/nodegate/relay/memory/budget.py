@@ -13,6 +13,9 @@ TIERS = ((1 / 2048, 1.0), (1 / 320, 0.85), (1 / 20, 0.75), (2 / 5, 0.6))
 """Pairs of fractions of the total: a client that holds at most the first (80 KiB, 512 KiB, 8 MiB, 64 MiB) may fill the budget up to the
 second. So clients that hold much cannot starve those that need little. The last tier is a client's share."""
 
+SPARE_SHARE, SPARE_FILL = 1 / 20, 0.25
+"""The same for buffers that a request can do without, so that most memory stays free for those that it needs."""
+
 WAIT_TIMEOUT = 10.0
 """Seconds to wait for memory."""
 
@@ -114,6 +117,12 @@ class Reservation:
     def try_grow(self, size: int) -> bool:
         """Hold `size` more bytes, if they are available now."""
         return self.budget._resize(self, self.size + size)
+
+    def try_spare(self, size: int) -> bool:
+        """Like `try_grow`, but only while the client holds little and the budget is mostly free."""
+        budget = self.budget
+        holds_little = budget._held.get(self.client, 0) + size <= budget.total * SPARE_SHARE
+        return holds_little and budget.used + size <= budget.total * SPARE_FILL and self.try_grow(size)
 
     async def grow(self, size: int, within: float | None = None) -> None:
         """Hold `size` more bytes as soon as they are available. Raises OverBudget unless that is `within` seconds (by default

@@ -29,6 +29,11 @@ SMALL_RESPONSE_BYTES = 4096
 STREAM_BYTES = 6 * CHUNK_BYTES
 """Reserved for the socket buffers of a response that is streamed."""
 
+MAX_HELD_BYTES = 4 * 2**20
+"""A response is held back up to this size, so that another node's can still replace it."""
+
+_STREAM_TYPES = ("application/grpc", "text/event-stream")
+
 
 class HttpResponse(Struct, kw_only=True):
     """An HTTP response from HAProxy. `body` is complete, or only the beginning if there is a `rest`.
@@ -66,8 +71,8 @@ class Read(Enum):
     """How much of a response `receive` waits for."""
 
     HEAD = auto()
-    FIRST_CHUNK = auto()  # reserved until the response is closed
-    WHOLE = auto()  # stays reserved
+    FIRST_CHUNK = auto()
+    WHOLE = auto()
 
 
 async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRST_CHUNK) -> HttpResponse:
@@ -94,11 +99,34 @@ async def receive(reply: Reply, reservation: Reservation, read: Read = Read.FIRS
         text.clear()  # the traceback may keep this frame until the next garbage collection
         response.close()
         raise
-    if read is Read.WHOLE:
-        response.reserved = 0
     if content.at_eof():
         response.rest = None
     return response
+
+
+async def hold_back(response: HttpResponse, reservation: Reservation) -> None:
+    """Read on, as far as `MAX_HELD_BYTES` and spare memory allow, unless the response is a stream. Raises OSError, and
+    then closes the response."""
+    content = response.rest
+    if content is None or response.headers.get("content-type", "").startswith(_STREAM_TYPES):
+        return
+    assert isinstance(response.body, bytearray)
+    try:
+        while (
+            not content.at_eof()
+            and len(response.body) < MAX_HELD_BYTES
+            and reservation.try_spare(CHUNK_BYTES)
+        ):
+            response.reserved += CHUNK_BYTES
+            unused = CHUNK_BYTES - await content.read_into(response.body, CHUNK_BYTES)
+            reservation.release(unused)
+            response.reserved -= unused
+    except BaseException:
+        response.body.clear()
+        response.close()
+        raise
+    if content.at_eof() and content.trailers is None:
+        response.rest = None
 
 
 async def read_ahead(response: HttpResponse, reservation: Reservation, limit: int) -> None:

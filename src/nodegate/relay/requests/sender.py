@@ -1,15 +1,12 @@
-"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. HAProxy
-retries requests that fit into its buffer; larger ones are retried here."""
+"""Sends a client's request, or parts of it, to HAProxy, which counts, limits and logs them for that client. Each one
+goes through the `executor`."""
 
 from __future__ import annotations
 
-import base64
-import random
 import re
 from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
-from http import HTTPStatus
 
 from multidict import CIMultiDict
 
@@ -19,34 +16,26 @@ from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
     CONNECTION,
-    DECISION,
     HEIGHTS,
     HITS,
     ID,
     LOGGED,
     PEER,
-    PICK,
-    RESENT,
     ROUTE,
-    RULE,
-    TRIED,
 )
-from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
 from nodegate.haproxy.guard.library import Guard
-from nodegate.relay.billing import Bill, billed_only
+from nodegate.relay.billing import Bill
 from nodegate.relay.guards import Guards
 from nodegate.relay.http.client import Client
-from nodegate.relay.http.messages import Content, Fields
+from nodegate.relay.http.messages import Fields
 from nodegate.relay.http.server import Request
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, receive
+from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, Read, chunks_of
+from nodegate.relay.requests.executor import Executor, Job, decision_header
 from nodegate.relay.requests.responses import as_response_to
 
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """For a response that the relay has assembled. Its parts are already in the access log."""
-
-MAX_ATTEMPTS = 3
-"""For idempotent requests."""
 
 _HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
 """They describe one connection, or the framing of one message."""
@@ -64,21 +53,6 @@ _INTERNAL_HEADERS = re.compile(r"x-nodegate-|x-forwarded-for$", re.IGNORECASE)
 """Headers with which HAProxy identifies the client."""
 
 _IDENTITY_HEADERS = (CLIENT, PEER, ID, ROUTE, CONNECTION, CHARGED)
-
-_POOL_WIDE_RULES = frozenset({"queue", "no-node"})
-"""HAProxy rules that apply to all nodes, so that a retry cannot help."""
-
-
-def is_retryable(status: int, rule: str) -> bool:
-    """True if HAProxy, too, would retry on another node after such a response."""
-    return status in {HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE} and rule not in _POOL_WIDE_RULES
-
-
-def avoiding(tried: str) -> dict[str, str]:
-    """The headers that send a request to another node than those in `TRIED`, if a response had that header."""
-    if not tried:
-        return {}
-    return {TRIED: tried, PICK: f"{random.randrange(1000)} 0"}
 
 
 def policy_of(request: Request) -> str:
@@ -125,13 +99,6 @@ def trace_headers(request: Request) -> dict[str, str]:
     return {name: text for name, text in found.items() if text.isascii() and text.isprintable()}
 
 
-def decision_header(decision: Decision | None) -> dict[str, str]:
-    """Saves HAProxy from validating a returning request again."""
-    if decision is None:
-        return {}
-    return {DECISION: base64.b64encode(decision.serialize().encode()).decode()}
-
-
 def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
     """The headers, in lower case, for calls made on behalf of a client's request with these `headers`."""
     kept = {name.lower(): text for name, text in headers.items() if _is_copied(name)}
@@ -175,27 +142,28 @@ class Sender:
     def send(
         self, body: bytes, decision: Decision | None = None, *, encoded: bool = False
     ) -> Awaitable[HttpResponse]:
-        """Send a part, with the guard's `decision` if known. Returns the response once it has begun; if `encoded`, in an
-        encoding that the client accepts. An idempotent part is retried if a node fails before that. Raises OverBudget
-        and OSError."""
+        """Send a part, with the guard's `decision` if known. A very large response has only begun. If `encoded`, it is
+        in an encoding that the client accepts. Raises OverBudget and OSError."""
         headers = call_headers(self.request.headers)
         if encoded and (accepted := self.request.headers.get("accept-encoding")):
             headers["accept-encoding"] = accepted
-        return self._exchange("POST", headers.items(), body, decision, {}, Read.FIRST_CHUNK)
+        return self._exchange("POST", headers.items(), body, decision, Read.FIRST_CHUNK)
 
     def get(self, decision: Decision) -> Awaitable[HttpResponse]:
         """Like `send`, for the client's GET request."""
         headers = call_headers(self.request.headers)
         del headers["content-type"]
-        return self._exchange("GET", headers.items(), b"", decision, {}, Read.FIRST_CHUNK)
+        return self._exchange("GET", headers.items(), b"", decision, Read.FIRST_CHUNK)
 
-    def fetch(
+    async def fetch(
         self, body: bytes, decision: Decision | None = None, node: Mapping[str, str] | None = None
-    ) -> Awaitable[HttpResponse]:
+    ) -> HttpResponse:
         """Like `send`, but read the whole response. It stays reserved, and need not be closed. `node` are headers that
         choose the node."""
-        headers = call_headers(self.request.headers)
-        return self._exchange("POST", headers.items(), body, decision, node or {}, Read.WHOLE)
+        headers = {**call_headers(self.request.headers), **(node or {})}
+        response = await self._exchange("POST", headers.items(), body, decision, Read.WHOLE)
+        response.reserved = 0
+        return response
 
     @contextmanager
     def unbilled(self) -> Iterator[None]:
@@ -225,14 +193,11 @@ class Sender:
         dropped = _HOP_HEADERS | identity.keys()
         fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
         fields += identity.items()
-        with await self._exchange(
-            request.method, fields, body, decision.uncached(), {}, Read.HEAD
-        ) as response:
-            assert response.rest is not None
+        with await self._exchange(request.method, fields, body, decision.uncached(), Read.HEAD) as response:
             length = response.headers.get("content-length")
             self.bill.check(response.status, response.headers)
             request.start(response.status, _relayed_headers(response), int(length) if length else None)
-            await self._copy(response.rest)
+            await self._copy(response)
 
     async def relay(self, response: HttpResponse, call_id: str = "") -> None:
         """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
@@ -244,71 +209,34 @@ class Sender:
             await self.request.respond(response.status, headers, response.body)
             return
         self.request.start(response.status, headers)
-        await self.request.write(response.body)
-        await self._copy(response.rest)
+        await self._copy(response)
 
-    async def _copy(self, content: Content) -> None:
-        while chunk := await content.read(CHUNK_BYTES):
+    async def _copy(self, response: HttpResponse) -> None:
+        async for chunk in chunks_of(response.body):
             await self.request.write(chunk)
-        await self.request.end(content.trailers)
+        rest = response.rest
+        while rest and (chunk := await rest.read(CHUNK_BYTES)):
+            await self.request.write(chunk)
+        await self.request.end(rest.trailers if rest else None)
 
-    async def _exchange(
-        self,
-        method: str,
-        fields: Fields,
-        body: bytes,
-        decision: Decision | None,
-        node: Mapping[str, str],
-        read: Read,
-    ) -> HttpResponse:
-        """The relay's retry loop. Returns the first response that is not to be retried."""
-        transaction = self._large_transaction(body, decision)
-        attempts = MAX_ATTEMPTS if transaction else attempts_for(decision)
-        has_reply = False
-        attempt = 0
-        while True:
-            attempt += 1
-            is_last = attempt == attempts
-            # HAProxy has charged the first attempt. It closes an idle connection only long after the pool would have, or
-            # when its process ends, which loses that process's counters as well. An API key's receipt comes with a reply.
-            if attempt > 1 and decision is not None:
-                decision = decision.without_cost() if has_reply else billed_only(decision)
-            headers = [*fields, *decision_header(decision).items(), *node.items()]
-            # An idle connection may be closing, which only a request that has a retry left can afford.
-            reuse = attempt == 1 and not is_last and not transaction
-            may_have_arrived = True
-            try:
-                reply = await self._gateway.request(method, self.target, headers, body, reuse=reuse)
-                has_reply = True
-                self.bill.add(reply.headers.pop(CHARGED, ""))
-                response = await receive(reply, self.reservation, read)
-            except OSError:
-                if is_last:
-                    raise
-            else:
-                tried = response.headers.get(TRIED, "")
-                if is_last or not (tried or _needs_retry(response, body)):
-                    return response
-                response.close()
-                node = avoiding(tried)
-                may_have_arrived = response.status >= HTTPStatus.INTERNAL_SERVER_ERROR
-            if transaction and may_have_arrived:
-                fields = [*(field for field in fields if field[0] != RESENT), (RESENT, transaction)]
+    def _exchange(
+        self, method: str, fields: Fields, body: bytes, decision: Decision | None, read: Read
+    ) -> Awaitable[HttpResponse]:
+        # An idle connection may be closing, which only a request that may be repeated can afford.
+        reuse = bool(decision and decision.allowed and decision.allowed.idempotent)
+        job = Job(
+            method=method,
+            target=self.target,
+            fields=fields,
+            body=body,
+            decision=decision,
+            read=read,
+            reuse=reuse,
+        )
+        return Executor(self._gateway, self.reservation, self.bill, self._optional_guard).run(job)
 
-    def _large_transaction(self, body: bytes, decision: Decision | None) -> str | None:
-        """What `Guard.transaction` returns, for a call that is too large for HAProxy to resend."""
-        if len(body) <= MAX_BUFFERED_BODY_BYTES or decision is None or decision.allowed is None:
-            return None
-        if decision.is_batch or decision.allowed.idempotent:
-            return None
-        return self.guard.transaction(decision.call.method, body)
-
-
-def _needs_retry(response: HttpResponse, body: bytes) -> bool:
-    """Whether HAProxy would have retried on another node, if the request's `body` had fitted into its buffer."""
-    if len(body) <= MAX_BUFFERED_BODY_BYTES:
-        return False
-    return is_retryable(response.status, response.headers.get(RULE, ""))
+    def _optional_guard(self) -> Guard | None:
+        return self.guard if self.guards else None
 
 
 def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
@@ -319,9 +247,3 @@ def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
     if HITS not in headers:
         headers[LOGGED] = "1"
     return headers
-
-
-def attempts_for(decision: Decision | None) -> int:
-    if decision and decision.allowed and decision.allowed.idempotent:
-        return MAX_ATTEMPTS
-    return 1

@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from nodegate.common.addresses import limit_key_of
-from nodegate.haproxy.contract.headers import CHARGED, CLIENT
+from nodegate.haproxy.contract.headers import CLIENT
+from nodegate.haproxy.guard.library import Guard
 from nodegate.haproxy.guard.receipts import count_notification
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.jsonrpc import NO_RESPONSE, OVER_BUDGET
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget, Reservation
-from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, failure, receive
+from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, failure
+from nodegate.relay.requests.executor import Executor, Job
 from nodegate.relay.requests.responses import BrokenResponse, Responses, ids_in
 from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.subscriptions.channel import NO_MEMORY, Channel
@@ -64,6 +66,7 @@ class Connection:
     worker: str
     target: str
     headers: Mapping[str, str]
+    guard: Callable[[], Guard | None]
     policy_version: str = ""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     queries: set[str] = field(default_factory=set)
@@ -180,15 +183,16 @@ class Connection:
         async with AsyncExitStack() as stack:
             bill = stack.enter_context(Bill(self.pool))
             try:
-                reply = await gateway.request("POST", self.target, self.headers.items(), body, reuse=True)
-                bill.add(reply.headers.pop(CHARGED, ""))
-                self._api_key = self._api_key or bill.key
-                response = stack.enter_context(await receive(reply, reservation))
+                job = Job(target=self.target, fields=self.headers.items(), body=body, reuse=True)
+                response = stack.enter_context(
+                    await Executor(gateway, reservation, bill, self.guard).run(job)
+                )
             except OSError:
                 response = failure(NO_RESPONSE)
             except OverBudget:
                 await stack.aclose()
                 response = failure(OVER_BUDGET)
+            self._api_key = self._api_key or bill.key
             if response.rest is not None:  # buffer one at a time; the others wait in their sockets
                 await stack.enter_async_context(self._large_response)
             bill.check(response.status, response.headers)

@@ -58,6 +58,7 @@ class Service:
             worker="1",
             target="/",
             headers={"host": "calls"},
+            guard=lambda: None,
         )
         self.connections.append(connection)
         await connection.serve(self.gateway)

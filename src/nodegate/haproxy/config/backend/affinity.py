@@ -111,7 +111,6 @@ def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
         words("http-request", "lua.nodegate_await_block", gateway.paths.reads_socket, "if", *undecided),
         words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *undecided),
         *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),
-        words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)),
     )
 
 

@@ -32,7 +32,7 @@ from nodegate.haproxy.config.caching.cache import cache_store_lines
 from nodegate.haproxy.config.firewall import api_keys, rules, tokens
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, set_var
+from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
@@ -90,6 +90,7 @@ class _LaneRules:
             and self.policy is not None
             and lane not in {HISTORY_LANE, UPGRADE_LANE}
         )
+        self.retries = status_retries.retries(self.pool.retries, self.config)
         self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
 
     def lines(self) -> Iterator[Words]:
@@ -127,11 +128,15 @@ class _LaneRules:
         by_status = status_retries.rules(self.config)
         if self.retries_503_by_rule:
             by_status += (failover.elsewhere(*cond("status", 503)),)
-        yield from failover.lane_lines(self.gateway, self.name, self.lane, hedging.check, by_status)
+        streams = _has_streams(self.gateway, self.name, self.lane)
+        yield from failover.lane_lines(
+            self.gateway, self.name, self.lane, hedging.check, by_status, streams=streams
+        )
         yield from short_range_lines(self.gateway, self.name)
         yield from hedging.latency
         if self.sticky:
             yield from monotonic.response_lines(self.gateway, self.name, self.lane)
+        yield from failover.conclusion_lines(self.gateway, self.name, self.lane)
         yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)
 
     def _connections(self) -> Iterator[Words]:
@@ -150,7 +155,7 @@ class _LaneRules:
             yield from api_keys.stream_lines()
 
     def _retries(self) -> Iterator[Words]:
-        yield words("retries", status_retries.retries(self.pool.retries, self.config))
+        yield words("retries", self.retries)
         retry_on = _retry_on(self.traffic, once=self.once and not self.resends)
         yield tuple(word for word in retry_on if word != "503" or not self.retries_503_by_rule)
         if self.policy is None and self.name not in self.gateway.method_keys:
@@ -207,6 +212,9 @@ class _LaneRules:
             yield from monotonic.request_lines(self.gateway, self.name, self.lane)
             yield from failover.partial_lane_lines(self.gateway, self.name, self.lane)
         yield from log_index_lines(self.gateway, self.name)
+        yield from failover.repeat_lines(self.gateway, self.name, self.lane, self.retries)
+        if self.policy is not None:
+            yield words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD))
         if self.sticky:
             yield from writer_lines(self.gateway, self.name, self.lane)
 

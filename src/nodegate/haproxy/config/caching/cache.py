@@ -41,7 +41,7 @@ from nodegate.haproxy.config.relay.handover import (
     unbilled_error_line,
 )
 from nodegate.haproxy.contract.decision import Outcome
-from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, SOURCE
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, SOURCE, TRIED
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
 from nodegate.haproxy.contract.variables import Var
 
@@ -151,6 +151,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",  # all but the route
     }
     first = if_state("first")
+    for_relay = cond("fe_name", "-m", "str", CALLS)
     lines = (
         words("filter", "lua.nodegate_fill"),
         words("filter", "compression"),
@@ -167,8 +168,10 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         # From here on, waiters depend on how fast the leader's client reads.
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
         words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({ANSWERED})"),
-        words("http-response", "del-header", ANSWERED),
-        words("http-response", "del-header", SOURCE, "unless", *cond("fe_name", "-m", "str", CALLS)),
+        *(
+            words("http-response", "del-header", name, "unless", *for_relay)
+            for name in (ANSWERED, SOURCE, TRIED)
+        ),
         # `server-template`, because `server` lines are reserved for nodes.
         words("server-template", "calls", 1, f"unix@{gateway.paths.calls_socket}"),
     )
@@ -176,14 +179,13 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
 
 
 def fill_header_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """Recognise the second trip of the fill route, and tell the first one which node responded. The lane's rules get only
-    the fields of the cache's state that they read, so they store nothing."""
+    """Recognise the second trip of the fill route. The lane's rules get only the fields of the cache's state that they
+    read, so they store nothing."""
     if not is_enabled(gateway):
         return ()
     return (
         set_var(Var.FILL, f"req.fhdr({FILL})"),
         set_var(Var.CACHE, f"var({Var.FILL})"),
-        words("http-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]", "if", *if_found(Var.FILL)),
     )
 
 

@@ -30,6 +30,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "keys/binding.lua"),
     ("nodegate.haproxy.guard", "cache/binding.lua"),
     ("nodegate.haproxy.config.firewall", "batch.lua"),
+    ("nodegate.haproxy.config.retries", "attempts.lua"),
     ("nodegate.haproxy.guard", "routing/block_routing.lua"),
     ("nodegate.haproxy.guard", "routing/monotonic.lua"),
     ("nodegate.haproxy.guard", "routing/log_index.lua"),

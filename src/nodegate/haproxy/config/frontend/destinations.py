@@ -99,8 +99,8 @@ def _to_caches(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
         yield _to(finalized.REPORTS_BACKEND, *if_found(Var.HITS))
     if cache.is_enabled(gateway):
         yield _to(cache.BACKEND, *cache.if_state("hit", "stale"))
-        # The fill route would be a third trip for a miss of the persistent cache.
-        undecided = unless_found(Var.DECIDED) if returned else ()
+        # The fill route would be a third trip for a miss of the persistent cache, and would lose a repeat's attempts.
+        undecided = (*unless_found(Var.DECIDED), *unless_found(Var.TRIED)) if returned else ()
         yield _to(cache.FILL_BACKEND, *cache.IF_FILL, *undecided)
 
 

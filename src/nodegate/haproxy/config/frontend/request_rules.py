@@ -75,6 +75,8 @@ def _admission_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool)
         yield words("option", "http-buffer-request")
     if gateway.policies:
         yield from rules.validation_lines(gateway, returned=returned)
+        if returned:
+            yield failover.free_repeat_line()
     if speaks_grpc and not returned:
         yield from api_keys.moving_lines() if gateway.policies else ()
         # Before the call is counted: that happens when it comes back from the relay.

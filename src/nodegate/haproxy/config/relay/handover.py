@@ -36,6 +36,8 @@ COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type"
 """Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
 this filter would slow down every request."""
 
+_IS_FROM_RELAY = cond(f"req.hdr({POOLED})", "-m", "found")
+
 _OPTIONAL_HEADERS = {
     CACHED_CALLS: Var.SPLIT,
     CHARGED: Var.CHARGED,
@@ -129,7 +131,10 @@ def client_lines() -> tuple[Words, ...]:
         *stopping_lines(),
         set_var(Var.CHARGED, f"req.hdr({CHARGED}),field(1,:)"),  # the receipt stays with the first trip
         set_var(
-            Var.UNBUFFERED, "int(1)", *cond("req.hdr_val(content-length)", "gt", MAX_BUFFERED_BODY_BYTES)
+            Var.UNBUFFERED,
+            "int(1)",
+            *cond("req.hdr_val(content-length)", "gt", MAX_BUFFERED_BODY_BYTES),
+            *_IS_FROM_RELAY,
         ),
         words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
     )
@@ -138,7 +143,7 @@ def client_lines() -> tuple[Words, ...]:
 def stopping_lines() -> tuple[Words, ...]:
     """After a reload, the old worker refuses the relay's requests on kept-alive connections, because it no longer learns
     of new blocks, nodes and policies. The relay repeats them on a new connection."""
-    is_stale = (*cond("stopping"), *cond(f"req.hdr({POOLED})", "-m", "found"), "!", *cond("http_first_req"))
+    is_stale = (*cond("stopping"), *_IS_FROM_RELAY, "!", *cond("http_first_req"))
     return (
         words("http-request", "set-log-level", "silent", "if", *is_stale),
         words("http-request", "return", "status", 503, "hdr", "Connection", "close", "if", *is_stale),

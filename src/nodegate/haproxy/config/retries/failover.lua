@@ -2,13 +2,16 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: failover on what a response contains. failover.py has the rules, and explains the mechanism.
 --
+--   lua.nodegate_no_response      an action: retries a request whose node has closed the connection early, or is unavailable
 --   ${NODEGATE_INSPECTED}         a sample: present if the native binding has found no fault in the current response
 --   lua.nodegate_failover         an action on any other response: after a fault, retries the request on another node
 --   lua.nodegate_retry_elsewhere  the same for any response, without blaming its node
 --   ${NODEGATE_LOOKUPS}           a sample: the value for txn.lookups, if the current request is a lookup or a write
 --   ${NODEGATE_FOUND_ELSEWHERE}   a sample: absent if the native binding knows no better node for the current lookup
 --   lua.nodegate_retry_lookup     an action on a lookup's response: retries "not found" on a node that may have it
---   lua.nodegate_finish_retry     an action on the last response after a retry: confirms the faults, or restores its status
+--   lua.nodegate_finish_retry     an action on the last response: if HAProxy could not retry, leaves that to the executor
+--   lua.nodegate_conclude         an action on the response that the client gets after a retry: see attempts.lua
+--   lua.nodegate_select           an action, with a SOCKET and RETRIES: chooses the node for a request that the executor repeats
 --   lua.nodegate_is_stray         a sample: 1 if a retry has ended at a third party, because the chosen node was dead
 --   lua.nodegate_own_or_trusted   an action, with a SOCKET: sets txn.ahead to a trusted node if the lane lacks the client's own
 --   lua.nodegate_pick             an action on a request from the relay: chooses its node
@@ -25,20 +28,28 @@ local reachable_servers -- (backend): the servers that take its requests now, ea
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
   -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
-  local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6, behind = 3 }
-  local BLAMELESS = { elsewhere = true, behind = true }
+  local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6, behind = 3, older = 3 }
+  -- These say nothing about the call, so only the pool's `retries` limits them, and any node may get the next attempt.
+  local TRANSPORT = { failed = true, broken = true }
+  local MIN_TRANSPORT_ATTEMPTS = 3 -- of the executor, even if the lane has fewer nodes
+  local NO_SUCH_NODE = 404 -- as in failover.py
+  local BLAMELESS = { elsewhere = true, behind = true, pruned = true, unsupported = true }
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
   local MAX_UNCACHED_PICK = 16 -- servers in a lane
   local MASK = 0xffffffff
 
-  -- txn.tried has a word `SERVER=FAULT` for each node that has failed.
-  local function tried_by(txn)
-    local faults, count = {}, 0
-    for server, fault in string.gmatch(txn:get_var(Var.TRIED) or "", "([^ =]+)=(%a+)") do
-      faults[server], count = fault, count + (faults[server] and 0 or 1)
+  -- How many responses were discarded for their content.
+  local function discarded_responses(txn)
+    local count = 0
+    for _, attempt in ipairs((attempts.of(txn))) do
+      if not TRANSPORT[attempt.reason] then count = count + 1 end
     end
-    return faults, count
+    return count
+  end
+
+  local function is_repeatable(txn)
+    return guard.cut(txn:get_var(Var.DECISION) or "", "idempotent") or txn:get_var(Var.TRANSACTION)
   end
 
   -- A backend's servers that take requests, by name. Cached, because reading a server's state is slow. A list of
@@ -124,42 +135,89 @@ do
 
   core.register_converters("nodegate_ring_key", function(id) return hash_key_for(tonumber(id)) end)
 
-  -- From a `tcp-res` action: retry the request on a trusted node of its lane that has not had it and that `accepts(server)`, and
-  -- return whether there is one. `fault` is a key of MAX_NODES.
-  local function retry_elsewhere(txn, fault, accepts)
-    local f = txn.f
-    local backend, current = f:be_name(), f:srv_name()
-    local tried, count = tried_by(txn)
-    if not guard.cut(txn:get_var(Var.DECISION) or "", "idempotent") and not txn:get_var(Var.TRANSACTION) then return end
-    local attempts = count + (tried[current] and 0 or 1)
-    if attempts >= MAX_NODES[fault] then return end
-    -- Even then an untried node may be left, because a tried one may have been ejected while it had the request.
-    local seems_exhausted = attempts >= f:nbsrv(backend)
-    if count > 0 or accepts or seems_exhausted or has_third_parties(txn) then -- otherwise HAProxy's own choice will do: it avoids the previous node
-      -- A lookup needs one particular node, which may have returned to service since the list was cached.
-      local needs_fresh_list = seems_exhausted or fault == "behind"
-      local servers = servers_of(backend, needs_fresh_list and MAX_UNCACHED_PICK or nil)
-      local uses_backups = not has_primary(servers)
-      local others = ranked(txn, servers, f:rand(1000), function(server)
-        if server.name == current or tried[server.name] then return false end
-        if server.is_backup and not uses_backups then return false end
-        if not is_trusted(txn, server.id) then return false end -- it could invent a result where correct nodes fail
-        return not accepts or accepts(server)
-      end)
-      if #others == 0 then return end
-      txn:set_var(Var.HASH_KEY, hash_key_for(others[1].id))
-    end
-    txn:set_var(Var.TRIED, (txn:get_var(Var.TRIED) or "") .. " " .. current .. "=" .. fault)
-    txn:set_var(Var.REPLACED, current .. " " .. f:status())
-    txn.http:res_set_status(RETRIED_STATUS)
-    return true
-  end
-
   -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.
   local function can_serve(txn, name)
     local serving = txn:get_var(Var.SERVING)
     return has_block(txn, name) and (not serving or string.find("," .. serving .. ",", "," .. name .. ",", 1, true))
   end
+
+  -- The server for the next attempt, if there is one: it is untried, can serve the request, and `accepts(server)`. One that is
+  -- known to have the client's floor comes first.
+  local function select_server(txn, accepts)
+    local _, tried = attempts.of(txn)
+    local servers = ranked(txn, reachable_servers(txn.f:be_name()), txn.f:rand(1000), function(server)
+      return not tried[server.name] and accepts(server) and can_serve(txn, server.name)
+    end)
+    local having = known_to_have_floor(txn)
+    for _, server in ipairs(servers) do
+      if having[server.name] then return server end
+    end
+    return servers[1]
+  end
+
+  -- True if the node after the current one on HAProxy's ring is as good as any. The client then has the same second node
+  -- each time, and the lane's servers need not be listed.
+  local function takes_any_node(txn)
+    if txn:get_var(Var.TRIED) or txn:get_var(Var.SERVING) or txn:get_var(Var.NO_BLOCK) then return false end
+    local _, all_have_it = known_to_have_floor(txn)
+    return all_have_it and txn.f:nbsrv() > 1
+  end
+
+  local function discard_response(txn)
+    txn:set_var(Var.REPLACED, txn.f:srv_name() .. " " .. txn.f:status())
+    txn.http:res_set_status(RETRIED_STATUS)
+  end
+
+  -- From a `tcp-res` action: retry the request on a trusted node that `accepts(server)`, and return whether there is one.
+  -- `fault` is a key of MAX_NODES. A third party could invent a result where correct nodes fail.
+  local function retry_elsewhere(txn, fault, accepts)
+    local current = txn.f:srv_name()
+    if not is_repeatable(txn) or discarded_responses(txn) + 1 >= MAX_NODES[fault] then return end
+    if accepts or has_third_parties(txn) or not takes_any_node(txn) then
+      local server = select_server(txn, function(each)
+        return each.name ~= current and is_trusted(txn, each.id) and (not accepts or accepts(each))
+      end)
+      if not server then return end
+      txn:set_var(Var.HASH_KEY, hash_key_for(server.id))
+    end
+    if BLAMELESS[fault] and not txn:get_var(Var.UNBUFFERED) then guard.count(txn.f:be_name(), current, "redispatched", "-") end
+    attempts.add(txn, current, fault)
+    discard_response(txn)
+    return true
+  end
+
+  -- HAProxy has closed the connection itself. A call that is too heavy must not hit one node after another.
+  local function has_timed_out(txn)
+    local CLOCK_MARGIN_MS = 50 -- timers and dates round differently
+    local date_ms = txn.f:date() * 1000 + txn.f:date_us() // 1000 -- `core.now` is another clock than that of txn.arrival
+    return date_ms - txn:get_var(Var.ARRIVAL) + CLOCK_MARGIN_MS >= tonumber(guard.cut(txn:get_var(Var.DECISION), "timeout"))
+  end
+
+  -- After losing a reused connection, HAProxy would close the executor's too, without naming the node.
+  local function report_to_executor(txn)
+    txn:set_var(Var.REJECTED, 1)
+    end_uncached(txn)
+    end_with(txn, txn:reply({ status = RETRIED_STATUS, headers = { [Header.RULE] = { "node-failed" } } }))
+  end
+
+  core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
+    local current, status = txn.f:srv_name(), txn.f:status()
+    local is_unavailable = status == 502 or status == 503
+    local is_own_call = not txn:get_var(Var.ARRIVAL)
+    if is_own_call or (not is_unavailable and (txn.res:may_recv() or has_timed_out(txn))) then return end
+    -- A dead third party's clients are spread over the ring, or they would overload the few trusted nodes.
+    if not takes_any_node(txn) and not (has_third_parties(txn) and discarded_responses(txn) == 0) then
+      local server = select_server(txn, function(each) return each.name ~= current end)
+      if server then txn:set_var(Var.HASH_KEY, hash_key_for(server.id)) end
+    end
+    local is_broken = status and not is_unavailable
+    attempts.add(txn, current, is_broken and "broken" or "failed")
+    txn:unset_var(Var.REPLACED)
+    if not status and txn:get_var(Var.UNBUFFERED) and is_repeatable(txn) then return report_to_executor(txn) end
+    if not is_broken then return end
+    txn:set_var(Var.DOUBTFUL, 1) -- the node may have taken a transaction
+    discard_response(txn)
+  end)
 
   local function has_whole_body(txn)
     local length = txn.f:res_body_len() or 0
@@ -173,22 +231,21 @@ do
   end
 
   core.register_action("nodegate_failover", { "tcp-res" }, function(txn)
-    local outcome, method, needs_more, unmatched = classify(txn)
+    local outcome, method, needs_more, _, unmatched = classify(txn)
     if not outcome then return end
     if not native then -- do the converter's work
       for _ = 1, BODY_POLLS do
         if not needs_more or has_whole_body(txn) then break end
         core.msleep(BODY_POLL_MS)
-        outcome, method, needs_more, unmatched = classify(txn)
+        outcome, method, needs_more, _, unmatched = classify(txn)
       end
       guard.count(txn.f:be_name(), txn.f:srv_name(), outcome, method)
       if unmatched then guard.count(txn.f:be_name(), txn.f:srv_name(), "unmatched", unmatched) end
     end
-    local status, serving = txn.f:status(), txn:get_var(Var.SERVING)
+    local status = txn.f:status()
     if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
     if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
-    local function accepts(server) return can_serve(txn, server.name) end
-    retry_elsewhere(txn, outcome, (serving or txn:get_var(Var.NO_BLOCK)) and accepts)
+    retry_elsewhere(txn, outcome)
   end)
 
   core.register_fetches("nodegate_lookups", function(txn)
@@ -215,7 +272,7 @@ do
   -- For all three, this leaves the best nodes of `ids` in txn.side_lookup, which monotonic.lua then asks.
   local function choose_side_lookup(txn, ids, is_usable)
     local nodes = {}
-    local tried = tried_by(txn)
+    local _, tried = attempts.of(txn)
     for id in string.gmatch(ids, "%d+") do
       for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL))) do
         local is_candidate = server.id == tonumber(id) and not server.is_backup and can_serve(txn, server.name)
@@ -231,7 +288,7 @@ do
 
   local function is_serving(txn, id)
     for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL), MAX_UNCACHED_PICK)) do
-      if server.id == id then return true end
+      if server.id == id then return not attempts.has_failed(txn, server.name) end
     end
     return false
   end
@@ -250,17 +307,16 @@ do
     local ids, is_usable = alternatives(txn)
     if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
     if is_usable then return choose_side_lookup(txn, ids, true) end
-    local function is_able(server) return can_serve(txn, server.name) end
     local dead_id
     for id in string.gmatch(ids, "%d+") do
-      local function accepts(server) return server.id == tonumber(id) and is_able(server) end
+      local function accepts(server) return server.id == tonumber(id) end
       -- If an earlier retry was meant for this node and has ended elsewhere, it has just died.
       local has_refused = txn:get_var(Var.TRIED) and txn:get_var(Var.HASH_KEY) == hash_key_for(tonumber(id))
       if not has_refused and retry_elsewhere(txn, "behind", accepts) then return end
       if has_refused or not is_serving(txn, tonumber(id)) then dead_id = tonumber(id) end
     end
     -- Any other node may have got the dead one's block since it was last seen.
-    local function is_alive(server) return server.id ~= dead_id and is_able(server) end
+    local function is_alive(server) return server.id ~= dead_id end
     if dead_id and retry_elsewhere(txn, "behind", is_alive) then return end
     choose_side_lookup(txn, dead_id and with_other_nodes(txn, ids, dead_id) or ids, false)
   end)
@@ -268,22 +324,45 @@ do
   core.register_action("nodegate_retry_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
 
   core.register_action("nodegate_finish_retry", { "http-res" }, function(txn)
-    local f = txn.f
     local replaced, status = string.match(txn:get_var(Var.REPLACED) or "", "^(.+) (%d+)$")
-    if replaced == f:srv_name() and f:status() == RETRIED_STATUS then -- no retry was left, or the request was not buffered
-      txn.http:res_set_status(tonumber(status))
-      if f:fe_name() == "calls" then txn.http:res_set_header(Header.TRIED, txn:get_var(Var.TRIED)) end
-      return
-    end
-    local outcome, method, needs_more = classify(txn)
-    if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
-    for server, fault in pairs((tried_by(txn))) do
-      if not BLAMELESS[fault] then guard.count(f:be_name(), server, "confirmed-" .. fault, method) end
-    end
+    if replaced ~= txn.f:srv_name() or txn.f:status() ~= RETRIED_STATUS then return end
+    -- No retry was left, or the request was not buffered.
+    if is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
+    if string.find(txn:get_var(Var.TRIED), "=broken$") then return act.INVALID end
+    txn.http:res_set_status(tonumber(status))
   end)
 
+  core.register_action("nodegate_conclude", { "http-res" }, function(txn)
+    if not txn:get_var(Var.REJECTED) then attempts.conclude(txn, txn.f:status(), txn.f:res_body() or "") end
+  end)
+
+  -- The name of the server for a repeat; true if load balancing may choose any; false or nil if no attempt is left.
+  local function server_for_repeat(txn, socket, retries)
+    local list = attempts.of(txn)
+    local reason, discarded = list[#list].reason, discarded_responses(txn)
+    if #list > retries or discarded >= (MAX_NODES[reason] or math.huge) then return end
+    local server = await_floor_elsewhere(txn, socket)
+    if server and can_serve(txn, server) then return server end
+    server = select_server(txn, function(each) return discarded == 0 or is_trusted(txn, each.id) end)
+    if server then return server.name end
+    -- The only node may just have closed an idle connection.
+    return TRANSPORT[reason] and #list < MIN_TRANSPORT_ATTEMPTS
+  end
+
+  core.register_action("nodegate_select", { "http-req" }, function(txn, socket, retries)
+    attempts.log(txn)
+    if txn:get_var(Var.PINNED) then return end
+    local server = server_for_repeat(txn, socket, tonumber(retries))
+    if server == true then return end
+    if server then return txn:set_var(Var.AHEAD, server) end
+    txn:set_loglevel(core.debug) -- the previous attempt's line stays the last
+    end_uncached(txn)
+    end_with(txn, txn:reply({ status = NO_SUCH_NODE, headers = { [Header.PICK] = { "0" } } }))
+  end, 2)
+
   core.register_fetches("nodegate_is_stray", function(txn)
-    return (is_trusted(txn, txn.f:srv_id()) or tried_by(txn)[txn.f:srv_name()]) and 0 or 1
+    local _, tried = attempts.of(txn)
+    return (discarded_responses(txn) == 0 or is_trusted(txn, txn.f:srv_id()) or tried[txn.f:srv_name()]) and 0 or 1
   end)
 
   core.register_action("nodegate_own_or_trusted", { "http-req" }, function(txn, socket)
@@ -306,7 +385,8 @@ do
   core.register_action("nodegate_pick", { "http-req" }, function(txn)
     local seed, index, tier = string.match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%S*)$")
     local named = string.match(tier, "^=(.+)")
-    local main, tried = "pool_" .. txn:get_var(Var.POOL), tried_by(txn)
+    local main = "pool_" .. txn:get_var(Var.POOL)
+    local _, tried = attempts.of(txn)
     local lane = main .. ":" .. (guard.cut(txn:get_var(Var.DECISION), "lane") or "")
     -- Each thread has its own cache, so after a change an index would mean different nodes to different threads.
     local servers = servers_of(core.backends[lane] and lane or main, MAX_UNCACHED_PICK)

@@ -14,6 +14,7 @@ from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RESENT, TRIED
 from nodegate.haproxy.contract.variables import Var
@@ -33,6 +34,9 @@ INSPECT_DELAY = "1h"
 RETRIED_STATUS = 502
 """The status that `failover.lua` gives a response to have it retried."""
 
+FULL_BUFFER_FREE_BYTES = 1536
+"""HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
+
 NO_SUCH_NODE = 404
 """The status for a request with `PICK` whose lane has too few nodes. In the response, that header has their number."""
 
@@ -43,9 +47,10 @@ def elsewhere(*condition: str) -> Words:
 
 
 def lane_lines(
-    gateway: GatewaySpec, pool: str, lane: str, slow: Sequence[Words], more: Sequence[Words] = ()
+    gateway: GatewaySpec, pool: str, lane: str, slow: Sequence[Words], more: Sequence[Words], *, streams: bool
 ) -> tuple[Words, ...]:
-    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules."""
+    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules.
+    With `streams`, its responses may be open-ended."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return tuple(slow)
@@ -68,11 +73,51 @@ def lane_lines(
     lines = [*rules, *_with_delay(slow)]
     if not is_grpc:
         lines = [*_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
+        if not streams:
+            lines.insert(0, _no_response_rule((502,) if more else (502, 503)))
     finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
     if gateway.traffic_of(pool).third_parties:
         is_stray = (*if_found(Var.TRIED), *cond("lua.nodegate_is_stray", "eq", 1))
         lines.append(words("http-response", "deny", "if", *is_stray))
     return (*lines, finish, use_pinned)
+
+
+def _no_response_rule(statuses: Sequence[int]) -> Words:
+    """Hold a response back until it is complete or fills the buffer, so that the request can be retried if it breaks off.
+    The `statuses` mean that the node is unavailable."""
+    is_complete = cond("internal.htx.has_eom")
+    is_cut_off = ("!", *is_complete, "!", *cond("internal.htx.free", "lt", FULL_BUFFER_FREE_BYTES))
+    is_unavailable = (*cond("status", *statuses), *is_complete)
+    return words(
+        "tcp-response", "content", "lua.nodegate_no_response", "if", *is_cut_off, "or", *is_unavailable
+    )
+
+
+def conclusion_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+    """Must follow the rules that replace a response."""
+    if not _has_failover(gateway, pool, lane):
+        return ()
+    return (words("http-response", "lua.nodegate_conclude", "if", *if_found(Var.TRIED)),)
+
+
+def repeat_lines(gateway: GatewaySpec, pool: str, lane: str, retries: int) -> tuple[Words, ...]:
+    """Choose the node for a request that the relay's executor repeats. Must follow the other rules that set `Var.AHEAD`."""
+    if not _has_failover(gateway, pool, lane):
+        return ()
+    return (
+        words(
+            "http-request",
+            "lua.nodegate_select",
+            gateway.paths.reads_socket,
+            retries,
+            "if",
+            *if_found(Var.TRIED),
+        ),
+    )
+
+
+def _has_failover(gateway: GatewaySpec, pool: str, lane: str) -> bool:
+    return gateway.guarded.of(pool) is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
 
 
 def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
@@ -84,10 +129,7 @@ def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Word
     )
     if not is_partial or not gateway.traffic_of(pool).third_parties:
         return ()
-    return (
-        words("http-request", "lua.nodegate_own_or_trusted", gateway.paths.reads_socket),
-        words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)),
-    )
+    return (words("http-request", "lua.nodegate_own_or_trusted", gateway.paths.reads_socket),)
 
 
 def _lookup_rules() -> tuple[Words, ...]:
@@ -120,11 +162,37 @@ def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:
 
 
 def header_lines() -> tuple[Words, ...]:
-    """For requests that return from the relay: read the headers about nodes and earlier attempts, before they are removed."""
+    """For requests that return from the relay: read the headers about nodes and earlier attempts, before they are removed.
+    The response names the attempts in turn, unless it is from a further trip, which has done so."""
+    from_lane = cond("be_name", "-m", "beg", "pool_")
+    tried = f"%[var({Var.TRIED})]"
     return (
+        words(
+            "http-after-response",
+            "set-header",
+            ANSWERED,
+            f"%[srv_id] %[srv_name] {tried}",
+            "if",
+            *from_lane,
+            *unless_found(Var.PICK),
+        ),
+        words("http-response", "del-header", TRIED, "if", *from_lane),  # a node's
+        words("http-after-response", "set-header", TRIED, tried, "if", *if_found(Var.REJECTED)),
         set_var(Var.PICK, f"req.hdr({PICK})"),
         set_var(Var.TRIED, f"req.fhdr({TRIED})"),
         set_var(Var.RESENT, f"req.hdr({RESENT})"),
+    )
+
+
+def free_repeat_line() -> Words:
+    """A repeat costs no units, and does not count for its method's rate limits. Must follow the validation."""
+    cost = DecisionField.COST.value
+    without_cost = f'regsub("^(o.{{{cost.start - 1}}}).{{{cost.length}}}","\\1{"0" * cost.length}")'
+    is_rated = f"^(o.{{{DecisionField.RULES.value.start - 1}}}){Rules.RATE_LIMITS}"
+    without_rates = f'regsub("{is_rated}","\\1{Rules.BY_OUTCOME}")'
+    in_log = 'regsub("(cost.:)[0-9]+([[:cntrl:]])","\\10\\2")'  # the last field of its line
+    return set_var(
+        Var.DECISION, f"var({Var.DECISION}),{without_cost},{without_rates},{in_log}", *if_found(Var.TRIED)
     )
 
 

@@ -42,7 +42,7 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ..
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
     request = ",".join((f"var({Var.POOL})", *(f"concat(|,{name})" for name in fields)))
     status = 200 if _is_json_rpc(gateway, pool) else 503
-    lines = [
+    return (
         # A response and its cache entry must be known as the same read.
         set_var(Var.FLOOR, f"var({Var.CACHE}),field(5,|)"),
         set_var(Var.FLOOR, f"{request},lua.nodegate_floor_route"),
@@ -51,10 +51,7 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ..
         set_var(Var.AHEAD, f"var({Var.FLOOR}),field(2,|)", *_routed("use")),
         # The body is gone once a node responds. A larger one is not fully buffered.
         set_var(Var.RESEND, "req.body", *cond("req.body_size", "le", MAX_BUFFERED_BYTES)),
-    ]
-    if not routes_by_height(gateway, pool):  # otherwise `new_block_lines` has this rule
-        lines.append(words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD)))
-    return tuple(lines)
+    )
 
 
 def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:

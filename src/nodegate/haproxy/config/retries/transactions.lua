@@ -45,6 +45,7 @@ do
     local lookups = txn:get_var(Var.LOOKUPS)
     if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body, false) end
     txn:set_var(Var.VERDICT, "served")
+    if txn:get_var(Var.TRIED) then attempts.conclude(txn, 200, body) end
     end_with(txn, success_reply(txn, body))
   end, 1)
 end

@@ -11,8 +11,8 @@
 --   lua.nodegate_cache_deliver  a service that sends a large or compressed cache hit
 --   lua.nodegate_fill           a filter that caches a response which exceeds HAProxy's buffer, as it streams by
 
-local prefix = "var(" .. Var.POOL .. "),concat(|," .. Var.DECISION .. "),nodegate_"
-local lookup, split = prefix .. "cache_lookup", prefix .. "cache_split"
+local for_request = "var(" .. Var.POOL .. "),concat(|," .. Var.DECISION .. "),nodegate_"
+local lookup, split = for_request .. "cache_lookup", for_request .. "cache_split"
 local store = "srv_id,concat(|," .. Var.CACHE .. "),nodegate_cache_store"
 if not native then
   lookup, split, store = "lua.nodegate_cache_lookup", "lua.nodegate_cache_split", "lua.nodegate_cache_store"
@@ -59,7 +59,8 @@ core.register_action("nodegate_cache_wait", { "http-req" }, function(txn)
   local tables = txn.c
   while string.sub(line, 1, 6) == "later|" do
     core.msleep(pause)
-    local ticket, replace = string.match(line, "|(%x+)"), false
+    local ticket = string.match(line, "|(%x+)")
+    local replace
     -- The leader appears in the table shortly after it gets its ticket.
     if tables:table_conn_cur(ticket, FIRST_TABLE) > 0 then
       missing = 0
@@ -108,7 +109,7 @@ function Fill:new() return setmetatable({ size = 0 }, Fill) end
 
 function Fill:http_headers(txn, message)
   if not message:is_resp() then return end
-  self.id, self.server = string.match(txn:get_var(Var.RESPONDER) or "", "^(%d+) (.+)$")
+  self.id, self.server = string.match(txn:get_var(Var.RESPONDER) or "", "^(%d+) (%S+)")
   if self.id and txn.f:status() == 200 then
     self.headers, self.chunks = txn.f:res_hdrs(), {}
     filter.register_data_filter(self, message.channel)

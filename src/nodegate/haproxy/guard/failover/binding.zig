@@ -229,7 +229,7 @@ pub fn inspect(_: ?*const anyopaque, sample: *Sample, _: ?*anyopaque) callconv(.
 // ---- Lua
 
 /// classify(DECISION, BACKEND, STATUS, BODY): the outcome, the name to count it under, whether the body was too short,
-/// and the description of an unmatched error.
+/// whether the result is null, and the description of an unmatched error.
 fn luaClassify(lua: *Lua) callconv(.c) c_int {
     const decision = toString(lua, 1);
     const backend = toString(lua, 2);
@@ -248,6 +248,7 @@ fn luaClassify(lua: *Lua) callconv(.c) c_int {
     var pushed = api.pushString(lua, @tagName(reading.outcome));
     pushed += api.pushString(lua, method);
     pushed += api.pushBoolean(lua, reading.needs_more);
+    pushed += api.pushBoolean(lua, reading.is_null);
     if (reading.unmatched) |failure| pushed += api.pushString(lua, error_patterns.describe(failure));
     return pushed;
 }

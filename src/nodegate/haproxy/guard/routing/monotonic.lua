@@ -14,6 +14,8 @@
 --   nodegate heads POOL REPORT               a command on the runtime socket
 
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
+local known_to_have_floor -- (txn): the set of servers that are, and whether all nodes are. It does not wait
+local await_floor_elsewhere -- (txn, socket): a server that has the floor and has not failed the request, if there is one in time
 local has_complete_logs -- (txn, socket, node, text): false if the node's last response may lack logs (log_index.lua)
 
 do
@@ -65,26 +67,34 @@ do
     for id, preferred, has, open, home, usable, newest, server in string.gmatch(text, NODE_LINE) do
       local node = { id = id, server = server, is_preferred = preferred == "1", has_floor = has == "1", is_open = open == "1" }
       node.is_on_newest_branch = newest == "1"
+      node.has_failed = attempts.has_failed(txn, server)
       if node.is_open then table.insert(state.open, node) end
       local is_home = home == "1"
       if own then is_home = id == own.id end
       local may_serve = server == pinned or (not pinned and (is_home or is_trusted(txn, id)))
       if usable == "1" and may_serve and is_up(txn, server) and not is_unindexed(txn, server) then
         table.insert(state.nodes, node)
-        if is_home then state.home = node end
+        if is_home and not node.has_failed then state.home = node end
+        state.has_working_node = state.has_working_node or not node.has_failed
       end
     end
     return state
   end
 
-  -- A node that has the floor: the client's own, else one that it has just read from, else one that is not a backup.
+  local function rank_of(node)
+    if node.has_failed then return 4 end
+    if node.is_open then return 1 end
+    return node.is_preferred and 2 or 3
+  end
+
+  -- A node that has the floor: the client's own, else one that it has just read from, else one that is not a backup. One that
+  -- has failed the request comes last.
   local function best_node(state, turn)
     if state.home and state.home.has_floor then return state.home end
     local best
     for index = 1, #state.nodes do
       local node = state.nodes[(turn + index) % #state.nodes + 1]
-      if node.has_floor and node.is_open then return node end
-      if node.has_floor and (not best or (node.is_preferred and not best.is_preferred)) then best = node end
+      if node.has_floor and (not best or rank_of(node) < rank_of(best)) then best = node end
     end
     return best
   end
@@ -142,6 +152,14 @@ do
     return true
   end
 
+  function known_to_have_floor(txn)
+    local having = {}
+    if not txn:get_var(Var.FLOOR) then return having, true end
+    local state = read_state(txn)
+    for _, node in ipairs(state.nodes) do having[node.server] = node.has_floor end
+    return having, all_have_floor(state)
+  end
+
   -- Wait for a node that has everything that the client has seen. Returns it, if there is one, and the state.
   local function await_floor(txn, socket)
     local pool, deadline, turn = txn:get_var(Var.POOL), now_ms() + LOOK_DEADLINE_MS, math.random(1000)
@@ -170,10 +188,18 @@ do
         state = read_state(txn, true)
         node = best_node(state, turn)
       end
-      local is_final = node and (not needs_home or node == state.home)
+      local awaits_other = node and node.has_failed and state.has_working_node and look < #LOOK_DELAYS_MS
+      local is_final = node and (not needs_home or node == state.home) and not awaits_other
       if is_final or now_ms() > deadline then return node, state end
     end
     return nil, state
+  end
+
+  function await_floor_elsewhere(txn, socket)
+    if not txn:get_var(Var.FLOOR) or not read_state(txn).has_working_node then return end
+    local node, state = await_floor(txn, socket)
+    txn:set_var(Var.FLOOR, state.ticket)
+    return node and not node.has_failed and node.server
   end
 
   -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.
@@ -185,6 +211,7 @@ do
 
   core.register_action("nodegate_await_floor", { "http-req" }, function(txn, socket)
     if txn.f:nbsrv() == 0 then return end -- HAProxy's own error says more
+    if txn:get_var(Var.TRIED) and not txn:get_var(Var.PINNED) then return end -- `nodegate_select` is about to wait
     if has_third_parties(txn) then
       if not read_state(txn).home then find_own_node(txn, socket) end
       if #read_state(txn).nodes == 0 then return end -- load balancing chooses, and the response is checked
@@ -304,7 +331,10 @@ do
   -- on another branch. If that is the newer one, the client follows it, and if it is the older one, its result is an orphan.
   -- While nobody can tell, either copy may be wrong, so the request waits. `own` is a copy that the finder's must improve on.
   local function resend(txn, socket, max_bytes, finder, own)
-    local function is_usable(copy) return #copy.text <= max_bytes and has_complete_logs(txn, socket, copy.node, copy.text) end
+    local function is_usable(copy)
+      if #copy.text <= max_bytes then return has_complete_logs(txn, socket, copy.node, copy.text) end
+      txn:set_var(Var.REJECTED, 1)
+    end
     local deadline = now_ms() + LOOK_DEADLINE_MS
     local failures = 0
     local has_lost_finder = false -- one that fails is replaced once
@@ -358,6 +388,9 @@ do
     end
     txn:set_var(Var.RESENT_TO, copy.headers[Header.NODE][0])
     txn:set_var(Var.VERDICT, "served")
+    txn:unset_var(Var.REJECTED)
+    attempts.log(txn)
+    attempts.conclude(txn, copy.status, copy.text)
     return reply
   end
 
@@ -367,6 +400,7 @@ do
   end
 
   local function resent_reply(txn, socket, max_bytes, finder, own)
+    if not txn:get_var(Var.RESEND) then txn:set_var(Var.REJECTED, 1) end
     local copy = txn:get_var(Var.RESEND) and resend(txn, socket, max_bytes, finder, own)
     if copy then return node_reply(txn, copy) end
     return error_reply(txn, string.format(NO_FLOOR, read_state(txn).height))
@@ -374,7 +408,7 @@ do
 
   -- True if the responding node was chosen for a lookup, because it may have what the client's own node lacks.
   local function is_from_finder(txn)
-    local is_retried = string.find(txn:get_var(Var.TRIED) or "", "=behind$")
+    local is_retried = string.find(txn:get_var(Var.TRIED) or "", "=behind")
     return txn:get_var(Var.LOOKUPS) and (is_retried or txn:get_var(Var.AHEAD) == txn.f:srv_name())
   end
 
@@ -384,6 +418,7 @@ do
     close_reads(socket, txn:get_var(Var.POOL), read_state(txn), responder)
     if not is_older(txn) then return end
     if not is_trusted(txn, responder.id) then set_own_node(txn, responder) end
+    if not attempts.has_failed(txn, responder.server) then attempts.add(txn, responder.server, "older") end
     replace_response(txn, resent_reply(txn, socket, tonumber(max_bytes), is_from_finder(txn) and responder))
   end, 2)
 
@@ -426,6 +461,7 @@ do
     end
     if not has_complete_logs(txn, socket, node, copy.text) then return end
     if #copy.text > max_bytes then return finds_missing(txn, copy, own) and error_reply(txn, TOO_LONG) end
+    attempts.add(txn, own.node.server, "behind")
     if not ticket or is_new_enough(copy, ticket, true) then return node_reply(txn, copy) end
     return resent_reply(txn, socket, max_bytes, node, own)
   end

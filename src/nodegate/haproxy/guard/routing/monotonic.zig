@@ -567,7 +567,7 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
         .node = fields.node,
         .server = server,
         .is_home = fields.detour.len == 0,
-        .is_retried_lookup = std.mem.endsWith(u8, fields.detour, "=behind"),
+        .is_retried_lookup = classify.contains(fields.detour, "=behind"),
         .body = body,
     };
     if (!check(&ticket, response, now)) try out.writeAll("older");

@@ -15,8 +15,9 @@ from nodegate.haproxy.contract.decision import Decision, Refusal
 from nodegate.haproxy.contract.headers import CHARGED, CLIENT_NETWORK, PICK
 from nodegate.relay.http.client import Client
 from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, Read, receive
+from nodegate.relay.requests.executor import decision_header
 from nodegate.relay.requests.parsed import admitted
-from nodegate.relay.requests.sender import Sender, call_headers, decision_header
+from nodegate.relay.requests.sender import Sender, call_headers
 from nodegate.relay.tasks import BackgroundTasks
 
 NO_NODE = "no node for validators can take the request now, try again soon"

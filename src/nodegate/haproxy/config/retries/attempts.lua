@@ -1,0 +1,65 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: the record of a request's discarded attempts. HAProxy's retries and the relay's executor share it.
+--
+-- txn.tried has ` SERVER=REASON` for each, in order. `RetryReason` in common/model/call_stats.py explains the reasons.
+
+local attempts = {}
+
+do
+  local WORD = "([^ =]+)=(%a+)"
+  local CATCHING_UP = { behind = true, older = true }
+  local node_ids = Map.new("maps/nodes.map", Map._str) -- as in paths.py
+
+  -- The attempts as a list of { server, reason }, and the last reason by server.
+  function attempts.of(txn)
+    local list, reasons = {}, {}
+    for server, reason in string.gmatch(txn:get_var(Var.TRIED) or "", WORD) do
+      table.insert(list, { server = server, reason = reason })
+      reasons[server] = reason
+    end
+    return list, reasons
+  end
+
+  -- True unless the server is untried, or may serve the request once it has caught up.
+  function attempts.has_failed(txn, server)
+    if not txn:get_var(Var.TRIED) then return false end
+    local _, reasons = attempts.of(txn)
+    return reasons[server] ~= nil and not CATCHING_UP[reasons[server]]
+  end
+
+  -- The access log gets the record with the decision's fields, so that other requests pay nothing for it.
+  function attempts.log(txn)
+    local start, fields, rest = string.match(txn:get_var(Var.DECISION), "^([^\n]*\n[^\n]*\n)([^\n]*)(.*)$")
+    if not start then return end -- one of the gateway's own calls
+    local words = {}
+    for index, attempt in ipairs((attempts.of(txn))) do
+      local node = node_ids:lookup(attempt.server .. "/" .. txn:get_var(Var.POOL)) or attempt.server
+      words[index] = node .. "=" .. attempt.reason
+    end
+    fields = string.gsub(fields, ',"tried":"[^"]*"', "")
+    fields = fields .. ',"tried":"' .. table.concat(words, " ") .. '"'
+    local resent_to = txn:get_var(Var.RESENT_TO)
+    if resent_to then fields = fields .. ',"resent_to":"' .. resent_to .. '"' end
+    txn:set_var(Var.DECISION, start .. fields .. rest)
+  end
+
+  function attempts.add(txn, server, reason)
+    txn:set_var(Var.TRIED, (txn:get_var(Var.TRIED) or "") .. " " .. server .. "=" .. reason)
+    attempts.log(txn)
+  end
+
+  local NODE_FAULTS = { internal = true, missing = true, pruned = true, unsupported = true, refused = true }
+
+  -- The client gets this response. If it is a success, the call was rescued, and the earlier nodes' errors were their faults.
+  function attempts.conclude(txn, status, body)
+    local backend, list, reasons = txn.f:be_name(), attempts.of(txn)
+    local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body)
+    if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
+    for server, reason in pairs(reasons) do
+      if NODE_FAULTS[reason] then guard.count(backend, server, "confirmed-" .. reason, method) end
+    end
+    local is_still_missing = list[1].reason == "behind" and is_null
+    if not is_still_missing then guard.count(backend, list[1].server, "rescued-" .. list[1].reason, method) end
+  end
+end

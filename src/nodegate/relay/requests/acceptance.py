@@ -1,0 +1,59 @@
+"""The executor's decisions: whether an attempt is accepted, and whether another one may follow. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from http import HTTPStatus
+
+from msgspec import Struct
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
+from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
+
+MAX_SENDS = 6
+"""Of one request. Its lane usually ends the attempts sooner, by the pool's `retries` and by their reasons."""
+
+_UNAVAILABLE = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
+
+_POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
+"""HAProxy's rules that apply to all nodes, so that a repeat cannot help."""
+
+_DOUBTFUL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INTERNAL})
+"""After these, the node may have accepted a transaction."""
+
+
+class Rejection(Struct, frozen=True):
+    """`attempts` are all of the request's discarded ones; none if no lane has named the node of this one."""
+
+    attempts: tuple[Attempt, ...] = ()
+
+    @property
+    def may_have_arrived(self) -> bool:
+        return not self.attempts or any(each.reason in _DOUBTFUL for each in self.attempts)
+
+
+def rejection_of(
+    status: int, headers: Mapping[str, str], found: RetryReason | None, *, is_unbuffered: bool
+) -> Rejection | None:
+    """None if the response is accepted. Its lane has checked the beginning, and `found` is the fault in the rest, if any.
+    HAProxy cannot retry a request that `is_unbuffered`."""
+    if tried := headers.get(TRIED):
+        return Rejection(parse_attempts(tried))
+    if is_unbuffered and status in _UNAVAILABLE and headers.get(RULE) not in _POOL_WIDE_RULES:
+        found = RetryReason.FAILED
+    if found is None:
+        return None
+    _, _, answered = headers.get(ANSWERED, "").partition(" ")
+    server, _, tried = answered.partition(" ")
+    if not server:
+        return Rejection()
+    earlier = parse_attempts(tried)
+    attempt = Attempt(server, found)
+    is_recorded = found is RetryReason.FAILED and earlier[-1:] == (attempt,)
+    return Rejection(earlier if is_recorded else (*earlier, attempt))
+
+
+def has_budget(sends: int, elapsed: float, timeout: float) -> bool:
+    """Whether another attempt may start, `elapsed` seconds after the first. `timeout` is that of the request's method."""
+    return sends < MAX_SENDS and elapsed < timeout

@@ -1,0 +1,165 @@
+"""The executor: sends a client's request through HAProxy until a response is accepted, under one deadline and one bill.
+
+The request's lane selects each node, given the attempts so far, and checks the beginning of each response. The executor
+has the whole request and sees the whole response, so it makes the attempts that HAProxy's buffer cannot.
+See docs/decisions/failover.md."""
+
+from __future__ import annotations
+
+import base64
+import time
+import zlib
+from collections.abc import Callable
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import format_attempts
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, DECISION, PICK, RESENT, RULE, TRIED
+from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.guard import receipts
+from nodegate.haproxy.guard.library import Guard
+from nodegate.relay.billing import Bill, billed_only
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.messages import Fields
+from nodegate.relay.memory.budget import Reservation
+from nodegate.relay.requests.acceptance import Rejection, has_budget, rejection_of
+from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse, Read, hold_back, receive
+from nodegate.relay.requests.scanner import is_array
+
+_GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
+
+
+class Job(Struct, frozen=True, kw_only=True):
+    """A request for HAProxy, which validates it unless it has a `decision`. With `reuse`, its first attempt may take an
+    idle connection."""
+
+    method: str = "POST"
+    target: str
+    fields: Fields
+    body: bytes
+    decision: Decision | None = None
+    read: Read = Read.FIRST_CHUNK
+    reuse: bool = False
+
+
+def decision_header(decision: Decision | None) -> dict[str, str]:
+    """Saves HAProxy from validating a returning request again."""
+    if decision is None:
+        return {}
+    return {DECISION: base64.b64encode(decision.serialize().encode()).decode()}
+
+
+class Executor:
+    """Runs one job. Responses count against `reservation`, and the receipt goes on `bill`. `guard` returns the guard of
+    the request's pool, if that is available."""
+
+    def __init__(
+        self, gateway: Client, reservation: Reservation, bill: Bill, guard: Callable[[], Guard | None]
+    ) -> None:
+        self._gateway = gateway
+        self._reservation = reservation
+        self._bill = bill
+        self._guard = guard
+        self._has_receipt = False
+
+    async def run(self, job: Job, clock: Callable[[], float] = time.monotonic) -> HttpResponse:
+        """The accepted response, or else the last one. Raises OverBudget, and OSError if there is none."""
+        started = clock()
+        sends = 1
+        response, rejection = await self._attempt(job)
+        try:
+            while rejection and (repeat := self._repeat(job, rejection, sends, clock() - started)):
+                job = repeat
+                sends += 1
+                following, rejection = await self._attempt(job)
+                if following and PICK in following.headers:  # the lane has no further node
+                    following.close()
+                    break
+                if response:
+                    response.close()
+                response = following
+        except BaseException:
+            if response:
+                response.close()
+            raise
+        if response is None:
+            raise ConnectionResetError("no node has completed a response")
+        return response
+
+    async def _attempt(self, job: Job) -> tuple[HttpResponse | None, Rejection | None]:
+        """The response, unless it is lost, and its rejection, unless it is accepted."""
+        fields = [*job.fields, *decision_header(job.decision).items()]
+        try:
+            reply = await self._gateway.request(job.method, job.target, fields, job.body, reuse=job.reuse)
+        except OSError:
+            return None, Rejection()
+        self._has_receipt = True
+        self._bill.add(reply.headers.pop(CHARGED, ""))
+        try:
+            response = await receive(reply, self._reservation, job.read)
+            if response.rest is not None:
+                await hold_back(response, self._reservation)
+        except OSError:
+            return None, rejection_of(reply.status, reply.headers, RetryReason.BROKEN, is_unbuffered=False)
+        is_unbuffered = len(job.body) > MAX_BUFFERED_BODY_BYTES
+        fault = self._late_fault(job, response)
+        rejection = rejection_of(reply.status, reply.headers, fault, is_unbuffered=is_unbuffered)
+        if TRIED in reply.headers and RULE in reply.headers and reply.headers.get("content-length") == "0":
+            return None, rejection  # only the lane's report of a lost connection
+        return response, rejection
+
+    def _late_fault(self, job: Job, response: HttpResponse) -> RetryReason | None:
+        """A node's fault in the response to a batch, if that is too long for its lane to have seen all of it."""
+        if response.rest is not None or not is_array(job.body) or ANSWERED not in response.headers:
+            return None
+        text = _decoded(response)
+        if len(text) <= INSPECTED_BYTES or b'"error"' not in text or (guard := self._guard()) is None:
+            return None
+        outcome = guard.classify(response.status, bytes(text)).outcome
+        return RetryReason(outcome) if outcome.is_fault else None
+
+    def _repeat(self, job: Job, rejection: Rejection, sends: int, elapsed: float) -> Job | None:
+        """The job for the next attempt; None if the request must not be sent again."""
+        guard = self._guard()
+        decision = job.decision
+        # Without a decision, a request may have returned to the relay, where it has had an executor of its own.
+        if decision is None and rejection.attempts and guard is not None:
+            decision = guard.validate_body(job.body)
+        if decision is None or decision.allowed is None:
+            return None
+        if not has_budget(sends, elapsed, decision.allowed.timeout_ms / 1000):
+            return None
+        headers = {TRIED: format_attempts(rejection.attempts)} if rejection.attempts else {}
+        if not decision.allowed.idempotent:
+            if guard is None or decision.is_batch:
+                return None
+            if (transaction := guard.transaction(decision.call.method, job.body)) is None:
+                return None
+            if rejection.may_have_arrived:
+                headers[RESENT] = transaction
+        return self._free(job, headers)
+
+    def _free(self, job: Job, headers: dict[str, str]) -> Job:
+        """The job with these headers, and without its cost. An API key's receipt comes only with a reply."""
+        decision = job.decision
+        if decision is None:
+            headers[CHARGED] = receipts.CHARGED
+        elif self._has_receipt:
+            decision = decision.without_cost()
+        else:
+            decision = billed_only(decision)
+        fields = [field for field in job.fields if field[0] not in headers]
+        return replace(job, fields=[*fields, *headers.items()], decision=decision, reuse=False)
+
+
+def _decoded(response: HttpResponse) -> bytes | bytearray:
+    """The body without its compression, up to `MAX_HELD_BYTES`; empty if that is unknown or damaged."""
+    if "content-encoding" not in response.headers:
+        return response.body
+    try:
+        return zlib.decompressobj(_GZIP_OR_ZLIB).decompress(response.body, MAX_HELD_BYTES)
+    except zlib.error:
+        return b""

@@ -1,0 +1,177 @@
+"""One node of three fails a request, in every combination of sizes, transport, call and failure."""
+
+from __future__ import annotations
+
+import gzip
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import product
+from typing import Any
+
+import aiohttp
+import pytest
+from eth_utils import keccak
+
+from nodegate.core.policy.values import key_hash
+from nodegate.haproxy.runtime.key_files import KeyFiles
+from support import until
+from support.dataplane.dataplane_support import CutOff, Request, http
+from support.dataplane.policy_rig import BEHIND, PolicyRig
+from support.dataplane.rpc_nodes import ADDRESS, encoded, rpc
+
+pytestmark = pytest.mark.scenario
+
+SMALL, LARGE = 1000, 200_000
+REQUEST_PADDING = (0, 10_000, 40_000)
+"""Within HAProxy's buffer, near its end, and beyond it."""
+
+FAILURES = ("closed", "502", "503", "broken", "broken chunks", "internal", "unsupported", "compressed")
+ERRORS = {
+    "internal": {"code": -32603, "message": "Internal error"},
+    "unsupported": {"code": -32601, "message": "Method not found"},
+    "compressed": {"code": -32601, "message": "Method not found"},
+}
+READS = {
+    "evm": rpc("eth_getTransactionCount", ADDRESS, "latest"),
+    "rebased": rpc("iotax_getBalance", "0x" + "11" * 32),
+}
+RAW = bytes.fromhex("02" + "ab" * 60)
+TRANSACTION = rpc("eth_sendRawTransaction", "0x" + RAW.hex())
+SECRET = "k" * 40
+POLICY = f"""{BEHIND}
+[keys.acme]
+hash = "{key_hash(SECRET.encode())}"
+[budget]
+per_10s = 10000000
+per_1m = 10000000
+"""
+
+
+@dataclass
+class Cell:
+    """The first node that gets the call with the id `last` fails it every time. A batch has a read before that call."""
+
+    kind: str
+    padding: int
+    response_bytes: int
+    is_batch: bool
+    over_websocket: bool
+    is_transaction: bool
+    failure: str
+    reached: list[str] = field(default_factory=list)
+
+    @property
+    def is_streamed_by_haproxy(self) -> bool:
+        """The node fails after HAProxy has begun to forward its response, and the relay does not have the request."""
+        fails_late = self.failure.startswith("broken") or (self.is_batch and self.failure in ERRORS)
+        in_haproxy = not self.over_websocket and self.padding < REQUEST_PADDING[-1]
+        return fails_late and in_haproxy and self.response_bytes == LARGE
+
+    @property
+    def calls(self) -> list[dict[str, Any]]:
+        last = TRANSACTION if self.is_transaction else READS[self.kind]
+        return [READS[self.kind]] * self.is_batch + [last | {"id": "last"}]
+
+    @property
+    def body(self) -> str:
+        """The padding is within the last call, so that it survives the splitting of a batch."""
+        text = json.dumps(self.calls if self.is_batch else self.calls[0])
+        return text.replace('"last",', '"last",' + " " * self.padding)
+
+    def success(self, call: dict[str, Any]) -> dict[str, Any]:
+        result = keccak(RAW).hex() if call["method"] == TRANSACTION["method"] else "1" * self.response_bytes
+        return {"jsonrpc": "2.0", "id": call["id"], "result": "0x" + result}
+
+    def respond(self, node: str, request: Request) -> bytes | None:
+        document = json.loads(request.body)
+        calls = document if isinstance(document, list) else [document]
+        responses = [self.success(call) for call in calls]
+        fails = False
+        if calls[-1]["id"] == "last":
+            self.reached.append(node)
+            fails = node == self.reached[0]
+            if error := self._error(fails=fails):
+                responses[-1] = {"jsonrpc": "2.0", "id": "last", "error": error}
+        body = encoded(responses if isinstance(document, list) else responses[0])
+        return self._failed(body, request) if fails else http(body)
+
+    def _error(self, *, fails: bool) -> dict[str, Any] | None:
+        if fails:
+            return ERRORS.get(self.failure)
+        was_passed_on = self.is_transaction and self.failure not in {"unsupported", "compressed"}
+        return {"code": -32000, "message": "already known"} if was_passed_on else None
+
+    def _failed(self, body: bytes, request: Request) -> bytes | None:
+        half = len(body) // 2
+        match self.failure:
+            case "closed":
+                return None
+            case "502" | "503":
+                return http(b"unavailable", int(self.failure))
+            case "broken":
+                return CutOff(http(body)[:-half])
+            case "broken chunks":
+                return CutOff(
+                    b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" % (half, body[:half])
+                )
+            case "compressed" if "gzip" in request.headers.get("accept-encoding", ""):
+                return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
+        return http(body)
+
+
+def cells(kind: str) -> Iterator[Cell]:
+    both = (False, True)
+    for values in product(REQUEST_PADDING, (SMALL, LARGE), both, both, both, FAILURES):
+        cell = Cell(kind, *values)
+        if kind != "evm" and (cell.is_transaction or cell.over_websocket):  # its policy has neither
+            continue
+        if cell.is_transaction and cell.response_bytes == LARGE:
+            continue
+        if not cell.is_streamed_by_haproxy:  # see "Requests" in docs/limitations.md
+            yield cell
+
+
+async def send(session: aiohttp.ClientSession, cell: Cell) -> Any:
+    try:
+        if cell.over_websocket:
+            async with session.ws_connect("/") as socket:
+                await socket.send_str(cell.body)
+                return await socket.receive_json()
+        async with session.post("/", data=cell.body) as response:
+            assert not {"x-nodegate-tried", "x-nodegate-answered"} & set(map(str.lower, response.headers))
+            return await response.json(content_type=None)
+    except (aiohttp.ClientError, ValueError) as error:
+        return error
+
+
+def billed_calls(rig: PolicyRig) -> int:
+    files = KeyFiles(rig.driver.paths)
+    parts = [part for each in files.counter_files().items() for part in files.read_counters(*each)[1]]
+    methods = {call["method"] for call in (*READS.values(), TRANSACTION)}
+    return sum(count.calls for part in parts for count in part.counts if count.method in methods)
+
+
+@pytest.mark.parametrize(("kind", "binding"), [("evm", "auto"), ("evm", "lua"), ("rebased", "auto")])
+async def test_a_second_node_serves_the_call_and_it_is_billed_once(kind: str, binding: str) -> None:
+    headers = {"X-Forwarded-For": "192.0.2.1", "X-Api-Key": SECRET, "Content-Type": "application/json"}
+    async with (
+        PolicyRig(POLICY, kind=kind, gateway={"guard_binding": binding}) as rig,
+        aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
+    ):
+        nodes = [await rig.serve(name) for name in ("one", "two", "three")]
+        failed = []
+        for cell in cells(kind):
+            for node in nodes:
+                node.answer = partial(cell.respond, node.name)
+            response = await send(session, cell)
+            is_served = (response if cell.is_batch else [response]) == [
+                cell.success(call) for call in cell.calls
+            ]
+            if not is_served or len(cell.reached) != 2:
+                failed.append(f"{cell}: {str(response)[-150:]}")
+        assert not failed, "\n".join(failed)
+        expected = sum(len(cell.calls) for cell in cells(kind))
+        await until(lambda: billed_calls(rig) >= expected, what="all calls are billed")
+        assert billed_calls(rig) == expected
