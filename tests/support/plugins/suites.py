@@ -29,7 +29,7 @@ EXTENDED = (
     "released/test_customers.py", "contract/test_*kubernetes*.py",
     # Programs from Debian or conda-forge that check what nodegate renders.
     "unit/tools/render/test_consul.py", "unit/tools/render/test_keepalived.py", "unit/tools/render/test_prometheus.py",
-    "unit/test_chart.py",
+    "unit/test_chart.py", "guard/test_lua_lint.py",
     "consistency/test_anvil.py",  # anvil, from npm
     "released/test_json_types.py", "released/test_transient.py",  # whole gateways
 )  # fmt: skip

@@ -15,9 +15,9 @@
 
 local MAP_FILE, LIBRARY, POOLS, BINDING = ...
 
-local open, problem = package.loadlib(LIBRARY, "luaopen_guard")
-if not open then error("the guard cannot be loaded: " .. tostring(problem), 0) end
-local guard = open()
+local open_guard, load_error = package.loadlib(LIBRARY, "luaopen_guard")
+if not open_guard then error("the guard cannot be loaded: " .. tostring(load_error), 0) end
+local guard = open_guard()
 
 if not guard.pools(POOLS) then error("the guard cannot read its pools: " .. POOLS, 0) end
 
