@@ -10,7 +10,7 @@ import pytest
 from nodegate.common.model import ChangeKind, ServerState
 from nodegate.common.model.trust import Trust
 from nodegate.relay.members import Members
-from support.dataplane.dataplane_support import http
+from support.dataplane.dataplane_support import drained, http
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
@@ -77,6 +77,25 @@ async def test_status_503_and_a_dead_trusted_node_take_no_client_to_a_third_part
         pool.reset(UNAVAILABLE, RIGHT, FALSE)
         assert (await pool.rig.ask(encoded(BALANCE), by=client)).status == 503
         assert not pool.reached[2]
+
+
+async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_transaction_has_died() -> None:
+    async with rpc_pool() as pool:
+        await set_owners(pool, node0="alice", node2="eve")
+        clients = [await client_of(pool, 0), await client_of(pool, 2)]
+        volunteers = [each for each in pool.rig.wanted.values() if each.name != "node1"]
+        await pool.rig.do(ChangeKind.SET_STATE, *map(drained, volunteers))
+        for client in clients:
+            await pool.rig.ask(encoded(rpc("eth_sendRawTransaction", "0x02abcdef")), by=client)
+        await pool.rig.do(ChangeKind.SET_STATE, *volunteers)
+
+        async def results() -> list[str]:
+            return [(await pool.rig.ask(encoded(BALANCE), by=client)).json["result"] for client in clients]
+
+        pool.reset(RIGHT, responding({"result": "0x2"}), FALSE)
+        assert await results() == ["0x2", "0x2"]
+        await pool.nodes[1].stop()
+        assert await results() == ["0x1", "0xbad"]
 
 
 async def test_a_lane_without_the_clients_node_gives_it_a_trusted_one() -> None:

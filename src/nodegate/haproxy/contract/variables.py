@@ -106,7 +106,7 @@ class Var(StrEnum):
     DECIDED = "txn.decided"  # the request has returned with a decision, so this is its last trip
     HITS = "txn.hits"  # the request only reports these hits of the persistent cache (`relay.finalized`)
     FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
-    RESPONDER = "txn.responder"  # the id and name of the server that responded on that second trip
+    RESPONDER = "txn.responder"  # the id and name of the server that responded on a further trip
     STORED = "txn.stored"  # never set: evaluating its sample stores the response, or bills it
     SPLIT = "txn.split"  # which calls of a batch are cached, if it is split for that reason
 
@@ -115,6 +115,7 @@ class Var(StrEnum):
     # `affinity`.
     HASH_KEY = "txn.hash_key"  # the value hashed to pick a node: the client's network, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
+    WRITTEN_TO = "txn.written_to"  # the server that has just taken a transaction from the client
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
     INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
     NOT_INDEXED = "txn.not_indexed"  # the error response if a reorg replaces such a block

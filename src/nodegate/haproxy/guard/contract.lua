@@ -113,6 +113,7 @@ local Var = {
   ANNOUNCED = "txn.announced",
   HASH_KEY = "txn.hash_key",
   AHEAD = "txn.ahead",
+  WRITTEN_TO = "txn.written_to",
   SERVING = "txn.serving",
   INDEXED = "txn.indexed",
   NOT_INDEXED = "txn.not_indexed",

@@ -5,9 +5,9 @@ Latency-aware routing changes the weights of healthy nodes, and the next node ma
 
 from __future__ import annotations
 
-from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE
+from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import set_var, unless_found
+from nodegate.haproxy.config.language.conditions import cond, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.variables import Var
 
@@ -18,15 +18,18 @@ _LANES = frozenset({WRITE_LANE, MAIN_LANE, BLOCKS_LANE, RECEIPTS_LANE})
 
 
 def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """For a sticky lane, after all rules that read `Var.HASH_KEY`. A request that is spread has another key, or none."""
+    """For a sticky lane, after its other `use-server` rules. A request that is spread has another key, or none."""
     policy = gateway.guarded.of(pool)
     # Outside EVM any read may show a transaction that is not in a block yet.
     if policy is None or not (lane in _LANES or policy.monotonic):
         return ()
     of_pool = f"concat(|,{Var.POOL})"
-    stay = set_var(
-        Var.HASH_KEY, f"var({Var.HASH_KEY}),{of_pool},lua.nodegate_last_write,lua.nodegate_ring_key"
+    written_to = (
+        f"var({Var.HASH_KEY}),{of_pool},lua.nodegate_last_write,"
+        f"lua.nodegate_server_name({backend_name(pool, lane)}),set-var({Var.WRITTEN_TO})"
     )
+    # The hash key stays the client's, so that it returns to its own node if this one fails.
+    stay = words("use-server", f"%[var({Var.WRITTEN_TO})]", "if", *cond(written_to, "-m", "found"))
     if lane != WRITE_LANE:
         return (stay,)
     # The copies of a broadcast would move the client to whichever node responds last.

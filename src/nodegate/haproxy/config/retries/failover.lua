@@ -16,7 +16,7 @@
 --   lua.nodegate_own_or_trusted   an action, with a SOCKET: sets txn.ahead to a trusted node if the lane lacks the client's own
 --   lua.nodegate_pick             an action on a request from the relay: chooses its node
 --   lua.nodegate_report_quorum    an action on a response from the relay: records a quorum read's disagreement
---   lua.nodegate_ring_key         a converter from the id of a server to a value for txn.hash_key that selects it
+--   lua.nodegate_server_name      a converter, with a BACKEND: from the id of a server to its name, unless it is draining
 --   nodegate outcomes             a command on the runtime socket: the counts since it was last used
 
 guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
@@ -133,7 +133,24 @@ do
     return hash_keys[id]
   end
 
-  core.register_converters("nodegate_ring_key", function(id) return hash_key_for(tonumber(id)) end)
+  local names = {} -- of servers, by backend and id
+  local function server_with_id(backend, id)
+    local servers, key = core.backends[backend].servers, backend .. " " .. id
+    local known = names[key] and servers[names[key]]
+    if known and tonumber(known.puid) == id then return known end
+    names[key] = nil
+    for name, server in pairs(servers) do
+      if tonumber(server.puid) == id then names[key] = name end
+    end
+    return names[key] and servers[names[key]]
+  end
+
+  core.register_converters("nodegate_server_name", function(id, backend)
+    local server = server_with_id(backend, tonumber(id))
+    if not server then return end
+    local is_draining = server:is_draining()
+    if is_draining ~= true and is_draining ~= 1 then return server.name end -- its type depends on HAProxy's version
+  end)
 
   -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.
   local function can_serve(txn, name)

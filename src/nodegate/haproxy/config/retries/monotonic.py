@@ -36,7 +36,7 @@ def target_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
 
 
 def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """For a sticky lane, after the other rules that set `Var.AHEAD` or read `Var.HASH_KEY`, but before `writer_lines`."""
+    """For a sticky lane, after the other rules that set `Var.AHEAD` or read `Var.HASH_KEY`."""
     if not _applies(gateway, pool, lane):
         return ()
     fields = (Var.FLOOR, Var.PINNED, Var.HASH_KEY, Var.TARGET, Var.DECISION)
