@@ -280,6 +280,26 @@ async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_prob
         assert (line["tried"], line["resent_to"]) == (f"{pool.other_node.name}=older", pool.other_node.name)
 
 
+async def test_a_block_in_a_replaced_response_is_not_credited_to_the_lagging_node() -> None:
+    whole_block = ("eth_getBlockByNumber", "latest", True)  # takes the cache's fill route
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        await pool.read(*RECEIPT)
+        await pool.move_client()
+        assert (await pool.read(*whole_block))["number"] == "0x6"
+        assert await pool.read(*NONCE) == "6a"
+
+
+async def test_the_only_node_with_the_block_keeps_serving_although_it_fails_some_calls() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        assert await pool.read(*NONCE) == "6a"
+        await pool.move_client()
+        failures = [http(b"", status=502)] * 2
+        pool.own_node.answer = lambda request: failures.pop() if failures else pool.own.respond(request)
+        assert await pool.read(*NONCE) == "6a"
+
+
 def with_nonce_response(chain: Chain, response: bytes | None) -> Answer:
     return lambda request: response if NONCE[0].encode() in request.body else chain.respond(request)
 

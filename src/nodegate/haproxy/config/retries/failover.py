@@ -165,17 +165,13 @@ def header_lines() -> tuple[Words, ...]:
     """For requests that return from the relay: read the headers about nodes and earlier attempts, before they are removed.
     The response names the attempts in turn, unless it is from a further trip, which has done so."""
     from_lane = cond("be_name", "-m", "beg", "pool_")
+    is_named = (*from_lane, *unless_found(Var.PICK))
+    answered = words("http-after-response", "set-header", ANSWERED)
     tried = f"%[var({Var.TRIED})]"
     return (
-        words(
-            "http-after-response",
-            "set-header",
-            ANSWERED,
-            f"%[srv_id] %[srv_name] {tried}",
-            "if",
-            *from_lane,
-            *unless_found(Var.PICK),
-        ),
+        (*answered, f"%[srv_id] %[srv_name] {tried}", "if", *is_named),
+        # The cache learns heights from a response. Credited to the lagging first node, they would end its clients' floors.
+        (*answered, f"%[var({Var.RESPONDER})] {tried}", "if", *if_found(Var.RESPONDER), *is_named),
         words("http-response", "del-header", TRIED, "if", *from_lane),  # a node's
         words("http-after-response", "set-header", TRIED, tried, "if", *if_found(Var.REJECTED)),
         set_var(Var.PICK, f"req.hdr({PICK})"),

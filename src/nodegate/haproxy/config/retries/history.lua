@@ -98,6 +98,9 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
     reply:add_header("content-type", "application/json")
     reply:set_body(problem)
   else
+    -- A filled list keeps the first node's transactions, which no other node vouches for.
+    local responder = not is_trytes and found.headers[Header.ANSWERED]
+    if responder then txn:set_var(Var.RESPONDER, responder[0]) end
     record_as_seen(txn, found, text)
     if txn.f:fe_name() ~= "calls" then found.headers[Header.SOURCE] = nil end -- only for the relay
     for name, values in pairs(found.headers) do

@@ -20,7 +20,7 @@ do
     local method = guard.transaction_lookup(pool, txn:get_var(Var.DECISION))
     if not method then return false end
     local body = string.format('{"jsonrpc":"2.0","id":1,"method":"%s","params":["%s"]}', method, hash)
-    local response = call_node(socket, pool, { server = txn.f:srv_name() }, { body = body }, LOOKUP_TIMEOUT_MS)
+    local response = read_from_node(socket, pool, { server = txn.f:srv_name() }, { body = body }, LOOKUP_TIMEOUT_MS)
     local result = response and match(response.body or "", '"result"%s*:%s*({.*)')
     return result ~= nil and string.find(string.lower(result), hash, 1, true) ~= nil
   end

@@ -82,7 +82,19 @@ local function call_node(socket, pool, node, request, timeout_ms)
     return server and response
   end
   if server == node.server then return response end
-  guard.report_unreachable(pool, node.server)
+end
+
+-- Like `call_node`, for one of the gateway's cheap reads. The only node with a client's block may fail a part of its calls,
+-- so it counts as unreachable only after several failures, or a timeout.
+local function read_from_node(socket, pool, node, request, timeout_ms)
+  local MAX_ATTEMPTS = 3
+  local deadline = now_ms() + timeout_ms // 2
+  for _ = 1, MAX_ATTEMPTS do
+    local response = call_node(socket, pool, node, request, timeout_ms)
+    if response then return response end
+    if now_ms() > deadline then break end
+  end
+  if node.server then guard.report_unreachable(pool, node.server) end
 end
 
 -- The requests that show whether a node has a block, by default its head; the field with the height; and what that proves.
@@ -111,7 +123,7 @@ local function ask_for_block(socket, pool, node, height, timeout_ms)
   local body
   for _, request in ipairs(requests) do
     local started = guard.stamp(pool)
-    local response = call_node(socket, pool, node, request, timeout_ms or DEFAULT_TIMEOUT_MS)
+    local response = read_from_node(socket, pool, node, request, timeout_ms or DEFAULT_TIMEOUT_MS)
     if not response then return end
     body = response.body or ""
     local found = guard.learn_block(concat({ pool, node.id, node.server, started, evidence, field }, "|"), body)

@@ -241,7 +241,8 @@ do
     local request = { body = body ~= "" and body or nil, target = txn:get_var(Var.TARGET), accept = txn:get_var(Var.ACCEPT) }
     request.traceparent = match(txn:get_var(Var.DECISION), '"traceparent":"([%x-]+)"')
     local response = call_node(socket, txn:get_var(Var.POOL), node, request, RESEND_TIMEOUT_MS)
-    return response and { node = node, status = response.status, text = response.body or "", headers = response.headers }
+    if response then return { node = node, status = response.status, text = response.body or "", headers = response.headers } end
+    ask_for_block(socket, txn:get_var(Var.POOL), node) -- a client's request does not show whether the node is reachable
   end
 
   -- True if the client may get this copy, which was requested after `ticket` was issued. It then counts as seen.
@@ -386,6 +387,7 @@ do
         reply:add_header(name, values[0])
       end
     end
+    txn:set_var(Var.RESPONDER, copy.headers[Header.ANSWERED][0])
     txn:set_var(Var.RESENT_TO, copy.headers[Header.NODE][0])
     txn:set_var(Var.VERDICT, "served")
     txn:unset_var(Var.REJECTED)
