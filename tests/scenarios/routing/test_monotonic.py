@@ -300,6 +300,22 @@ async def test_the_only_node_with_the_block_keeps_serving_although_it_fails_some
         assert await pool.read(*NONCE) == "6a"
 
 
+async def test_a_read_stays_open_although_its_node_has_withheld_its_head_before() -> None:
+    async with two_nodes() as pool:
+        pool.own_node.answer = lambda _: http(b"", status=502)
+        assert await pool.read(*NONCE) == "5a"
+        pool.own_node.answer = pool.own.respond
+        await pool.send("eth_getBlockByHash", pool.own.hash(5), False)  # shows that the node is reachable
+        pool.own.height = 6
+
+        async def shows_new_block() -> bool:
+            return await pool.read(*NONCE) == "6a"
+
+        await until(shows_new_block, what="the client is back at its node")
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "6a"
+
+
 def with_nonce_response(chain: Chain, response: bytes | None) -> Answer:
     return lambda request: response if NONCE[0].encode() in request.body else chain.respond(request)
 

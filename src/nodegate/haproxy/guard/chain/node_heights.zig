@@ -87,7 +87,7 @@ pub const Node = struct {
     probe_started: i64 = 0,
     probe_stamp: Stamp = 0,
     unreachable_until: i64 = 0,
-    /// Until then it is not asked for its head to close a read. A node may serve clients and yet report no usable head.
+    /// `unreachable_ms` after it was last asked for its head in vain. A node may serve clients and yet report none.
     no_head_until: i64 = 0,
 
     pub fn name(self: *const Node) []const u8 {
@@ -146,6 +146,13 @@ pub const Node = struct {
 
     pub fn isReachable(self: *const Node, now: i64) bool {
         return now >= self.unreachable_until;
+    }
+
+    /// True if it has just been asked for its head in vain, after `at`. An earlier failure does not count: the node has
+    /// responded since, perhaps from a new block.
+    pub fn hasWithheldHeadSince(self: *const Node, at: Stamp, now: i64) bool {
+        const asked_at = self.no_head_until -| unreachable_ms;
+        return now < self.no_head_until and at < block_history.stampAt(asked_at +| 1);
     }
 
     /// Whether to keep a node that the daemon does not list. If its list is not `complete`, the node may just be

@@ -89,12 +89,14 @@ end
 local function read_from_node(socket, pool, node, request, timeout_ms)
   local MAX_ATTEMPTS = 3
   local deadline = now_ms() + timeout_ms // 2
+  local response
   for _ = 1, MAX_ATTEMPTS do
-    local response = call_node(socket, pool, node, request, timeout_ms)
-    if response then return response end
-    if now_ms() > deadline then break end
+    response = call_node(socket, pool, node, request, timeout_ms)
+    local has_failed = not response or guard.error_class(pool, response.status, response.body or "") == "internal"
+    if not has_failed or now_ms() > deadline then break end
   end
-  if node.server then guard.report_unreachable(pool, node.server) end
+  if not response and node.server then guard.report_unreachable(pool, node.server) end
+  return response
 end
 
 -- The requests that show whether a node has a block, by default its head; the field with the height; and what that proves.
