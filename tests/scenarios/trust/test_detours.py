@@ -79,6 +79,21 @@ async def test_status_503_and_a_dead_trusted_node_take_no_client_to_a_third_part
         assert not pool.reached[2]
 
 
+@pytest.mark.parametrize("own", [0, 1])
+async def test_a_third_party_gets_no_client_by_failing_a_retry_that_was_meant_for_a_dead_node(
+    own: int,
+) -> None:
+    async with rpc_pool(size=5) as pool:
+        await set_owners(pool, **{node.name: node.name for node in pool.nodes[:2]})
+        client = await client_of(pool, own)
+        for trusted in pool.nodes[2:]:
+            await trusted.stop()
+        failures = [responding(MISSING)]
+        pool.nodes[own].answer = responding(MISSING)
+        pool.nodes[1 - own].answer = lambda request: failures.pop()(request) if failures else FALSE(request)
+        assert "error" in (await pool.rig.ask(encoded(BALANCE), by=client)).json
+
+
 async def test_a_writer_returns_to_its_own_node_once_the_trusted_one_with_its_transaction_has_died() -> None:
     async with rpc_pool() as pool:
         await set_owners(pool, node0="alice", node2="eve")

@@ -358,9 +358,12 @@ do
     local list = attempts.of(txn)
     local reason, discarded = list[#list].reason, discarded_responses(txn)
     if #list > retries or discarded >= (MAX_NODES[reason] or math.huge) then return end
+    if discarded == 0 then find_own_node(txn, socket) end -- the next one on the ring, if the first has died
     local server = await_floor_elsewhere(txn, socket)
     if server and can_serve(txn, server) then return server end
-    server = select_server(txn, function(each) return discarded == 0 or is_trusted(txn, each.id) end)
+    local own = own_node(txn)
+    server = own and select_server(txn, function(each) return each.name == own.server end)
+    server = server or select_server(txn, function(each) return discarded == 0 or is_trusted(txn, each.id) end)
     if server then return server.name end
     -- The only node may just have closed an idle connection.
     return TRANSPORT[reason] and #list < MIN_TRANSPORT_ATTEMPTS
@@ -377,9 +380,13 @@ do
     end_with(txn, txn:reply({ status = NO_SUCH_NODE, headers = { [Header.PICK] = { "0" } } }))
   end, 2)
 
+  -- The client's own node is the first whose response was discarded for its content. A later third party was a stray itself.
   core.register_fetches("nodegate_is_stray", function(txn)
-    local _, tried = attempts.of(txn)
-    return (discarded_responses(txn) == 0 or is_trusted(txn, txn.f:srv_id()) or tried[txn.f:srv_name()]) and 0 or 1
+    if is_trusted(txn, txn.f:srv_id()) then return 0 end
+    for _, attempt in ipairs((attempts.of(txn))) do
+      if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end
+    end
+    return 0
   end)
 
   core.register_action("nodegate_own_or_trusted", { "http-req" }, function(txn, socket)
