@@ -30,6 +30,9 @@ class Ring:
             for index in range(weight * _POINTS_PER_WEIGHT)
         )
 
+    def without(self, nodes: Collection[str]) -> Ring:
+        return Ring(self.ids, {name: weight for name, weight in self.weights.items() if name not in nodes})
+
     def node_of(self, address: str, dead: Collection[str] = ()) -> str:
         """The node with the nearest point; empty if none is in service. From a `dead` node, HAProxy moves on to the next."""
         if not self._points:
@@ -66,8 +69,15 @@ class Balancing:
         return list({id(ring): ring for ring in rings}.values())
 
     def nodes_of(self, address: str, start: float, end: float, dead: Collection[str] = ()) -> set[str]:
-        """More than one only if the client has moved in this period."""
-        return {ring.node_of(address, without) for ring in self.during(start, end) for without in ((), dead)}
+        """More than one only if the client has moved in this period, or its node is dead. Each lane takes a dead node
+        off its ring at its own first refused connection, which the samples of the main lane do not show."""
+        found = set()
+        for ring in self.during(start, end):
+            node = ring.node_of(address)
+            found.add(node)
+            if node in dead:
+                found |= {ring.node_of(address, dead), ring.without(dead).node_of(address)}
+        return found
 
 
 def parse_ring(state: str, names: Mapping[str, str]) -> Ring:

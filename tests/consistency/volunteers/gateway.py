@@ -37,6 +37,9 @@ class VolunteerGateway(Nodegate):
             await self._request("POST", "/api/v1/nodes", self._record(member))
 
         async def all_serve() -> bool:
+            # The sample covers only the main lane. A node is reported as up once the other lanes have it too.
+            if any(row["status"] != "up" for row in (await self._get("/api/v1/nodes"))["nodes"]):
+                return False
             ring = await self.sample()
             return ring is not None and all(ring.weights.get(each.name, 0) > 1 for each in members)
 
