@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from contextlib import suppress
 from enum import StrEnum
 from functools import partial
 from http import HTTPStatus
@@ -45,7 +46,7 @@ class IndexState(StrEnum):
 
     INDEXED = "indexed"
     LATE = "late"  # the node has the block, but not all of its logs
-    ABSENT = "absent"  # the node lacks the block, or is down
+    ABSENT = "absent"  # the node lacks the block
     SLOW = "slow"  # the node has not responded in time, or has failed
     EMPTY = "empty"  # the block has no logs
     UNKNOWN = "unknown"  # the block has no evidence, or the node refuses the call
@@ -125,11 +126,14 @@ class BlockLogs:
         return IndexState.INDEXED if is_complete else IndexState.LATE
 
     async def header(self, name: str, node: int | str) -> Block | None:
-        """The block with this number, tag or hash at a node; None without a result."""
+        """The block with this number, tag or hash at a node; None if it has none. Raises Unavailable if it fails."""
         method = "eth_getBlockByHash" if len(name) == HASH_LENGTH else "eth_getBlockByNumber"
+        response = await self._reads.request(method, [name, False], node)
         try:
-            return parse_block(json_field(await self._reads.request(method, [name, False], node), "result"))
+            return parse_block(json_field(response, "result"))
         except Malformed:
+            if _result_of(response) is None and self._outcome(response, method) is CallOutcome.INTERNAL:
+                raise Unavailable(f"a node of pool {self._reads.pool} has failed {method}") from None
             return None
 
     async def _logs(self, criteria: dict[str, str], node: int | str) -> list[Log] | None:
@@ -205,7 +209,9 @@ class BlockLogs:
         """None if no node returns the block and its logs."""
         is_complete = None
         for node in range(self._reads.best, self._reads.best + MAX_ATTEMPTS):
-            block = await self.header(hex(height), node)
+            block = None
+            with suppress(Unavailable):
+                block = await self.header(hex(height), node)
             if block is None:
                 continue
             state = await self.index_state(block, node)

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from nodegate.common.errors import Unavailable
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.subscriptions.block_logs import HASH_LENGTH, BlockLogs, IndexState
 from nodegate.relay.subscriptions.chain import Block
@@ -99,6 +100,12 @@ class LogIndex:
         return lookups
 
     async def _look_up(self, server: str, name: str) -> NodeIndex:
+        try:
+            return await self._index_at(server, name)
+        except Unavailable:  # the node may have the block, and return a part of its logs to the client
+            return _SLOW
+
+    async def _index_at(self, server: str, name: str) -> NodeIndex:
         # The header is always fetched, because a reorg may have replaced the block.
         block = await self._logs.header(name, server) or await self._before_null_round(server, name)
         if block is None:
