@@ -34,8 +34,9 @@ ERRORS = {
     "compressed": {"code": -32601, "message": "Method not found"},
 }
 READS = {
-    "evm": rpc("eth_getTransactionCount", ADDRESS, "latest"),
-    "rebased": rpc("iotax_getBalance", "0x" + "11" * 32),
+    "nonce": rpc("eth_getTransactionCount", ADDRESS, "latest"),
+    "logs": rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x2"}),
+    "balance": rpc("iotax_getBalance", "0x" + "11" * 32),
 }
 RAW = bytes.fromhex("02" + "ab" * 60)
 TRANSACTION = rpc("eth_sendRawTransaction", "0x" + RAW.hex())
@@ -53,7 +54,7 @@ per_1m = 10000000
 class Cell:
     """The first node that gets the call with the id `last` fails it every time. A batch has a read before that call."""
 
-    kind: str
+    read: str
     padding: int
     response_bytes: int
     is_batch: bool
@@ -66,13 +67,13 @@ class Cell:
     def is_streamed_by_haproxy(self) -> bool:
         """The node fails after HAProxy has begun to forward its response, and the relay does not have the request."""
         fails_late = self.failure.startswith("broken") or (self.is_batch and self.failure in ERRORS)
-        in_haproxy = not self.over_websocket and self.padding < REQUEST_PADDING[-1]
+        in_haproxy = not self.over_websocket and self.padding < REQUEST_PADDING[-1] and self.read != "logs"
         return fails_late and in_haproxy and self.response_bytes == LARGE
 
     @property
     def calls(self) -> list[dict[str, Any]]:
-        last = TRANSACTION if self.is_transaction else READS[self.kind]
-        return [READS[self.kind]] * self.is_batch + [last | {"id": "last"}]
+        last = TRANSACTION if self.is_transaction else READS[self.read]
+        return [READS[self.read]] * self.is_batch + [last | {"id": "last"}]
 
     @property
     def body(self) -> str:
@@ -121,13 +122,13 @@ class Cell:
         return http(body)
 
 
-def cells(kind: str) -> Iterator[Cell]:
+def cells(kind: str, read: str) -> Iterator[Cell]:
     both = (False, True)
     for values in product(REQUEST_PADDING, (SMALL, LARGE), both, both, both, FAILURES):
-        cell = Cell(kind, *values)
+        cell = Cell(read, *values)
         if kind != "evm" and (cell.is_transaction or cell.over_websocket):  # its policy has neither
             continue
-        if cell.is_transaction and cell.response_bytes == LARGE:
+        if cell.is_transaction and (cell.response_bytes == LARGE or read == "logs"):
             continue
         if not cell.is_streamed_by_haproxy:  # see "Requests" in docs/limitations.md
             yield cell
@@ -153,8 +154,18 @@ def billed_calls(rig: PolicyRig) -> int:
     return sum(count.calls for part in parts for count in part.counts if count.method in methods)
 
 
-@pytest.mark.parametrize(("kind", "binding"), [("evm", "auto"), ("evm", "lua"), ("rebased", "auto")])
-async def test_a_second_node_serves_the_call_and_it_is_billed_once(kind: str, binding: str) -> None:
+@pytest.mark.parametrize(
+    ("kind", "read", "binding"),
+    [
+        ("evm", "nonce", "auto"),
+        ("evm", "nonce", "lua"),
+        ("evm", "logs", "auto"),
+        ("rebased", "balance", "auto"),
+    ],
+)
+async def test_a_second_node_serves_the_call_and_it_is_billed_once(
+    kind: str, read: str, binding: str
+) -> None:
     headers = {"X-Forwarded-For": "192.0.2.1", "X-Api-Key": SECRET, "Content-Type": "application/json"}
     async with (
         PolicyRig(POLICY, kind=kind, gateway={"guard_binding": binding}) as rig,
@@ -162,7 +173,7 @@ async def test_a_second_node_serves_the_call_and_it_is_billed_once(kind: str, bi
     ):
         nodes = [await rig.serve(name) for name in ("one", "two", "three")]
         failed = []
-        for cell in cells(kind):
+        for cell in cells(kind, read):
             for node in nodes:
                 node.answer = partial(cell.respond, node.name)
             response = await send(session, cell)
@@ -172,6 +183,6 @@ async def test_a_second_node_serves_the_call_and_it_is_billed_once(kind: str, bi
             if not is_served or len(cell.reached) != 2:
                 failed.append(f"{cell}: {str(response)[-150:]}")
         assert not failed, "\n".join(failed)
-        expected = sum(len(cell.calls) for cell in cells(kind))
+        expected = sum(len(cell.calls) for cell in cells(kind, read))
         await until(lambda: billed_calls(rig) >= expected, what="all calls are billed")
         assert billed_calls(rig) == expected

@@ -109,6 +109,24 @@ async def test_a_batch_is_checked_even_if_another_of_its_calls_is_heavier(
         await until(is_refused, what="the batch is refused while all nodes are late")
 
 
+async def test_a_late_node_does_not_pass_its_check_by_failing_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD - 1)})
+    failing = responding({"error": {"code": -32603, "message": "internal error"}})
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(node_with(2))
+
+        async def is_refused() -> bool:
+            return "error" in await call_as_new_client(pool, by_hash)
+
+        await until(is_refused, what="the node is known to be late")
+        pool.reset(
+            lambda request: failing(request) if b"eth_getBlockBy" in request.body else node_with(2)(request)
+        )
+        assert await is_refused()
+
+
 async def test_logs_by_hash_avoid_a_node_that_lacked_the_block_at_the_check() -> None:
     by_hash = rpc("eth_getLogs", {"blockHash": hash_of(HEAD + 1)})
     behind = node_with(4)
@@ -152,16 +170,18 @@ async def test_logs_by_hash_are_rechecked_at_a_node_that_was_several_blocks_behi
         if is_leader_slow:  # then the check does not show that the other node is behind
             pool.nodes[1].gate.clear()
 
-        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+        async def is_discarded() -> bool:  # a check that times out on a busy machine lets the call pass
             nonlocal has_imported
             has_imported = False
             response = await call_as_new_client(pool, by_hash)
-            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+            if is_leader_slow:
+                return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+            return has_imported and response.get("result") == LOGS
 
-        await until(is_refused, what="the call is refused")
+        await until(is_discarded, what="the late node's response is discarded")
 
 
-async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
+async def test_a_range_is_repeated_if_a_reorg_replaces_its_last_block_after_the_check() -> None:
     by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
     indexed = node_with(4)
     has_reorganised = False
@@ -169,7 +189,7 @@ async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check(
     def reorganising(request: Request) -> bytes | None:
         """The reorg happens just when the client's call arrives."""
         nonlocal has_reorganised
-        if hex(HEAD - 5).encode() in request.body:
+        if hex(HEAD - 5).encode() in request.body and not has_reorganised:
             has_reorganised = True
             return node_with(0)(request)
         response = indexed(request) or b""
@@ -181,13 +201,26 @@ async def test_a_range_fails_if_a_reorg_replaces_its_last_block_after_the_check(
         await set_heights(pool)
         pool.reset(reorganising)
 
-        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+        async def is_complete() -> bool:  # a check that times out on a busy machine lets the call pass
             nonlocal has_reorganised
             has_reorganised = False
-            response = await call_as_new_client(pool, by_range)
-            return "logs of the newest blocks" in response.get("error", {}).get("message", "")
+            return (await call_as_new_client(pool, by_range)).get("result") == LOGS
 
-        await until(is_refused, what="the range is refused")
+        await until(is_complete, what="the logs are those of the new block")
+
+
+async def test_a_further_range_up_to_a_checked_block_costs_two_calls() -> None:
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+    async with rpc_pool() as pool:
+        await set_heights(pool)
+
+        async def costs_two_calls() -> bool:
+            pool.reset(*[node_with(4)] * 3)
+            assert (await pool.call(by_range))["result"] == LOGS
+            return sum(pool.reached) == 2
+
+        # Calls in quicker succession share any check.
+        await until(costs_two_calls, what="only the responding node's block is read", every=0.3)
 
 
 async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrived_after_the_check(

@@ -72,7 +72,7 @@ class RetryReason(StrEnum):
     UNSUPPORTED = "unsupported"
     REFUSED = "refused"
     BEHIND = "behind"  # the node did not have the item yet
-    OLDER = "older"  # the node may have been behind what the client has seen
+    OLDER = "older"  # the node may have been behind what the client has seen, or lacked a range's newest logs
     ELSEWHERE = "elsewhere"  # a status in the method's `retry_statuses`
 
 

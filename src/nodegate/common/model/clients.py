@@ -10,6 +10,9 @@ KEY_CLIENT_PREFIX = "key:"
 ALL_POLICIES = "*"
 """Stands for the policy in the account of a key that has one rate limit for all pools."""
 
+DEFAULT_MAX_CONCURRENT = 2000
+"""A client's requests in flight, unless its policy sets a limit."""
+
 MAX_CLIENT_ID_BYTES = 112
 """The prefix, a name of 64 characters, a slash and an IPv6 address."""
 

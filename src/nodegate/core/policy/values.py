@@ -15,6 +15,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, JsonValue, model_validator
 
+from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
 from nodegate.common.model.lanes import (
     ARCHIVE_LANE,
     BLOCKS_LANE,
@@ -624,7 +625,7 @@ class ClientRules(Section):
     @property
     def max_in_flight(self) -> int:
         """Requests in flight per client. The default bounds memory: a queued request uses 9 KiB, up to 67 with its body."""
-        return self.max_concurrent or 2000
+        return self.max_concurrent or DEFAULT_MAX_CONCURRENT
 
 
 class Budget(Rate):

@@ -35,6 +35,10 @@ NO_ID = "*"
 """Stands for the id of a notification: a call without an id, which expects no response."""
 
 
+SECOND_TRIP = 9_999_999_999
+"""Instead of the limit on concurrent requests: `unlimited` in the guard's `decision.zig`."""
+
+
 class Outcome(StrEnum):
     """The first two letters of a decision."""
 
@@ -69,6 +73,7 @@ class Route(StrEnum):
     FINALITY = auto()  # a call for the `safe` or `finalized` block, which must not go back
     BLOCK_RANGE = auto()  # a range of blocks that some nodes refuse for its length
     URL_CALL = auto()  # a GET that has to be translated to JSON-RPC (`url_calls`); only with `Outcome.LARGE`
+    HELD = auto()  # a read whose response is often large; HAProxy decides whether the relay gets it
 
 
 class Span(NamedTuple):
@@ -307,6 +312,10 @@ class Decision(Struct, frozen=True, kw_only=True):
         if allowed and rates_counted:
             allowed = replace(allowed, rate_limited=False)
         return replace(self, outcome=Outcome.EXTRA_RULES, allowed=allowed)
+
+    def as_second_trip(self) -> Self:
+        """For a request that has already counted for its concurrency and for a public key's address limits."""
+        return replace(self, limits=self.limits._replace(concurrent=SECOND_TRIP))
 
     def without_extra_rules(self) -> Self:
         """For an `admitted` request without an API key, whose headers HAProxy has sanitised: it takes the short way

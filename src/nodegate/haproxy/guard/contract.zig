@@ -44,6 +44,7 @@ pub const Route = enum {
     finality,
     block_range,
     url_call,
+    held,
 };
 
 pub const CachedFor = enum(u8) {

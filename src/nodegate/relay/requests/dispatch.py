@@ -26,6 +26,7 @@ from nodegate.relay.requests.batches import Batches
 from nodegate.relay.requests.block_ranges import BlockRanges
 from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse
 from nodegate.relay.requests.broadcasts import Broadcasts
+from nodegate.relay.requests.cache_access import for_nodes
 from nodegate.relay.requests.finality import FinalityTags
 from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.iri_transactions import handle_get_trytes
@@ -35,7 +36,7 @@ from nodegate.relay.requests.quorum import handle_quorum_read
 from nodegate.relay.requests.rest_broadcasts import RestBroadcasts
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
 from nodegate.relay.requests.url_calls import handle_url_call
-from nodegate.relay.requests.validation import Validator
+from nodegate.relay.requests.validation import Validator, attached_decision
 from nodegate.relay.requests.validators.handler import ValidatorRequests
 from nodegate.relay.requests.validators.lane import RelayRefusal
 
@@ -110,6 +111,9 @@ class Dispatcher:
 
     async def _dispatch(self, sender: Sender) -> None:
         request = sender.request
+        attached = attached_decision(request)
+        if attached is not None and attached.route is Route.HELD:
+            return await _hold(sender, attached)
         await sender.reservation.grow(REQUEST_BYTES)
         body = request.content.read_if_complete(_SMALL_BODY_BYTES)
         if body is None:
@@ -118,7 +122,7 @@ class Dispatcher:
                 body = await read_body(request.content, sender.reservation, max_bytes)
             except TimeoutError:
                 return await self._refuse(sender, "body-late")
-        decision = await self._validator.decide(request, body)
+        decision = attached or await self._validator.validate(request, body)
         if _needs_splitting(request, decision):
             decision = replace(decision, route=Route.BATCH)
         calls = []
@@ -152,6 +156,14 @@ async def _forward(sender: Sender, request: ParsedRequest) -> None:
     if request.decision.refusal and not request.decision.is_batch:
         body = b""  # HAProxy needs the body only to refuse each call of a batch
     await sender.forward(request.decision, body)
+
+
+async def _hold(sender: Sender, decision: Decision) -> None:
+    """Only run the executor. A full memory budget must not refuse the request, so HAProxy bounds the number and size."""
+    body = b""
+    while chunk := await sender.request.content.readany():
+        body += chunk
+    await sender.forward(for_nodes(decision, sender, body).as_second_trip(), body, cached=True)
 
 
 async def _notify(sender: Sender, request: ParsedRequest) -> None:

@@ -185,15 +185,17 @@ class Sender:
             self.bill.add(reply.headers.pop(CHARGED, ""))
             return HITS in reply.headers
 
-    async def forward(self, decision: Decision, body: bytes) -> None:
+    async def forward(self, decision: Decision, body: bytes, *, cached: bool = False) -> None:
         """Send the client's request as it came, and stream the response to the client, with gRPC's trailers. That needs
-        nothing of the memory budget. Raises OSError."""
+        nothing of the memory budget. It bypasses the head cache unless `cached`. Raises OSError."""
         request = self.request
         identity = identity_headers(request.headers)
         dropped = _HOP_HEADERS | identity.keys()
         fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
         fields += identity.items()
-        with await self._exchange(request.method, fields, body, decision.uncached(), Read.HEAD) as response:
+        if not cached:
+            decision = decision.uncached()
+        with await self._exchange(request.method, fields, body, decision, Read.HEAD) as response:
             length = response.headers.get("content-length")
             self.bill.check(response.status, response.headers)
             request.start(response.status, _relayed_headers(response), int(length) if length else None)

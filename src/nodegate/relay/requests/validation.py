@@ -23,19 +23,20 @@ _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.I
 """HAProxy has removed the client's, or set these itself for service routes. So they are no sign of a proxy: `Via` is."""
 
 
+def attached_decision(request: Request) -> Decision | None:
+    """HAProxy's decision on a client's request, if it has attached that."""
+    if attached := request.headers.get(DECISION):
+        with suppress(ValueError):  # a worker of an earlier release names no route
+            return Decision.parse(base64.b64decode(attached).decode())
+    return None
+
+
 class Validator:
     """Its methods raise what `Guards.for_policy` does."""
 
     def __init__(self, paths: Paths) -> None:
         self.guards = Guards(paths.map_file(GUARD))
         self._api_keys = paths.api_keys
-
-    async def decide(self, request: Request, body: bytes) -> Decision:
-        """The decision on a client's request: HAProxy's, if it has attached that."""
-        if attached := request.headers.get(DECISION):
-            with suppress(ValueError):  # a worker of an earlier release names no route
-                return Decision.parse(base64.b64decode(attached).decode())
-        return await self.validate(request, body)
 
     async def validate(self, request: Request, body: bytes) -> Decision:
         """The decision on the client's request with this body."""

@@ -38,6 +38,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_DELAY, Words, words
+from nodegate.haproxy.config.relay import held
 from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Rules
 from nodegate.haproxy.contract.paths import map_reference
@@ -83,6 +84,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield words("http-request", "allow", "if", *if_guard("plain"))
     if not returned:
         yield words("http-request", "allow", "if", *_IF_PLAIN_FINALIZED)
+        yield from held.handover_lines(gateway)
         yield from api_keys.extraction_lines()
     yield from _keyed_exit(gateway, returned=returned)
     if not returned:

@@ -35,16 +35,15 @@ REPORTS_BACKEND = "hit_reports"
 MIN_FREE_BYTES = 3400
 """Of HAProxy's buffer, for the headers to the relay. A request that leaves less is handled as a large body."""
 
+IF_ROOM = cond("internal.htx.free", "ge", MIN_FREE_BYTES)
+
 MAX_EVIDENCE_CONNECTIONS = 1000
 
 _FALLBACK = "direct"
 
 
 def if_finalized() -> Words:
-    return (
-        *if_route(Route.FINALIZED, Route.VALIDATOR),
-        *cond("internal.htx.free", "ge", MIN_FREE_BYTES),
-    )
+    return (*if_route(Route.FINALIZED, Route.VALIDATOR, Route.HELD), *IF_ROOM)
 
 
 def if_broadcast() -> Words:

@@ -49,6 +49,12 @@ do
     attempts.log(txn)
   end
 
+  -- Discard a response that HAProxy can no longer retry. If the executor has the request, it makes the next attempt.
+  function attempts.reject(txn, server, reason)
+    attempts.add(txn, server, reason)
+    txn:set_var(Var.REJECTED, 1)
+  end
+
   local NODE_FAULTS = { internal = true, missing = true, pruned = true, unsupported = true, refused = true }
 
   -- The client gets this response. If it is a success, the call was rescued, and the earlier nodes' errors were their faults.

@@ -365,8 +365,8 @@ do
     server = own and select_server(txn, function(each) return each.name == own.server end)
     server = server or select_server(txn, function(each) return discarded == 0 or is_trusted(txn, each.id) end)
     if server then return server.name end
-    -- The only node may just have closed an idle connection.
-    return TRANSPORT[reason] and #list < MIN_TRANSPORT_ATTEMPTS
+    -- The only node may have caught up, or just have closed an idle connection.
+    return reason == "older" or (TRANSPORT[reason] and #list < MIN_TRANSPORT_ATTEMPTS)
   end
 
   core.register_action("nodegate_select", { "http-req" }, function(txn, socket, retries)
@@ -382,7 +382,7 @@ do
 
   -- The client's own node is the first whose response was discarded for its content. A later third party was a stray itself.
   core.register_fetches("nodegate_is_stray", function(txn)
-    if is_trusted(txn, txn.f:srv_id()) then return 0 end
+    if is_trusted(txn, txn.f:srv_id()) or txn.f:srv_name() == txn:get_var(Var.AHEAD) then return 0 end
     for _, attempt in ipairs((attempts.of(txn))) do
       if not TRANSPORT[attempt.reason] then return attempt.server == txn.f:srv_name() and 0 or 1 end
     end

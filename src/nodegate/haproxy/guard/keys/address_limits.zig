@@ -62,7 +62,7 @@ pub const Users = struct {
 /// The rule that refuses a request with the public `key`: an address limit, or else `exceeded`, the account's limit
 /// that it exceeds. A request that neither refuses is counted for its address.
 pub fn admit(key: *const Key, decision: []const u8, limits: decisions.Limits, exceeded: ?[]const u8) ?[]const u8 {
-    if (limits.concurrent == decisions.unlimited) return exceeded; // a second trip to fill the cache
+    if (limits.concurrent == decisions.unlimited) return exceeded; // a second trip
     const user = hash(0, accounts.keyClientId(decision));
     const now = clock.monotonic();
     defer shared.unlock();

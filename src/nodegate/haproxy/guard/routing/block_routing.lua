@@ -6,7 +6,8 @@
 --   lua.nodegate_own_node               a converter from POOL|DECISION to 1 if the request needs its client's own node
 --   lua.nodegate_await_block SOCKET     an action for a request that requires a block. Sets txn.ahead to a server that has
 --                                       it, if any, and txn.no_block to the error for a response of any other node
---   lua.nodegate_lacks_block            a sample: 1 if the responding node is not known to have that block
+--   lua.nodegate_lacks_block            a sample: 1 if the responding node is not known to have that block. The executor
+--                                       may then repeat the request
 --   lua.nodegate_serving_node           an action: sets txn.ahead to one of the servers in txn.serving
 --   nodegate nodes POOL REPORT          a command on the runtime socket
 --   nodegate trusted POOL REPORT        another one
@@ -259,6 +260,8 @@ do
   end)
 
   core.register_fetches("nodegate_lacks_block", function(txn)
-    return has_block(txn, txn.f:srv_name()) and 0 or 1
+    if has_block(txn, txn.f:srv_name()) then return 0 end
+    attempts.reject(txn, txn.f:srv_name(), "older")
+    return 1
   end)
 end

@@ -18,6 +18,7 @@ do
   local RELAY_TIMEOUT_MS = 10 * 1000 -- the first call may start the relay, which takes seconds on a busy machine
   local SLOW_RELAY_MS = 1000 -- a relay that is down fails sooner
   local REUSE_MS = 100 -- of a check's result, per thread, unless a late node was seen
+  local REPEATABLE_REUSE_MS = 10 * 1000 -- the same where a reorg only causes a repeat
   local STATE_LINE = "(%a+) (%d+) (%S+) ([^\n]+)" -- from the relay: STATE HEIGHT HASH SERVER
   local NOT_INDEXED = '{"code":-32603,"message":"the logs of the newest blocks are not available yet, try again soon"}'
 
@@ -95,12 +96,26 @@ do
     return lines
   end
 
+  -- How long a check's `lines` hold for this request. If all nodes have indexed the block with its number, only a reorg can
+  -- change that. The response's check finds it, and the executor then repeats the request.
+  local function reuse_ms(txn, block, range_end, lines)
+    if txn:get_var(Var.TRIED) then return 0 end
+    local has_executor = txn.f:fe_name() == "calls" and not txn:get_var(Var.PINNED)
+    if not has_executor or range_end ~= "reorg" or lines == "" then return REUSE_MS end
+    for state, height, hash in string.gmatch(lines, STATE_LINE) do
+      if state ~= "indexed" or tonumber(height) ~= tonumber(block) or hash == "-" then return REUSE_MS end
+    end
+    return REPEATABLE_REUSE_MS
+  end
+
   -- Like `ask_relay`, unless these nodes have just been checked.
-  local function check(pool, block, nodes)
+  local function check(txn, block, range_end, nodes)
+    local pool = txn:get_var(Var.POOL)
     local servers = {}
     for index = 1, math.min(#nodes, MAX_NODES) do servers[index] = nodes[index].server end
     local query, last = block .. " " .. concat(servers, " "), last_check[pool]
-    local is_reusable = last and last.query == query and now_ms() - last.at < REUSE_MS and not has_late_nodes(pool)
+    local is_reusable = last and last.query == query and not has_late_nodes(pool)
+    is_reusable = is_reusable and now_ms() - last.at < reuse_ms(txn, block, range_end, last.lines)
     if is_reusable and not (block == "latest" and has_new_head(pool, last.lines)) then return last.lines end
     local lines = ask_relay(pool, query)
     if lines then last_check[pool] = { query = query, at = now_ms(), lines = lines } end
@@ -146,11 +161,11 @@ do
 
   -- True if the request goes to the node that `find_own_node` has found, and that has the logs. The few trusted nodes are
   -- then spared a check for each call of the third parties' clients.
-  local function stays_with_own_node(txn, pool, block, range_end)
+  local function stays_with_own_node(txn, block, range_end)
     local own = own_node(txn)
     if not own or not is_up(txn, own.server) or (txn:get_var(Var.AHEAD) or own.server) ~= own.server then return false end
     block = block == "latest" and block_hash(txn) or block
-    local lines = check(pool, block, { own })
+    local lines = check(txn, block, range_end, { own })
     if not lines or #parse_states(txn, lines).indexed == 0 then return false end
     txn:set_var(Var.INDEXED, block .. " " .. range_end .. "\n" .. lines)
     return true
@@ -159,8 +174,8 @@ do
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
   local function route(txn, reads, pool, block, range_end)
     local nodes = lane_nodes(txn, pool, 0)
-    if #nodes == 0 or stays_with_own_node(txn, pool, block, range_end) then return true end
-    local lines = check(pool, block, nodes)
+    if #nodes == 0 or stays_with_own_node(txn, block, range_end) then return true end
+    local lines = check(txn, block, range_end, nodes)
     if not lines then -- the relay is down
       local has_late, was_checked = guard.log_checks(pool)
       return not (has_late or was_checked), block
@@ -260,6 +275,7 @@ do
   core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
     local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
     if has_complete_logs(txn, reads, node, txn.f:res_body() or "") then return end
+    last_check[txn:get_var(Var.POOL)] = nil
     txn:set_var(Var.NO_BLOCK, txn:get_var(Var.NOT_INDEXED))
     txn:set_var(Var.UNINDEXED, " " .. node.server .. " ")
   end, 1)

@@ -197,6 +197,13 @@ do
 
   function await_floor_elsewhere(txn, socket)
     if not txn:get_var(Var.FLOOR) or not read_state(txn).has_working_node then return end
+    -- Routing by height knows what else the request needs, such as the block for a lookup deep in a batch.
+    local ahead = txn:get_var(Var.AHEAD)
+    if ahead and not attempts.has_failed(txn, ahead) then
+      close_reads(socket, txn:get_var(Var.POOL), read_state(txn), { server = ahead })
+      txn:set_var(Var.FLOOR, read_state(txn).ticket)
+      if #with_floor(txn, socket, { ahead }) > 0 then return ahead end
+    end
     local node, state = await_floor(txn, socket)
     txn:set_var(Var.FLOOR, state.ticket)
     return node and not node.has_failed and node.server
@@ -333,7 +340,7 @@ do
   -- While nobody can tell, either copy may be wrong, so the request waits. `own` is a copy that the finder's must improve on.
   local function resend(txn, socket, max_bytes, finder, own)
     local function is_usable(copy)
-      if #copy.text <= max_bytes then return has_complete_logs(txn, socket, copy.node, copy.text) end
+      if #copy.text <= max_bytes and has_complete_logs(txn, socket, copy.node, copy.text) then return true end
       txn:set_var(Var.REJECTED, 1)
     end
     local deadline = now_ms() + LOOK_DEADLINE_MS

@@ -39,6 +39,8 @@ const default_lane = "read";
 /// Lanes whose requests need further HAProxy rules to select a backend.
 const special_lanes = [_][]const u8{ "subscriptions", "issuer" };
 const max_id_bytes = 1024;
+/// Wallets poll in batches of up to this many calls, which are mostly hits of the head cache.
+const max_polling_calls = 8;
 /// A binary block ends with its nonce.
 const nonce_bytes = 8;
 threadlocal var over_limit_text: [128]u8 = undefined;
@@ -92,7 +94,16 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     finalized: bool = false,
+    /// Some call returns blocks, transactions, receipts or logs.
+    has_chain_data: bool = false,
     count: i64 = 0,
+
+    /// True for a read whose response often exceeds HAProxy's buffer.
+    fn isHeld(self: *const Totals) bool {
+        if (!self.has_chain_data or !self.idempotent) return false;
+        if (self.all_cached) return self.count > max_polling_calls;
+        return self.count > 1 or self.lead.?.method.range != null;
+    }
 
     /// Calls with a route of their own are never added to a batch, so the lead's route is that of all.
     fn route(self: *const Totals) Route {
@@ -374,6 +385,7 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
+        totals.has_chain_data = totals.has_chain_data or (method.persist != null and method.height != null);
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| {
             const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);
@@ -404,7 +416,8 @@ pub const Validator = struct {
             if (eql(lane, name)) break true;
         } else false;
         const needs_rules = rated or special or self.headers.needs_stripping or self.may_have_trailers;
-        const route = totals.route();
+        var route = totals.route();
+        if (route == .node and self.is_in_haproxy and totals.isHeld()) route = .held;
         self.writePrefix(self.outcomeOf(route, needs_rules, other_lane));
         out.put(&[_]u8{
             @backingInt(Flag.of(totals.idempotent)),
@@ -450,6 +463,7 @@ pub const Validator = struct {
     }
 
     inline fn outcomeOf(self: *const Validator, route: Route, needs_rules: bool, other_lane: bool) Outcome {
+        if (route == .held) return .extra_rules; // config/relay/held.py may change it
         // A large batch is in the relay already, and returns to HAProxy as a whole.
         if (route != .node and route != .large_batch) return .fan_out;
         if (needs_rules or self.client.key != null) return .extra_rules;

@@ -1,0 +1,41 @@
+"""Gives the relay's executor the reads whose responses HAProxy could not replace: log ranges, and batches of chain data.
+
+The guard marks them with `Route.HELD`. They are complete without the relay, so they go straight to a lane while it is busy,
+and take the fallback of `finalized` while it is down. See docs/decisions/failover.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.clients import DEFAULT_MAX_CONCURRENT
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, set_var
+from nodegate.haproxy.config.language.syntax import Words
+from nodegate.haproxy.config.relay import finalized
+from nodegate.haproxy.contract.decision import Outcome, Part, Route
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.variables import Var
+
+MAX_IN_RELAY = 64
+"""Requests of one policy. So the relay never limits the throughput, and needs no memory budget for their bodies."""
+
+
+def handover_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """For clients' requests, before the rules that charge them."""
+    is_held = (*cond(from_guard(Part.ROUTE), "-m", "str", Route.HELD), *if_outcome(Outcome.EXTRA_RULES))
+    # The request is in flight twice, which would halve a low limit.
+    has_headroom = cond(from_guard(Part.CONCURRENT), "ge", DEFAULT_MAX_CONCURRENT)
+    for_relay = f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})"
+    for policy in gateway.policies:
+        if policy.style is Style.JSON_RPC:
+            is_free = cond(f"be_conn({finalized.BACKEND}{policy.name})", "lt", MAX_IN_RELAY)
+            yield set_var(
+                Var.DECISION,
+                for_relay,
+                *is_held,
+                *gateway.under(policy),
+                *has_headroom,
+                *is_free,
+                *finalized.IF_ROOM,
+            )

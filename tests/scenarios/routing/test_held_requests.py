@@ -1,0 +1,50 @@
+"""The executor gets log ranges and batches of chain data, but they depend on it for nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from nodegate.haproxy.config.relay.held import MAX_IN_RELAY
+from nodegate.relay.memory.budget import Reservation
+from support import until
+from support.dataplane.rpc_nodes import MISSING, RpcPool, responding, rpc, rpc_pool
+
+pytestmark = pytest.mark.scenario
+
+BLOCKS = [rpc("eth_getBlockByNumber", hex(height), False, call_id=height) for height in (1, 2)]
+BLOCK = {"result": {"extraData": "0x" + "1" * 40_000}}
+CORRECT = responding(BLOCK)
+
+
+async def assert_is_served(pool: RpcPool) -> None:
+    assert [each.get("result") for each in await pool.call(BLOCKS)] == [BLOCK["result"]] * 2
+
+
+async def test_an_error_after_a_large_block_fails_over() -> None:
+    async with rpc_pool() as pool:
+        pool.reset(responding(lambda call: BLOCK if call["id"] == 1 else MISSING), CORRECT, CORRECT)
+        await assert_is_served(pool)
+        assert (pool.reached[0], sum(pool.reached)) == (1, 2)
+
+
+async def test_it_is_served_while_the_relay_is_full_or_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with rpc_pool(size=1) as pool:
+        pool.reset(CORRECT)
+        monkeypatch.setattr(Reservation, "try_grow", lambda *_: False)
+        await assert_is_served(pool)
+        await pool.rig.stop_relay()
+        await assert_is_served(pool)
+
+
+@pytest.mark.parametrize(("limit", "count"), [("max_concurrent = 4\n", 4), ("", MAX_IN_RELAY + 6)])
+async def test_the_relay_does_not_reduce_a_clients_concurrency(limit: str, count: int) -> None:
+    async with rpc_pool(f"{limit}[classes.read]\nconcurrency = 100\n", size=1) as pool:
+        pool.reset(CORRECT)
+        pool.nodes[0].gate.clear()
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(count):
+                tasks.create_task(assert_is_served(pool))
+            await until(lambda: pool.reached[0] == count, what="all requests are at the node")
+            pool.nodes[0].gate.set()
