@@ -213,7 +213,7 @@ def cache_store_lines(gateway: GatewaySpec, pool: str, lane: str, *, sticky: boo
         _track_leader(),
         # If the leader is queued, a waiter with a better place in the queue replaces it.
         words(
-            "http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *first, *cond("queue", "gt", 0)
+            "http-request", f"sc-set-gpt0({TRACK_FIRST})", QUEUE_DELAY, "if", *cond("queue", "gt", 0), *first
         ),
         # The cache can read no other compression than gzip.
         words("http-request", "set-header", "Accept-Encoding", f"%[{_lookup_field(3)}]", "if", *cacheable),

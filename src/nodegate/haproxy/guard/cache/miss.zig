@@ -141,9 +141,11 @@ inline fn parseField(comptime Field: type, text: []const u8) ?Field {
 
 /// The pool in a miss line.
 pub fn poolOf(line: []const u8) ?[]const u8 {
-    var each = std.mem.splitScalar(u8, line, '|');
+    var start: usize = 0;
     inline for (comptime std.meta.fieldNames(Miss)) |name| {
-        const part = each.next() orelse return null;
-        if (comptime std.mem.eql(u8, name, "pool")) return part;
+        if (start > line.len) return null;
+        const end = endOfField(@FieldType(Miss, name), line, start) orelse return null;
+        if (comptime std.mem.eql(u8, name, "pool")) return line[start..end];
+        start = end + 1;
     }
 }

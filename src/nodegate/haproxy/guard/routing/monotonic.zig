@@ -246,9 +246,10 @@ fn optionsOf(
         .is_lookup = is_single and newest == decisions.any_block,
     };
     const lane = decisions.extract(decision, .lane);
-    const is_old = newest == 0 and method.range == null and isHistoryLane(policy, lane);
+    const in_history_lane = isHistoryLane(policy, lane);
+    const is_old = newest == 0 and method.range == null and in_history_lane;
     if (is_old and is_single) return null;
-    options.in_partial_lane = isHistoryLane(policy, lane) or std.mem.findScalar(u8, lane, '.') != null;
+    options.in_partial_lane = in_history_lane or std.mem.findScalar(u8, lane, '.') != null;
     // A quorum's calls are pinned, and do not count as idempotent because they are never retried.
     const is_read = is_pinned or decisions.extract(decision, .idempotent).len > 0;
     if (is_old or !is_read) return options;
@@ -332,7 +333,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     else
         optionsOf(policy, method, request.pool, decision, is_pinned, now);
     var options = found orelse return;
-    const is_spread = std.mem.findNone(u8, request.affinity, "0123456789") == null; // then it is a random number
+    const is_spread = isRandomNumber(request.affinity);
     options.is_sticky = !is_spread and !is_pinned;
     // In a batch, every call has a result.
     const fields = method.height orelse "";
@@ -365,6 +366,12 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
         ticket.copyFrom(node_heights.client(pool, ticket.client, now));
     }
     try lines.writeFields(out, &ticket);
+}
+
+/// True for the affinity of a client that is spread over the nodes. That of any other is its address.
+fn isRandomNumber(affinity: []const u8) bool {
+    for (affinity) |byte| if (!std.ascii.isDigit(byte)) return false;
+    return true;
 }
 
 fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client, pinned: []const u8, now: i64) void {
