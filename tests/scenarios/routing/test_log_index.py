@@ -254,6 +254,34 @@ async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrive
         await until(is_refused, what="the range is refused")
 
 
+async def test_a_range_up_to_latest_does_not_end_before_a_late_block_that_the_client_has_seen(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(block_logs, "MAX_INDEX_DELAY", 3600)
+    to_latest = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+    late = node_with(0, head=HEAD + 1)
+    has_imported = False
+
+    def importing(request: Request) -> bytes | None:
+        """The check gets the old head, as if it had begun before the client saw the new one."""
+        nonlocal has_imported
+        has_imported = has_imported or hex(HEAD - 5).encode() in request.body
+        return late(request) if has_imported else node_with(4)(request)
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+
+        async def is_refused() -> bool:  # a check that times out on a busy machine lets the call pass
+            nonlocal has_imported
+            pool.reset(late)
+            await pool.call(rpc("eth_getBlockByNumber", "latest", False))
+            has_imported = False
+            pool.reset(importing)
+            return "error" in await pool.call(to_latest)
+
+        await until(is_refused, what="the range is refused")
+
+
 async def test_a_range_up_to_latest_fails_if_the_relay_dies_before_it_has_checked_a_new_last_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -226,9 +226,11 @@ do
   end
 
   -- True if the node may have added part of the logs of a block that it imported after the check of `height`.
-  local function may_end_in_late_block(pool, node, height, text)
-    local newest = newest_block_in(text)
-    if newest and newest <= height then return false end
+  -- Adding none of them is correct, unless the client has seen that block.
+  local function may_end_in_late_block(txn, node, height, text)
+    local pool, newest = txn:get_var(Var.POOL), newest_block_in(text)
+    local seen = tonumber(guard.floor_for_relay(pool .. "|" .. txn:get_var(Var.DECISION)) or 0)
+    if newest and math.max(newest, seen) <= height then return false end
     local lines = ask_relay(pool, "latest " .. node.server)
     if not lines then return true end -- the relay has died, perhaps before it could find the first late node
     local _, head = match(lines, STATE_LINE)
@@ -265,7 +267,7 @@ do
     if state ~= "indexed" then return state == "unknown" or (state == "absent" and not is_unindexed(txn, node.server)) end
     if range_end == "fixed" or is_by_hash or hash == "-" then return true end
     local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
-    if may_grow and may_end_in_late_block(pool, node, height, text) then return false end
+    if may_grow and may_end_in_late_block(txn, node, height, text) then return false end
     -- This also shows the guard which branch the logs are from, if they are too long for it to see.
     local _, body = ask_for_block(reads, pool, node, height, NODE_TIMEOUT_MS)
     if not body then return not has_late_nodes(pool) end
