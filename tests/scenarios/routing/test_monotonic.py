@@ -25,7 +25,7 @@ from nodegate.haproxy.runtime.node_heights import CLOCK_MARGIN
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from support import until
-from support.dataplane.dataplane_support import Answer, Node, Request, Response, drained, http, server
+from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
 from support.dataplane.rpc_nodes import encoded, rpc
 
@@ -313,6 +313,19 @@ async def test_a_read_stays_open_although_its_node_has_withheld_its_head_before(
 
         await until(shows_new_block, what="the client is back at its node")
         await pool.move_client()
+        assert await pool.read(*NONCE) == "6a"
+
+
+@pytest.mark.parametrize(
+    "framing", [b"Content-Length: 99\r\n\r\n{", b"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n"]
+)
+async def test_a_response_that_breaks_off_replaces_no_older_one(framing: bytes) -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        await pool.move_client()
+        failures = [CutOff(b"HTTP/1.1 200 OK\r\n" + framing)]
+        pool.own_node.answer = lambda request: failures.pop() if failures else pool.own.respond(request)
         assert await pool.read(*NONCE) == "6a"
 
 

@@ -220,8 +220,12 @@ do
   core.register_action("nodegate_no_response", { "tcp-res" }, function(txn)
     local current, status = txn.f:srv_name(), txn.f:status()
     local is_unavailable = status == 502 or status == 503
-    local is_own_call = not txn:get_var(Var.ARRIVAL)
-    if is_own_call or (not is_unavailable and (txn.res:may_recv() or has_timed_out(txn))) then return end
+    if not is_unavailable and txn.res:may_recv() then return end
+    if not txn:get_var(Var.ARRIVAL) then -- the gateway's own call, whose response may become a client's
+      if status and not is_unavailable then txn.http:res_set_status(RETRIED_STATUS) end
+      return
+    end
+    if not is_unavailable and has_timed_out(txn) then return end
     -- A dead third party's clients are spread over the ring, or they would overload the few trusted nodes.
     if not takes_any_node(txn) and not (has_third_parties(txn) and discarded_responses(txn) == 0) then
       local server = select_server(txn, function(each) return each.name ~= current end)

@@ -81,6 +81,7 @@ core.register_action("nodegate_history", { "http-res" }, function(txn, socket, p
   for _, server in ipairs(is_trytes and other_servers(txn, pool) or { "" }) do
     request.headers[Header.SERVER] = server ~= "" and { server } or nil
     local response = core.httpclient()[body and "post" or "get"](core.httpclient(), request)
+    if is_cut_off(response) then response = nil end
     local missing = true
     if response and is_trytes and response.body then
       text, missing = filled(text or own, response.body)

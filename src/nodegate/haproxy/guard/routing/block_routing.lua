@@ -59,6 +59,12 @@ end
 
 local function set_own_node(txn, node, height) txn:set_var(Var.OWN_NODE, concat({ node.id, height or 0, node.server }, " ")) end
 
+-- HAProxy's HTTP client reports no error for a response that breaks off.
+local function is_cut_off(response)
+  local length = response and response.headers and response.headers["content-length"]
+  return length and #(response.body or "") < tonumber(length[0])
+end
+
 -- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept` and
 -- `traceparent`. Returns the node's response, or nil if it has not responded or has failed. A node with only a `client` is
 -- left to load balancing, and gets its `id` and `server` here.
@@ -74,6 +80,7 @@ local function call_node(socket, pool, node, request, timeout_ms)
       ["content-length"] = request.body and { tostring(#request.body) }, -- not every server accepts a chunked body
     },
   })
+  if is_cut_off(response) then return end
   local status = response and response.status or 0
   local has_responded = status == 200 or (request.target and status >= 400 and status < 500)
   local responder = has_responded and response.headers and response.headers[Header.ANSWERED]
