@@ -57,14 +57,15 @@ def own_wheel(folder: Path, *, releases: Path) -> Path:
 
 
 def _package_files() -> dict[str, bytes]:
-    """The package's files by their names in a wheel. Other architectures' guards in a checkout may be stale."""
+    """The package's files by their names in a wheel. Other architectures' guards in a checkout may be stale.
+    A guard that HAProxy has loaded from here leaves the id of its shared memory beside itself."""
     package = Path(nodegate.__file__).parent
     return {
         f"nodegate/{path.relative_to(package).as_posix()}": path.read_bytes()
         for path in sorted(package.rglob("*"))
         if path.is_file()
         and "__pycache__" not in path.parts
-        and (path.suffix != ".so" or path == library.FILE)
+        and (path.suffix not in {".so", ".shm"} or path == library.FILE)
     }
 
 
