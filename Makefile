@@ -3,7 +3,7 @@
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
 VENV := .venv/bin
-INPUTS := pyproject.toml constraints.txt scripts/setup tests/js/package.json src/nodegate/__init__.py
+INPUTS := pyproject.toml constraints.txt scripts/setup tests/js/package-lock.json src/nodegate/__init__.py
 
 GUARD := src/nodegate/haproxy/guard
 LIBRARY := $(GUARD)/libguard-$(shell uname -m).so

@@ -36,4 +36,4 @@ def conda_program(program: str, environment: str, *packages: str) -> Path:
 
 def actionlint() -> Path:
     """The path of `actionlint`, with `shellcheck` beside it."""
-    return conda_program("actionlint", "actionlint", "actionlint", "shellcheck")
+    return conda_program("actionlint", "actionlint-1.7", "actionlint=1.7", "shellcheck=0.11")
