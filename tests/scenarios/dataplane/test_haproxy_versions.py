@@ -90,9 +90,8 @@ async def test_clients_of_a_node_that_hangs_go_to_another_one_and_none_gets_an_e
 
         async def let_go(at: float) -> dict[str, int]:
             routing = (await rig.driver.running()).routing
-            return dict(
-                await rig.driver.streams.run(routing, FleetHealth(nodes={"hangs": verdict}), Instant(at))
-            )
+            health = FleetHealth(nodes={"hangs": verdict})
+            return dict(await rig.driver.streams.run(routing, health, rig.shape, Instant(at)))
 
         await rig.add(server(hangs))
         async with rig.client() as subscriber, rig.client() as reader, rig.client() as writer:
@@ -158,7 +157,9 @@ async def test_haproxy_3_moves_a_request_from_a_suspected_node_before_the_verdic
         hangs = await rig.node("hangs")
         well = await rig.node("well")
         await rig.add(server(hangs))
-        await rig.driver.streams.run((await rig.driver.running()).routing, FleetHealth(), Instant(0.0))
+        await rig.driver.streams.run(
+            (await rig.driver.running()).routing, FleetHealth(), rig.shape, Instant(0.0)
+        )
         await rig.driver.streams.suspect({"hangs"})
         hangs.gate.clear()
         async with rig.client() as reader:

@@ -21,6 +21,7 @@ ON_BOTH = frozenset(
         "test_failure_matrix.py",
         "test_reload.py",
         "test_second_tries.py",
+        "test_slow_calls.py",
         "test_tls.py",
     }
 )

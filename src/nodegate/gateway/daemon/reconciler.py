@@ -318,7 +318,7 @@ class Reconciler:
         await self.members.publish(facts.health, outcome)
         refused = await driver.apply(plan, outcome, static_config)
         await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()}, outcome)
-        websockets = await driver.streams.run(outcome, facts.health, facts.now)
+        websockets = await driver.streams.run(outcome, facts.health, static_config, facts.now)
         heights = heights_of_pools(facts, static_config.lanes, outcome)
         await driver.set_heights(await self.cache.update(facts, heights))
         await driver.set_node_heights(node_heights(facts, static_config.lanes, outcome))

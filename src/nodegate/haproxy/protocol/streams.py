@@ -1,13 +1,15 @@
-"""HAProxy's streams (requests in flight and long-lived connections): listing them, and ending one by id. No I/O."""
+"""HAProxy's streams (requests in flight and long-lived connections): listing, ending and moving them. No I/O."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Container
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from nodegate.common.model.lanes import EVENTS_LANE, pool_and_lane
+from nodegate.common.model.lanes import EVENTS_LANE, MAIN_LANE, pool_and_lane
 from nodegate.haproxy.config.relay import grpc
+from nodegate.haproxy.config.relay.handover import CALLS
 from nodegate.haproxy.config.relay.subscriptions import FRONTEND
 from nodegate.haproxy.contract.headers import STREAM
 from nodegate.haproxy.protocol.wire import check_reply
@@ -23,27 +25,41 @@ _TRIES = re.compile(r" conn_retries=(?P<tries>\d+),")
 _PROGRESS = re.compile(
     r"^  txn=0x[0-9a-f]+ flags=0x(?P<flags>[0-9a-f]+) .* rsp\.st=(?P<response>\w+)", re.MULTILINE
 )
-_CONNECTED = re.compile(r"^  scb=0x[0-9a-f]+ flags=0x[0-9a-f]+ state=EST ", re.MULTILINE)
+_CONNECTED = re.compile(r"^  scb=.* state=EST ", re.MULTILINE)
+_LOCAL_PORT = re.compile(r"^  backend=.* addr=(?:unix|\S+:(?P<port>\d+))$", re.MULTILINE)
+_DESCRIPTOR = re.compile(r"^ +co1=\S+ .* mux=H1 .*\n +flags=\S+ fd=(?P<descriptor>\d+) ", re.MULTILINE)
 _TX_L7_RETRY = 0x80000
 """HAProxy's TX_L7_RETRY: the request may be retried, and is still fully buffered."""
+_TX_D_L7_RETRY = 0x100000
+"""HAProxy's TX_D_L7_RETRY: a rule has forbidden that, because the request is not idempotent."""
+
+
+class Connection(NamedTuple):
+    """HAProxy's end of a connection to a node. `local_port` is 0 for a Unix socket."""
+
+    descriptor: int
+    local_port: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stream:
-    """One stream on a server; `server` is its name in HAProxy.
+    """One stream on a server; `server` is its name in HAProxy. HAProxy reuses an `id`, but not a `label`.
 
-    Ending a `movable` stream makes HAProxy retry the request on another server. That requires a retryable request
-    with no response and no retry yet, so a call that hangs nodes reaches two at most. A stream that is still connecting
-    would end without a response; HAProxy retries it itself after the connect timeout. `long_lived` streams are
-    WebSockets, gRPC streams and event streams. `internal` ones belong to the relay's subscriptions, not to a client.
+    A `movable` request has no response yet, and is repeated if it loses its node: by HAProxy, or by the relay's executor.
+    A stream that is still connecting would end without a response; HAProxy retries it itself after the connect timeout.
+    Only HTTP/1 has a `connection` of its own. `long_lived` streams are WebSockets, gRPC streams and event streams.
+    `internal` ones belong to the relay's subscriptions, not to a client.
     """
 
     id: str
+    label: str
     backend: str
     server: str
     long_lived: bool
     internal: bool
     movable: bool
+    retries: int
+    connection: Connection | None
 
 
 def parse_streams(reply: str, at: Container[tuple[str, str]]) -> tuple[Stream, ...]:
@@ -57,30 +73,47 @@ def parse_streams(reply: str, at: Container[tuple[str, str]]) -> tuple[Stream, .
         progress = _PROGRESS.search(text)
         if tries is None or progress is None:
             continue
-        retryable = bool(int(progress["flags"], 16) & _TX_L7_RETRY)
+        flags = int(progress["flags"], 16)
+        has_executor = route["frontend"] == CALLS and not flags & _TX_D_L7_RETRY
+        is_waiting = progress["response"] == "MSG_RPBEFORE" and _CONNECTED.search(text) is not None
         found.append(
             Stream(
                 id=text.partition(":")[0],
+                label=text.partition(" proto=")[0],
                 backend=route["backend"],
                 server=route["server"],
                 internal=route["frontend"] == FRONTEND,
                 long_lived=progress["response"] == "MSG_TUNNEL"
                 or pool_and_lane(route["backend"])[1] == EVENTS_LANE
                 or (route["frontend"], route["listener"]) == (grpc.FRONTEND, STREAM),
-                movable=retryable
-                and progress["response"] == "MSG_RPBEFORE"
-                and tries["tries"] == "0"
-                and _CONNECTED.search(text) is not None,
+                movable=is_waiting and (has_executor or bool(flags & _TX_L7_RETRY)),
+                retries=int(tries["tries"]),
+                connection=_connection_of(text),
             )
         )
     return tuple(found)
+
+
+def _connection_of(text: str) -> Connection | None:
+    descriptor = _DESCRIPTOR.search(text)
+    address = _LOCAL_PORT.search(text)
+    if descriptor is None or address is None:
+        return None
+    return Connection(int(descriptor["descriptor"]), int(address["port"] or 0))
 
 
 def end_stream(stream: Stream) -> str:
     return f"shutdown session {stream.id}"
 
 
-def moves_requests(version: str) -> bool:
-    """True if this HAProxy version retries a request on another server when its stream is ended. From 3.0 on, the
-    client would lose its connection instead (see `backends`)."""
-    return version.startswith("2.")
+def move_request(stream: Stream, version: str) -> str | None:
+    """The command that sends a `movable` request to another server. None if this HAProxy version cannot be made to, or
+    does so itself (`config.retries.hedging`)."""
+    is_main_lane = pool_and_lane(stream.backend)[1] == MAIN_LANE
+    if is_main_lane and stream.retries:  # it may have been hedged
+        return None
+    # Only a pool with a policy has other lanes, so the guard is loaded.
+    if not is_main_lane and stream.connection:
+        return f"nodegate disconnect {stream.connection.descriptor} {stream.connection.local_port}"
+    # From 3.0 on, the client would lose its connection instead.
+    return end_stream(stream) if version.startswith("2.") else None

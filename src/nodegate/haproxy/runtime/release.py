@@ -13,19 +13,23 @@ hours. What is closed depends on why the node is out:
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Mapping, Set
 
 from nodegate.common.model import FailureKind, FleetHealth, Instant, Routing, Server, ServerState, Status
-from nodegate.common.model.lanes import pool_and_lane
-from nodegate.common.settings import Settings
+from nodegate.common.model.lanes import Topology, backend_name, pool_and_lane
+from nodegate.common.settings import PoolSettings, Settings
+from nodegate.haproxy.config.backend.backends import is_never_repeated
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.paths import HUNG_SERVERS
 from nodegate.haproxy.protocol import wire
-from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, moves_requests, parse_streams
+from nodegate.haproxy.protocol.streams import SHOW_STREAMS, Stream, end_stream, move_request, parse_streams
 from nodegate.haproxy.runtime.changes import Key, key_of
 from nodegate.haproxy.runtime.lifecycle import read_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+
+MAX_REMEMBERED_MOVES = 2000
+"""More requests than this seldom wait at one node, whose lanes limit them."""
 
 
 class StreamReleaser:
@@ -38,8 +42,11 @@ class StreamReleaser:
         self._suspects: Set[str] = frozenset()
         self._hung: Set[str] | None = None
         self._map_lock = asyncio.Lock()
+        self._moved: deque[str] = deque(maxlen=MAX_REMEMBERED_MOVES)
 
-    async def run(self, routing: Routing, fleet_health: FleetHealth, now: Instant) -> Mapping[str, int]:
+    async def run(
+        self, routing: Routing, fleet_health: FleetHealth, topology: Topology, now: Instant
+    ) -> Mapping[str, int]:
         """Close the streams that must leave the out-of-service servers of `routing`. Returns how many long-lived streams
         they had, by node id. Raises Unavailable if HAProxy does not respond."""
         out = {
@@ -49,36 +56,38 @@ class StreamReleaser:
         }
         drained = (key_of(server) for server in out.values() if server.state is ServerState.DRAIN)
         self._drained = {key: self._drained.get(key, now) for key in drained}
-        replaced = _replaced(routing, fleet_health) if out else frozenset()
         self._routing = routing
-        self._replaced = replaced
+        self._replaced = _replaced(routing, fleet_health, topology) if out else frozenset()
         await self._update_hung_map()
         if not any(server.sessions for server in out.values()):
             return {}
         info, reply = await self._runtime.send([wire.SHOW_INFO, SHOW_STREAMS])
         streams = await asyncio.to_thread(parse_streams, reply, out.keys())
-        if not moves_requests(read_info(info).version):
-            replaced = frozenset()
-        servers = [out[stream.backend, stream.server] for stream in streams]
-        await self._runtime.send(
-            [
-                end_stream(stream)
-                for stream, server in zip(streams, servers, strict=True)
-                if self._should_close(stream, server, now, replaced=replaced)
-            ]
-        )
-        return Counter(
-            server.node_id for stream, server in zip(streams, servers, strict=True) if stream.long_lived
-        )
+        version = read_info(info).version
+        moved = frozenset(self._moved)
+        commands = []
+        long_lived: Counter[str] = Counter()
+        for stream in streams:
+            server = out[stream.backend, stream.server]
+            if stream.long_lived:
+                long_lived[server.node_id] += 1
+                if self._should_close(stream, server, now):
+                    commands.append(end_stream(stream))
+            # Only once, so that a call that freezes nodes reaches two at most.
+            elif stream.label not in moved and (command := self._move(stream, server, version)):
+                self._moved.append(stream.label)
+                commands.append(command)
+        await self._runtime.send(commands)
+        return long_lived
 
     async def suspect(self, nodes: Set[str]) -> None:
-        """Mark nodes that respond neither to clients nor, so far, to a probe. HAProxy 3 checks a waiting request only once,
-        possibly before its node is marked down. Raises as `run`."""
+        """Mark nodes that respond neither to clients nor, so far, to a probe. The main lane checks a waiting request only
+        once, possibly before its node is marked down. Raises as `run`."""
         self._suspects = nodes
         await self._update_hung_map()
 
     async def _update_hung_map(self) -> None:
-        """Update the map of hung servers, whose requests HAProxy 3 fails over itself (`backends`). Older ones ignore it."""
+        """Update the map of hung servers, whose requests the main lane fails over itself (`config.retries.hedging`)."""
         async with self._map_lock:
             servers = self._routing.servers if self._routing and (self._replaced or self._suspects) else {}
             names = {
@@ -94,18 +103,31 @@ class StreamReleaser:
                 await self._runtime.send(wire.fill_map(HUNG_SERVERS, wire.map_version(prepared), entries))
             self._hung = names
 
-    def _should_close(self, stream: Stream, server: Server, now: Instant, *, replaced: Set[Key]) -> bool:
-        """Whether to close the stream now. Requests at `replaced` servers can go to other servers."""
-        pool = self._settings.pool(pool_and_lane(server.backend)[0])
-        if not stream.long_lived:
-            return stream.movable and key_of(server) in replaced and pool.retries > 0
+    def _move(self, stream: Stream, server: Server, version: str) -> str | None:
+        """The command that moves a request, if its node does not respond and it has a retry left."""
+        has_retry = stream.retries < self._pool_of(server).retries
+        if stream.movable and has_retry and key_of(server) in self._replaced:
+            return move_request(stream, version)
+        return None
+
+    def _should_close(self, stream: Stream, server: Server, now: Instant) -> bool:
+        """Whether to close a long-lived stream now."""
         since = self._drained.get(key_of(server))
-        return stream.internal or since is None or now - since >= pool.drain_timeout
+        return stream.internal or since is None or now - since >= self._pool_of(server).drain_timeout
+
+    def _pool_of(self, server: Server) -> PoolSettings:
+        return self._settings.pool(pool_and_lane(server.backend)[0])
 
 
-def _replaced(routing: Routing, fleet_health: FleetHealth) -> frozenset[Key]:
-    """The servers of unresponsive nodes whose backend has another serving node."""
+def _replaced(routing: Routing, fleet_health: FleetHealth, topology: Topology) -> frozenset[Key]:
+    """The servers of unresponsive nodes whose backend has another serving node, and would retry there."""
     serving = {server.backend for server in routing.servers.values() if server.is_up and server.weight}
+    serving -= {
+        backend_name(pool, name)
+        for pool, traffic in topology.traffic.items()
+        for name, lane in topology.lanes.get(pool, {}).items()
+        if is_never_repeated(lane, traffic)
+    }
     silent = {
         health.node_id
         for health in fleet_health.nodes.values()

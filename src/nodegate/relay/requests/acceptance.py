@@ -14,6 +14,10 @@ from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 MAX_SENDS = 6
 """Of one request. Its lane usually ends the attempts sooner, by the pool's `retries` and by their reasons."""
 
+STALL_SECONDS = 1.0
+MAX_STALLS = 2
+"""Nodes that took that long over the request, and then were lost. The request may be what freezes or crashes them."""
+
 _UNAVAILABLE = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
 _POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
@@ -54,6 +58,18 @@ def rejection_of(
     return Rejection(earlier if is_recorded else (*earlier, attempt))
 
 
-def has_budget(sends: int, elapsed: float, timeout: float) -> bool:
-    """Whether another attempt may start, `elapsed` seconds after the first. `timeout` is that of the request's method."""
-    return sends < MAX_SENDS and elapsed < timeout
+class Spent(Struct, frozen=True):
+    """What a request's attempts have used of its budget."""
+
+    sends: int = 0
+    stalls: int = 0
+    seconds: float = 0.0
+
+    def after_attempt(self, elapsed: float, *, is_lost: bool) -> Spent:
+        """The attempt has ended `elapsed` seconds after the start of the first."""
+        has_stalled = is_lost and elapsed - self.seconds >= STALL_SECONDS
+        return Spent(self.sends + 1, self.stalls + has_stalled, elapsed)
+
+    def allows_another(self, timeout: float) -> bool:
+        """`timeout` is that of the request's method."""
+        return self.sends < MAX_SENDS and self.stalls < MAX_STALLS and self.seconds < timeout

@@ -25,7 +25,7 @@ from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.messages import Fields
 from nodegate.relay.memory.budget import Reservation
-from nodegate.relay.requests.acceptance import Rejection, has_budget, rejection_of
+from nodegate.relay.requests.acceptance import Rejection, Spent, rejection_of
 from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse, Read, hold_back, receive
 from nodegate.relay.requests.scanner import is_array
 
@@ -68,12 +68,14 @@ class Executor:
     async def run(self, job: Job, clock: Callable[[], float] = time.monotonic) -> HttpResponse:
         """The accepted response, or else the last one. Raises OverBudget, and OSError if there is none."""
         started = clock()
-        sends = 1
+        spent = Spent()
         response, rejection = await self._attempt(job)
         try:
-            while rejection and (repeat := self._repeat(job, rejection, sends, clock() - started)):
+            while rejection:
+                spent = spent.after_attempt(clock() - started, is_lost=response is None)
+                if (repeat := self._repeat(job, rejection, spent)) is None:
+                    break
                 job = repeat
-                sends += 1
                 following, rejection = await self._attempt(job)
                 if following and PICK in following.headers:  # the lane has no further node
                     following.close()
@@ -121,7 +123,7 @@ class Executor:
         outcome = guard.classify(response.status, bytes(text)).outcome
         return RetryReason(outcome) if outcome.is_fault else None
 
-    def _repeat(self, job: Job, rejection: Rejection, sends: int, elapsed: float) -> Job | None:
+    def _repeat(self, job: Job, rejection: Rejection, spent: Spent) -> Job | None:
         """The job for the next attempt; None if the request must not be sent again."""
         guard = self._guard()
         decision = job.decision
@@ -130,7 +132,7 @@ class Executor:
             decision = guard.validate_body(job.body)
         if decision is None or decision.allowed is None:
             return None
-        if not has_budget(sends, elapsed, decision.allowed.timeout_ms / 1000):
+        if not spent.allows_another(decision.allowed.timeout_ms / 1000):
             return None
         headers = {TRIED: format_attempts(rejection.attempts)} if rejection.attempts else {}
         if not decision.allowed.idempotent:

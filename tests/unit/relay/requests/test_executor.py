@@ -82,6 +82,15 @@ async def test_no_attempt_starts_after_the_methods_timeout_or_beyond_the_budget(
     assert len(lane.sent) == sends
 
 
+@pytest.mark.parametrize(("delay", "sends"), [(0.1, MAX_SENDS), (2, 2)])
+async def test_a_call_that_freezes_nodes_reaches_only_two(delay: float, sends: int) -> None:
+    lost = {TRIED: "a=failed", RULE: "node-failed", "content-length": "0"}
+    lane = Lane([reply(lost, b"", status=502) for _ in range(10)], delay)
+    with pytest.raises(ConnectionError):
+        await lane.run()
+    assert len(lane.sent) == sends
+
+
 async def test_without_a_further_node_the_client_gets_the_last_complete_response() -> None:
     no_node = {PICK: "0"}
     assert (await Lane([reply({TRIED: "a=missing"}, b"error"), reply(no_node)]).run()).body == b"error"

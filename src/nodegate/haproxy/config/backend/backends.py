@@ -116,7 +116,7 @@ class _LaneRules:
             conditions = rules.retry_conditions(self.lane)
         if self.resends:
             return (*conditions, transactions.IS_TRANSACTION)
-        if self.once and self.traffic.metered:
+        if is_never_repeated(self.config, self.traffic):
             return ()
         return conditions
 
@@ -240,6 +240,12 @@ def _resends_transactions(lane: LaneConfig | None, traffic: Traffic) -> bool:
     if lane is None or not lane.transactions:
         return False
     return not (lane.once and traffic.metered) or lane.transactions == lane.methods
+
+
+def is_never_repeated(lane: LaneConfig | None, traffic: Traffic) -> bool:
+    """True if no request of the lane is sent again once a node has it, although HAProxy keeps each for a retry: a
+    provider's limits may hold it back."""
+    return lane is not None and lane.once and traffic.metered and not _resends_transactions(lane, traffic)
 
 
 def _has_streams(gateway: GatewaySpec, name: str, lane: str) -> bool:

@@ -70,7 +70,8 @@ def lane_lines(
         rules = ((*accept, *cond("status", "lt", 400), *inspected), (*failover, "!", *inspected), *more)
     else:
         rules = tuple(more)
-    lines = [*rules, *_with_delay(slow)]
+    # `slow` has its own delay, and HAProxy warns about a second one.
+    lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
         lines = [*_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
         if not streams:
@@ -149,16 +150,6 @@ def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
     rule = words("http-request", "replace-value", "Accept-Encoding", "(?i)^(br|zstd).*", "identity")
     policies = (policy for policy in gateway.policies if policy.style is Style.JSON_RPC)
     return tuple((*rule, "if", *if_guard("encoding"), *gateway.under(policy), *when) for policy in policies)
-
-
-def _with_delay(slow: Sequence[Words]) -> tuple[Words, ...]:
-    """`slow`, with an `inspect-delay` wherever it has none: HAProxy warns about a second one."""
-    delay = words("tcp-response", "inspect-delay", INSPECT_DELAY)
-    if not slow:
-        return (delay,)
-    if slow[-1] == (".endif",):
-        return (*slow[:-1], words(".else"), delay, slow[-1])
-    return tuple(slow)
 
 
 def header_lines() -> tuple[Words, ...]:

@@ -3,6 +3,9 @@
 HAProxy cannot have a request at two nodes, so it closes the connection to the first, which triggers a retry. A plain read
 is hedged when it exceeds its method's hedge delay, which the guard derives from recent response times (`guard/latency`).
 Other requests may be heavy, so they leave only hung nodes.
+
+A check of waiting requests ends the inspection of their responses, because both use the backend's one `inspect-delay`.
+So only the main lane has one. In the other lanes, whose calls may take long, the daemon moves them (`runtime.release`).
 """
 
 from __future__ import annotations
@@ -42,7 +45,12 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     if is_guarded and lane not in {HISTORY_LANE, UPGRADE_LANE}:
         latency = (_record_line(gateway, lane),)
     # Closing an HTTP/2 connection would also end its other requests.
-    if not repeatable or gateway.pool(pool).retries == 0 or gateway.traffic_of(pool).http2:
+    if (
+        lane != MAIN_LANE
+        or not repeatable
+        or gateway.pool(pool).retries == 0
+        or gateway.traffic_of(pool).http2
+    ):
         return Hedging(latency=latency)
     moved = if_found(Var.MOVED)
     wait = (
@@ -52,7 +60,7 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     hangs = cond(f"srv_name,map_str({map_reference(HUNG_SERVERS)})", "-m", "found")
     leave_hung = [_on_response(f"set-var({Var.MOVED}) int(1)", *hangs, *each) for each in repeatable]
     leave_hung.append(_on_response("close", *moved))
-    if not is_guarded or lane != MAIN_LANE:
+    if not is_guarded:
         # On HAProxy 2 the daemon moves these as soon as it detects the hang, by ending their streams (`protocol.streams`).
         check = (words(".if", "version_atleast(3.0)"), *wait, *leave_hung, words(".endif"))
         return Hedging(check=check, latency=latency)

@@ -6,6 +6,7 @@ const api = @import("../lua.zig");
 const classify = @import("classify.zig");
 const contract = @import("../contract.zig");
 const decisions = @import("../decision.zig");
+const disconnect = @import("disconnect.zig");
 const error_patterns = @import("error_patterns.zig");
 const find = @import("../validation/headers.zig").find;
 const guard = @import("../guard.zig");
@@ -295,4 +296,4 @@ pub const functions = .{
     .{ "error_class", luaErrorClass },
     .{ "count", luaCount },
     .{ "take_counts", luaTakeCounts },
-} ++ transactions.functions;
+} ++ transactions.functions ++ disconnect.functions;

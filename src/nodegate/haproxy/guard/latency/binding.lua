@@ -6,6 +6,7 @@
 --   lua.nodegate_hedge_timer         an action: has the response rules evaluated again after txn.hedge_delay ms
 --   lua.nodegate_may_hedge           a sample, if the request still waits and another node can take it
 --   nodegate latency                 a command on the runtime socket
+--   nodegate disconnect FD PORT      another one: see failover/disconnect.zig
 
 if not native then
   for _, name in ipairs({ "sampled", "record_latency", "has_timers", "hedge_delay", "start_hedge", "record_write", "last_write" }) do
@@ -35,4 +36,9 @@ end)
 
 core.register_cli({ "nodegate", "latency" }, "nodegate latency: list NODE SLOW_CLIENTS ALL_CLIENTS", function(applet)
   applet:send(guard.slow_clients())
+end)
+
+core.register_cli({ "nodegate", "disconnect" }, "nodegate disconnect FD PORT: end a connection to a hung node", function(_, ...)
+  local words = { ... }
+  guard.disconnect(words[#words - 1], words[#words])
 end)
