@@ -29,6 +29,9 @@ KNOWN_MODULES = (MODULE, "nodegate.gateway.subscriptions")
 CHECK_INTERVAL = 1.0
 """Seconds between liveness checks."""
 
+EXIT_DELAY = 0.01
+"""Seconds for a dying relay to lose its listener too, after its connections."""
+
 LAZY_START_DELAY = 20.0
 """Seconds after which the relay starts even without a client, so that it also works while the daemon is down."""
 
@@ -76,7 +79,7 @@ class RelayProcess:
             if state is None or _is_outdated(state):
                 await self._start(lazily=not hang)
             while True:
-                await asyncio.sleep(CHECK_INTERVAL)
+                await self._wait_for_next_check()
                 hang = await self._kill_if_hung(session)
                 if hang or not self._is_listening():
                     restarted(hang or "the relay died; restarting it")
@@ -111,6 +114,15 @@ class RelayProcess:
             connector=aiohttp.UnixConnector(str(self._socket_path)),
             timeout=aiohttp.ClientTimeout(total=timeout),
         )
+
+    async def _wait_for_next_check(self) -> None:
+        """Returns early if the relay dies, because HAProxy refuses its requests until the daemon listens in its place."""
+        with socket.socket(socket.AF_UNIX) as client:
+            client.setblocking(False)
+            if client.connect_ex(str(self._socket_path)) != 0:
+                await asyncio.sleep(CHECK_INTERVAL)
+            elif await _readable(client, CHECK_INTERVAL):
+                await asyncio.sleep(EXIT_DELAY)
 
     async def _kill_if_hung(self, session: aiohttp.ClientSession) -> str | None:
         """Wait for one response from a slow relay. Kill a hung one, failing its requests, and return the reason."""
@@ -205,15 +217,15 @@ def _is_backlog_full(error: Exception) -> bool:
     return isinstance(error, aiohttp.ClientConnectorError) and error.os_error.errno == errno.EAGAIN
 
 
-async def _readable(listener: socket.socket, seconds: float) -> bool:
-    """Wait up to `seconds` for a connection, and return whether one arrived."""
-    connected = asyncio.Event()
+async def _readable(watched: socket.socket, seconds: float) -> bool:
+    """Wait up to `seconds` for a listener's next connection, or for a connection's end. Return whether that came."""
+    readable = asyncio.Event()
     loop = asyncio.get_running_loop()
-    loop.add_reader(listener, connected.set)
+    loop.add_reader(watched, readable.set)
     try:
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await connected.wait()
-        return connected.is_set()
+                await readable.wait()
+        return readable.is_set()
     finally:
-        loop.remove_reader(listener)
+        loop.remove_reader(watched)

@@ -33,7 +33,10 @@ async def met(paths: Paths) -> int:
     return 0
 
 
-async def test_it_starts_with_its_first_client_and_again_after_it_was_killed() -> None:
+async def test_it_starts_with_its_first_client_and_again_as_soon_as_it_is_killed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(process, "CHECK_INTERVAL", 3600)
     paths = Paths(directory=Path(tempfile.mkdtemp(prefix="ng-")))
     service = RelayProcess(paths, lambda: False)
     try:
