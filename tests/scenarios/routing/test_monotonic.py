@@ -17,6 +17,7 @@ import aiohttp
 import pytest
 
 from nodegate.common.model import ChangeKind, Heights, Instant, PoolView
+from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.haproxy.config.backend.affinity import MAX_IN_FLIGHT, MAX_REQUESTS_10S
 from nodegate.haproxy.config.backend.server_names import server_ids, server_name
@@ -405,6 +406,33 @@ async def test_a_reload_keeps_what_a_client_has_seen(binding: str) -> None:
         await pool.move_client()
         response = await pool.send(*NONCE)
         assert response.json.get("result") == "6a" or rule(response) == "block-unavailable"
+
+
+async def test_in_a_large_pool_no_state_is_older_than_a_block_that_only_one_node_had() -> None:
+    async with PolicyRig(kind="evm") as rig:
+        chains = [Chain() for _ in range(120)]
+        # With such names, the report takes several commands.
+        nodes = [await rig.node(f"{number:0120}", chain.respond) for number, chain in enumerate(chains)]
+        lanes = (backend_name("main", lane) for lane in rig.lanes)
+        await rig.add(*(server(node, backend=lane, weight=2) for lane in lanes for node in nodes))
+        pool = Pool(rig, chains[0], chains[-1], nodes[0], nodes[-1])
+        others = list(zip(chains[1:-1], nodes[1:-1], strict=True))
+
+        async def read(client: int, method: str, *params: object) -> Any:
+            return (await rig.ask(encoded(rpc(method, *params)), f"192.0.2.{client}")).json["result"]
+
+        pool.own.height = 6
+        await pool.probe(*others)
+        await rig.driver.set_heights({"main": Heights(head=5)})
+        assert (await read(0, "eth_getBlockByNumber", "0x6", False))["number"] == "0x6"
+        for client in range(1, 6):
+            assert (await read(client, "eth_getBlockByHash", pool.own.hash(6), False))["number"] == "0x6"
+            assert await read(client, *NONCE) == "6a"
+        # The other nodes have to be asked, since no probe shows that they have caught up.
+        await pool.move_client()
+        for chain in chains:
+            chain.height = 6
+        assert [await read(client, *NONCE) for client in range(1, 6)] == ["6a"] * 5
 
 
 async def test_a_reload_works_if_the_file_with_the_shared_memorys_id_is_damaged() -> None:

@@ -12,6 +12,7 @@ const clock = @import("clock.zig");
 const floors = @import("chain/floors.zig");
 const new_hashes = @import("chain/new_hashes.zig");
 const node_heights = @import("chain/node_heights.zig");
+const node_table = @import("chain/node_table.zig");
 const sightings = @import("failover/sightings.zig");
 const writes = @import("chain/writes.zig");
 const verify = @import("assertions.zig").verify;
@@ -21,6 +22,8 @@ const Table = @import("table.zig").Table;
 
 /// With more pools, they displace each other's state.
 const max_pools = 1024;
+/// Further pools track only as many nodes as a small one.
+const max_large_pools = 64;
 
 /// Zeroed memory is the initial state. Pages take up memory only once they are used.
 pub const State = struct {
@@ -33,6 +36,8 @@ pub const State = struct {
     /// The hash of each pool's name, or 0.
     pool_keys: [max_pools]u64,
     pools: [max_pools]node_heights.Pool,
+    large_tables: [max_large_pools]node_table.Large,
+    large_tables_taken: u16,
 
     /// The pool with this name, which is added if it is new.
     pub fn pool(self: *State, name: []const u8) *node_heights.Pool {
@@ -81,6 +86,24 @@ pub fn unlock() void {
     if (!locked) return;
     locked = false;
     _ = std.c.pthread_mutex_unlock(&current.?.mutex);
+}
+
+/// The index of an empty table for a large pool; null if all are taken. Needs the lock.
+pub fn takeLargeTable() ?u16 {
+    const state = lockedState();
+    if (state.large_tables_taken == max_large_pools) return null;
+    state.large_tables_taken += 1;
+    return state.large_tables_taken - 1;
+}
+
+/// Needs the lock.
+pub fn largeTable(index: u16) *node_table.Large {
+    return &lockedState().large_tables[index];
+}
+
+fn lockedState() *State {
+    verify(locked);
+    return @ptrCast(&current.?.state);
 }
 
 // ---- The memory

@@ -272,8 +272,12 @@ class HaproxyDriver:
 
     async def set_node_heights(self, pools: Mapping[str, PoolHeights]) -> None:
         """Send the heights of the pools' nodes to the guard. Raises as `NodeHeights.update`."""
+        if not self._servers.ids and any(pool.nodes for pool in pools.values()):
+            await self.running()  # a reload has assigned the ids anew
+        guarded = self._static.guarded
+        crowded = guarded.crowded & guarded.names.keys()
         with self._tolerating_old_guard():
-            await self._node_heights.update(self.pid, pools)
+            await self._node_heights.update(self.pid, pools, self._servers.ids, crowded)
 
     async def set_pools(
         self, pools: Mapping[str, PoolSnapshot], trust: Mapping[str, Cacheable] | None = None

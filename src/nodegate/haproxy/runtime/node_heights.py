@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 
+from nodegate.common.errors import Refused
 from nodegate.common.model import Routing, Server
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
@@ -13,8 +15,19 @@ from nodegate.haproxy.config.backend.server_names import server_ids, server_name
 from nodegate.haproxy.protocol.wire import check_reply, command_word
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 
-MAX_LISTED_NODES = 48
-"""Per pool: a command with this many of the longest names fits into HAProxy's buffer."""
+log = logging.getLogger(__name__)
+
+MAX_LISTED_NODES = 1000
+"""Per pool (`guard/chain/node_table.zig`). A larger one gets a short report, which turns monotonic reads off."""
+
+SHORT_REPORT_NODES = 48
+"""A report with this many of the longest names fits into one command, and into the guard of release 0.5.0."""
+
+MAX_PART_BYTES = 14_000
+"""Of a report in one command, which must fit into HAProxy's smallest buffer."""
+
+NO_REPORT = "none"
+"""Instead of a report: the guard must forget the last one, because no more follow."""
 
 MAX_TRUSTED = 1000
 """Per pool with third parties (`guard/chain/trust.zig`). Further nodes are treated like those."""
@@ -26,30 +39,35 @@ _HASH_DIGITS = re.compile(r"(?:0x|[0-9a-fA-F]{52}(?=.{12}$))([0-9a-fA-F]{12})")
 """The digits by which the guard tells blocks apart: the first after `0x`, or else the last, because a proof of work
 begins with zeros. `guard/chain/shown_block.zig` reads the same from responses."""
 
+RunningIds = Mapping[tuple[str, str | None], int]
+"""The numeric ids that HAProxy has, by a server's `name` and `host`."""
 
-def encode(pool: PoolHeights) -> str:
-    """`HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then `|ID,HEIGHT,PREFERRED,SERVER` for each of the best nodes. The ids of
-    those with backends follow COMPLETE, where an older guard ignores them."""
-    nodes = _best_nodes(pool)
-    names = [server_name(node.server) for node in nodes]
-    ids = server_ids(node.server.name for node in nodes)
+
+def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
+    """The records of a report on these `nodes` of the pool: `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then
+    `ID,HEIGHT,PREFERRED,SERVER` for each. The ids of those with backends follow COMPLETE, where an older guard ignores
+    them. `ids` are by node id."""
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
     with_backends = (ids[node.server.name] for node in nodes if node.has_backends)
-    records = (
-        (pool.height, block_ms, pool.level, pool.common, int(len(nodes) == len(pool.nodes)), *with_backends),
-        *(
-            (ids[node.server.name], node.height, int(node.preferred), name)
-            for name, node in zip(names, nodes, strict=True)
-        ),
+    header = (
+        pool.height,
+        block_ms,
+        pool.level,
+        pool.common,
+        int(len(nodes) == len(pool.nodes)),
+        *with_backends,
     )
-    return "|".join(",".join(map(str, record)) for record in records)
+    return [
+        ",".join(map(str, header)),
+        *(
+            f"{ids[node.server.name]},{node.height},{int(node.preferred)},{server_name(node.server)}"
+            for node in nodes
+        ),
+    ]
 
 
-def encode_heads(pool: PoolHeights) -> str:
-    """`ID,HEIGHT,STARTED,HASH` for each of the best nodes that a probe has reached, separated by `|`. STARTED is in ms
-    since the epoch."""
-    nodes = _best_nodes(pool)
-    ids = server_ids(node.server.name for node in nodes)
+def encode_heads(nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
+    """A record `ID,HEIGHT,STARTED,HASH` for each node that a probe has reached. STARTED is in ms since the epoch."""
     records = []
     for node in nodes:
         if node.head is not None:
@@ -57,7 +75,7 @@ def encode_heads(pool: PoolHeights) -> str:
             found = _HASH_DIGITS.match(node.head.hash)
             digits = found[1] if found else ""
             records.append(f"{ids[node.server.name]},{node.head.height},{started},{digits}")
-    return "|".join(records)
+    return records
 
 
 def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
@@ -68,15 +86,44 @@ def encode_trusted(trust: Trust, servers: Mapping[int, Server]) -> str:
     return "," + ",".join(ids[:MAX_TRUSTED])
 
 
-def _best_nodes(pool: PoolHeights) -> list[NodeHeight]:
-    ordered = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
-    return ordered[:MAX_LISTED_NODES]
+def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bool = False) -> Iterator[str]:
+    """The commands that report on a pool. A `short` report has only the best nodes."""
+    nodes = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
+    if short or len(nodes) > MAX_LISTED_NODES:
+        nodes = nodes[:SHORT_REPORT_NODES]
+    ids = _ids_of(nodes, running)
+    word = command_word(name)
+    records = encode(pool, nodes, ids)
+    if len(nodes) <= SHORT_REPORT_NODES:
+        yield f"nodegate nodes {word} {'|'.join(records)}"
+    else:
+        parts = list(_parts(records))
+        for number, part in enumerate(parts, 1):
+            yield f"nodegate part {word} {number} {len(parts)} {part}"
+    for part in _parts(encode_heads(nodes, ids)):
+        yield f"nodegate heads {word} {part}"
 
 
-def _commands(name: str, pool: PoolHeights) -> Iterator[str]:
-    yield f"nodegate nodes {command_word(name)} {encode(pool)}"
-    if heads := encode_heads(pool):
-        yield f"nodegate heads {command_word(name)} {heads}"
+def _ids_of(nodes: Sequence[NodeHeight], running: RunningIds) -> dict[str, int]:
+    """The numeric ids by node id. A name's hash does not suffice: among 1,000 nodes, two often have the same."""
+    found = {node.server.name: running.get((node.server.name, node.server.host)) for node in nodes}
+    hashed = server_ids(name for name, number in found.items() if number is None)
+    return {name: number or hashed[name] for name, number in found.items()}
+
+
+def _parts(records: Iterable[str]) -> Iterator[str]:
+    """The records, separated by `|`, in as few parts as possible."""
+    part: list[str] = []
+    size = 0
+    for record in records:
+        if part and size + len(record) > MAX_PART_BYTES:
+            yield "|".join(part)
+            part = []
+            size = 0
+        part.append(record)
+        size += len(record) + 1
+    if part:
+        yield "|".join(part)
 
 
 class NodeHeights:
@@ -84,7 +131,9 @@ class NodeHeights:
         self._runtime = runtime
         self._process: int | None = None
         self._sent: Mapping[str, PoolHeights] = {}
+        self._sent_crowded: Set[str] = frozenset()
         self._sent_trust: Mapping[str, object] = {}
+        self._too_large: Set[str] = frozenset()
 
     async def update_trust(
         self, process: int | None, pools: Mapping[str, Trust], servers: Mapping[int, Server], routing: Routing
@@ -102,20 +151,49 @@ class NodeHeights:
             states[name] = (process, command, weights)
             if states[name] != self._sent_trust.get(name):
                 commands.append(command)
-        for reply in await self._runtime.send(commands) if commands else ():
-            check_reply(reply)
+        await self._send(commands)
         self._sent_trust = states
 
-    async def update(self, process: int | None, pools: Mapping[str, PoolHeights]) -> None:
-        """Send the pools that changed to HAProxy's `process`. Raises Refused, Unavailable."""
-        sent = self._sent if process == self._process else {}
-        commands = [
-            command
-            for name, pool in pools.items()
-            if pool != sent.get(name)
-            for command in _commands(name, pool)
-        ]
-        for reply in await self._runtime.send(commands) if commands else ():
-            check_reply(reply)
+    async def update(
+        self,
+        process: int | None,
+        pools: Mapping[str, PoolHeights],
+        servers: Mapping[int, Server],
+        crowded: Set[str],
+    ) -> None:
+        """Send the pools that changed to HAProxy's `process`. `servers` are by numeric id. `crowded` pools are too large
+        for lanes, and get no reports. Raises Refused, Unavailable."""
+        self._warn_of_size(
+            crowded | {name for name, pool in pools.items() if len(pool.nodes) > MAX_LISTED_NODES}
+        )
+        is_same_process = process == self._process
+        sent = self._sent if is_same_process else {}
+        changed = {name: pool for name, pool in pools.items() if pool != sent.get(name)}
+        running = {(server.name, server.host): number for number, server in servers.items()}
+        commands = [each for name, pool in changed.items() for each in commands_for(name, pool, running)]
+        for name in crowded - self._sent_crowded if is_same_process else crowded:
+            commands.append(f"nodegate nodes {command_word(name)} {NO_REPORT}")
+        try:
+            await self._send(commands)
+        except Refused:
+            # The guard of release 0.5.0 takes no report in parts.
+            for name, pool in changed.items():
+                if len(pool.nodes) > SHORT_REPORT_NODES:
+                    await self._send(list(commands_for(name, pool, running, short=True)))
+            raise
         self._process = process
         self._sent = pools
+        self._sent_crowded = crowded
+
+    def _warn_of_size(self, too_large: Set[str]) -> None:
+        for name in sorted(too_large - self._too_large):
+            log.warning(
+                "pool %s has more than %d nodes, so its clients may get older results than they have seen",
+                name,
+                MAX_LISTED_NODES,
+            )
+        self._too_large = too_large
+
+    async def _send(self, commands: Sequence[str]) -> None:
+        for reply in await self._runtime.send(commands) if commands else ():
+            check_reply(reply)

@@ -20,7 +20,7 @@ from nodegate.common.model import (
     ServerState,
     Traffic,
 )
-from nodegate.common.model.node_heights import PoolHeights
+from nodegate.common.model.node_heights import NodeHeight, PoolHeights
 from nodegate.common.settings import Settings
 from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.config.firewall.policies import GuardedPools
@@ -113,6 +113,30 @@ async def test_after_a_rejected_reload_an_old_guard_may_refuse_new_commands(rig:
         await rig.driver.set_node_heights(pools)
     assert await rig.apply(RELOAD)
     await rig.driver.set_node_heights(pools)
+
+
+def pool_of(count: int) -> dict[str, PoolHeights]:
+    nodes = (
+        NodeHeight(server=replace(A, name=f"n{each}"), height=5, preferred=True) for each in range(count)
+    )
+    return {"main": PoolHeights(height=5, block_time=None, nodes=tuple(nodes))}
+
+
+async def test_a_guard_that_takes_no_report_in_parts_gets_the_best_nodes_of_a_large_pool(rig: Rig) -> None:
+    rig.haproxy.replies["nodegate part"] = "Unknown command: 'nodegate'\n"
+    assert await rig.apply(RELOAD)
+    await rig.driver.set_node_heights(pool_of(49))
+    (command,) = rig.haproxy.heard("nodegate nodes")
+    assert command.startswith("nodegate nodes main 5,0,5,5,0|")
+    assert command.count("|") == 48
+
+
+async def test_a_pool_that_is_too_large_for_monotonic_reads_is_logged_once(
+    rig: Rig, caplog: pytest.LogCaptureFixture
+) -> None:
+    for count, warnings in ((1000, 0), (1001, 1), (1002, 1)):
+        await rig.driver.set_node_heights(pool_of(count))
+        assert caplog.text.count("pool main has more than 1000 nodes") == warnings
 
 
 async def test_a_refused_configuration_is_offered_again_only_after_a_while(

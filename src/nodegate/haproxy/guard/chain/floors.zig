@@ -62,7 +62,7 @@ pub const Floor = struct {
     /// False if only a third party has shown a block of this height.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
         if (pool.trust.includes(self.node)) return true;
-        return self.block.height <= @max(pool.height orelse 0, pool.greatestHeight(now));
+        return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
     }
 
     fn moveTo(self: *Floor, other: Floor) void {

@@ -10,14 +10,13 @@ const shared = @import("../shared.zig");
 const Block = block_history.Block;
 const Branches = @import("branches.zig").Branches;
 const Heights = @import("../validation/blocks.zig").Heights;
+const NodeTable = @import("node_table.zig").NodeTable;
 const Stamp = block_history.Stamp;
 const Trust = @import("trust.zig").Trust;
 const assert = @import("../assertions.zig").assert;
 const is_fuzzing = @import("../assertions.zig").is_fuzzing;
 const verify = @import("../assertions.zig").verify;
 
-/// Nodes tracked per pool. The daemon lists fewer, which leaves space for those known only from responses.
-pub const max_nodes = 96;
 const max_name_bytes = 255;
 /// How long a height from a response counts. The node may have restarted since, or the response may have been wrong.
 const report_ttl_ms = 10_000;
@@ -34,6 +33,8 @@ const fork_ms = 15_000;
 pub const unreachable_ms = 2000;
 /// How long a node with backends must stay below a block that it has shown, until that counts as a rewind.
 const backend_lag_ms = 5000;
+/// Instead of the daemon's report: the pool has grown too large for any more.
+const no_report = "none";
 
 /// The highest block that a node's responses have named. It may be preconfirmed, or on a branch that the node has left.
 /// Only the node's head lowers it: the blocks above a reorg that is noticed late may be those of the new branch.
@@ -171,8 +172,9 @@ pub const Pool = struct {
     /// The newest block that all preferred nodes have, and the newest that all nodes have, backups included.
     level: u64 = 0,
     common: u64 = 0,
-    slots: [max_nodes]Node = undefined,
-    count: usize = 0,
+    table: NodeTable = .{},
+    /// The earliest `probe_stamp` of the listed nodes.
+    oldest_probe: Stamp = std.math.maxInt(Stamp),
     /// The daemon has listed all nodes.
     is_complete: bool = false,
     /// The daemon's last report. `pools.zig` has a copy that needs no lock.
@@ -224,10 +226,16 @@ pub const Pool = struct {
     }
 
     /// True if `level` and `common` may be too high, because the probes have yet to see a rewind.
-    pub fn hasUnprobedRewind(self: *Pool) bool {
-        if (self.rewound_at == 0) return false;
-        for (self.nodes()) |*node| if (node.listed and node.probe_stamp < self.rewound_at) return true;
-        return false;
+    pub fn hasUnprobedRewind(self: *const Pool) bool {
+        return self.oldest_probe < self.rewound_at;
+    }
+
+    fn updateOldestProbe(self: *Pool) void {
+        var oldest: Stamp = std.math.maxInt(Stamp);
+        for (self.nodes()) |*node| {
+            if (node.listed) oldest = @min(oldest, node.probe_stamp);
+        }
+        self.oldest_probe = oldest;
     }
 
     /// `heights`, but until the daemon has noticed a rewind, no block near it counts as final.
@@ -302,10 +310,23 @@ pub const Pool = struct {
             self.branches.rewind(block.height);
             self.doubtOthers(node, block.height, ended);
         }
-        if (is_new) for (self.nodes()) |*other| {
-            if (!self.trust.includes(other.id)) continue;
-            if (other.history.blockAt(block.height).conflictsWith(block)) self.forked_until = now +| fork_ms;
-        };
+        if (is_new and self.hasRival(block)) self.forked_until = now +| fork_ms;
+    }
+
+    /// True if a trusted node has another block of this height. Each node shows each block, so a large pool remembers
+    /// that there is none. Whatever gives a trusted node a block must call this, or else `forgetUnrivalled`.
+    fn hasRival(self: *Pool, block: Block) bool {
+        const known = if (self.table.large()) |large| &large.unrivalled[block.height % large.unrivalled.len] else null;
+        if (known != null and std.meta.eql(known.?.*, block)) return false;
+        const is_found = for (self.nodes()) |*node| {
+            if (self.trust.includes(node.id) and node.history.blockAt(block.height).conflictsWith(block)) break true;
+        } else false;
+        if (known) |slot| slot.* = if (is_found) .{} else block;
+        return is_found;
+    }
+
+    fn forgetUnrivalled(self: *Pool) void {
+        if (self.table.large()) |large| large.unrivalled = @splat(.{});
     }
 
     /// True if `head` is below a block that `node` has shown, and nothing else indicates a reorg or a rewind.
@@ -357,7 +378,7 @@ pub const Pool = struct {
     /// it is unknown whether this one is from a new branch.
     pub fn recordIfUncompared(self: *Pool, node: *Node, block: Block, now: i64) void {
         if (block.hash == 0 or block.height +| reorg_blocks <= node.height(now)) return;
-        if (self.branches.winnerAt(block.height).hash != 0 or block.height > self.greatestHeight(now)) return;
+        if (self.branches.winnerAt(block.height).hash != 0 or !self.hasReached(block.height, now)) return;
         node.uncompared_at = self.stamp(now);
     }
 
@@ -370,6 +391,7 @@ pub const Pool = struct {
         self.afterReorg(node, block.height, at, now);
         self.branches.add(block, previous.hash);
         _ = node.history.add(block, false, at, at);
+        self.forgetUnrivalled();
     }
 
     /// `node` has dropped the blocks above `height`, and perhaps replaced that one.
@@ -393,8 +415,7 @@ pub const Pool = struct {
     }
 
     pub fn byId(self: *Pool, id: u64) ?*Node {
-        for (self.nodes()) |*node| if (node.id == id) return node;
-        return null;
+        return self.table.byId(id);
     }
 
     /// The listed, trusted node with the highest block, even if that is doubted.
@@ -424,6 +445,12 @@ pub const Pool = struct {
         return greatest;
     }
 
+    /// True if `height` is at most `greatestHeight`. It mostly needs to look at only a few nodes.
+    pub fn hasReached(self: *Pool, height: u64, now: i64) bool {
+        for (self.nodes()) |*node| if (node.height(now) >= height and self.trust.includes(node.id)) return true;
+        return height == 0;
+    }
+
     /// Of the trusted nodes that can take requests.
     pub fn greatestClaimedHeight(self: *Pool, now: i64) u64 {
         var greatest: u64 = 0;
@@ -445,7 +472,7 @@ pub const Pool = struct {
     }
 
     pub fn nodes(self: *Pool) []Node {
-        return self.slots[0..self.count];
+        return self.table.all();
     }
 
     pub fn isPlausible(self: *const Pool, height: u64, now: i64) bool {
@@ -457,38 +484,51 @@ pub const Pool = struct {
     }
 
     pub fn find(self: *Pool, server: []const u8) ?*Node {
-        for (self.nodes()) |*node| if (std.mem.eql(u8, node.name(), server)) return node;
-        return null;
+        return self.table.byName(server);
     }
 
+    /// Invalidates pointers to other nodes.
     pub fn findOrAdd(self: *Pool, id: u64, server: []const u8) ?*Node {
-        if (self.find(server)) |node| return node;
-        if (self.count == max_nodes or server.len == 0 or server.len > max_name_bytes) return null;
-        const node = &self.slots[self.count];
-        self.count += 1;
-        node.* = .{ .id = id, .name_length = server.len };
-        @memcpy(node.name_buffer[0..server.len], server);
+        return self.find(server) orelse self.add(id, server);
+    }
+
+    noinline fn add(self: *Pool, id: u64, server: []const u8) ?*Node {
+        if (server.len == 0 or server.len > max_name_bytes) return null;
+        var new: Node = .{ .id = id, .name_length = server.len };
+        @memcpy(new.name_buffer[0..server.len], server);
+        const node = self.table.add(&new) orelse return null;
         if (is_fuzzing) assert(self.find(server) == node);
         return node;
+    }
+
+    fn forgetReport(self: *Pool, now: i64) void {
+        self.height = null;
+        self.level = 0;
+        self.common = 0;
+        self.is_complete = false;
+        for (self.nodes()) |*node| node.listed = false;
+        self.prune(false, now);
     }
 
     /// Forget the nodes that the daemon does not list. If its list is not `complete`, only once their reports expire. A
     /// node that has just left service gets no requests, but its history still bounds what its clients have seen.
     fn prune(self: *Pool, complete: bool, now: i64) void {
+        const slots = self.nodes();
         var kept: usize = 0;
-        for (self.nodes()) |node| {
+        for (slots, 0..) |*node, position| {
             if (!node.listed and !node.outlivesListing(complete, now)) continue;
-            self.slots[kept] = node;
-            if (!node.listed) self.slots[kept].probed = 0;
+            if (!node.listed) node.probed = 0;
             if (!node.listed and complete) {
-                self.slots[kept].reported = 0;
-                self.slots[kept].claimed = .{};
-                self.slots[kept].guessed = .{};
-                self.slots[kept].preferred = false;
+                node.reported = 0;
+                node.claimed = .{};
+                node.guessed = .{};
+                node.preferred = false;
             }
+            if (kept != position) slots[kept] = node.*;
             kept += 1;
         }
-        self.count = kept;
+        self.table.truncate(kept);
+        self.updateOldestProbe();
     }
 };
 
@@ -520,7 +560,9 @@ pub fn isTrusted(name: []const u8, id: u64) bool {
 /// See `Trust.update`.
 pub fn setTrust(name: []const u8, text: []const u8) error{Invalid}!void {
     defer unlock();
-    try (lock(name) orelse return).trust.update(text);
+    const pool = lock(name) orelse return;
+    pool.forgetUnrivalled();
+    try pool.trust.update(text);
 }
 
 /// Record that a response of this server names a block. Its request `started` then, or else just now. False if the
@@ -561,17 +603,16 @@ pub fn report(
 pub fn of(name: []const u8, id: u64, now: i64) ?struct { height: u64, since: i64 } {
     defer unlock();
     const pool = lock(name) orelse return null;
-    for (pool.nodes()) |*node| {
-        if (node.id != id) continue;
-        if (node.listed or node.height(now) > 0) return .{ .height = node.height(now), .since = node.changed_at };
-    }
-    return null;
+    const node = pool.byId(id) orelse return null;
+    if (!node.listed and node.height(now) == 0) return null;
+    return .{ .height = node.height(now), .since = node.changed_at };
 }
 
 /// Apply the daemon's report, in the format of `nodegate.haproxy.runtime.node_heights`.
 pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void {
     defer unlock();
     const pool = lock(name) orelse return;
+    if (std.mem.eql(u8, text, no_report)) return pool.forgetReport(now);
     var records = std.mem.splitScalar(u8, text, '|');
     var header = std.mem.splitScalar(u8, records.first(), ',');
     const height, const block_ms, const level, const common, const complete = try numbers(5, &header);
@@ -582,11 +623,24 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
     pool.common = common;
     pool.is_complete = complete != 0;
     for (pool.nodes()) |*node| node.listed = false;
-    defer pool.prune(complete != 0, now);
+    const outcome = listNodes(pool, &records, now);
+    pool.prune(complete != 0, now);
+    try outcome;
+    while (header.peek() != null) {
+        const id = (try numbers(1, &header))[0];
+        if (pool.byId(id)) |node| node.has_backends = true;
+    }
+}
+
+fn listNodes(pool: *Pool, records: *std.mem.SplitIterator(u8, .scalar), now: i64) error{Invalid}!void {
     while (records.next()) |record| {
         var fields = std.mem.splitScalar(u8, record, ',');
         const id, const probed, const preferred = try numbers(3, &fields);
-        const node = pool.findOrAdd(id, fields.rest()) orelse continue;
+        const node = pool.findOrAdd(id, fields.rest()) orelse {
+            pool.is_complete = false;
+            continue;
+        };
+        node.id = id; // a reload may renumber servers whose names have the same hash
         const before = node.height(now);
         if (probed < node.probed) node.reported = 0; // the node has gone back
         node.probed = if (pool.isPlausible(probed, now)) probed else 0;
@@ -595,10 +649,6 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
         node.listed_at = now;
         node.has_backends = false;
         if (node.height(now) != before) node.changed_at = now;
-    }
-    while (header.peek() != null) {
-        const id = (try numbers(1, &header))[0];
-        if (pool.byId(id)) |node| node.has_backends = true;
     }
 }
 
@@ -623,6 +673,7 @@ pub fn updateHeads(name: []const u8, text: []const u8, with_hashes: bool, offset
         const block: Block = .{ .height = height, .hash = hash };
         pool.learn(node, .{ .block = block, .evidence = .head }, node.probe_stamp, now);
     }
+    pool.updateOldestProbe();
     if (pool.rewound_at > 0) pools.setHeights(name, pool.usableHeights(now));
 }
 

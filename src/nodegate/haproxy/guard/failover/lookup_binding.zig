@@ -15,7 +15,6 @@ const hash_digits = @import("../chain/block_history.zig").hash_digits;
 const haproxy = @import("../haproxy.zig");
 const lookups = @import("lookups.zig");
 const new_hashes = @import("../chain/new_hashes.zig");
-const node_heights = @import("../chain/node_heights.zig");
 const pools = @import("../pools.zig");
 const shared = @import("../shared.zig");
 const sightings = @import("sightings.zig");
@@ -25,7 +24,7 @@ const toString = api.toString;
 
 threadlocal var request: lookups.Request = undefined;
 threadlocal var results: [lookups.max_items]lookups.Result = undefined;
-threadlocal var server_ids: [node_heights.max_nodes]u64 = undefined;
+threadlocal var server_ids: [sightings.max_alternatives]u64 = undefined;
 
 fn contextOf(backend: []const u8, decision: []const u8) ?lookups.Context {
     const pool = failover.poolOf(backend);
@@ -225,7 +224,7 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
         .body = toString(lua, 6),
         .is_partial = api.toBoolean(lua, 7),
     };
-    var buffer: [node_heights.max_nodes * 21]u8 = undefined;
+    var buffer: [sightings.max_alternatives * 21]u8 = undefined;
     var words: std.Io.Writer = .fixed(&buffer);
     for (reader.alternatives() orelse return 0) |id| words.print("{d} ", .{id}) catch break;
     var pushed = api.pushString(lua, words.buffered());

@@ -9,11 +9,16 @@ const node_heights = @import("../chain/node_heights.zig");
 const block_history = @import("../chain/block_history.zig");
 const shared = @import("../shared.zig");
 const Node = node_heights.Node;
+const few_nodes = @import("../chain/node_table.zig").few_nodes;
 
 /// After this long, gossip has spread an item, or the probes show which nodes are behind.
 const ttl_ms = 60_000;
 /// Nodes are probed at different times. Up to this much of the time between two probes explains a lead.
 const max_probe_gap_ms = 5_000;
+/// The most nodes that `alternatives` returns.
+pub const max_alternatives = few_nodes;
+/// Of a large pool, only this many nodes that are ahead are offered. Lua searches its lane for each.
+const max_ahead_in_large_pool = 6;
 
 /// What is known about an item. Nodes are server ids, and 0 is none.
 pub const Sighting = struct {
@@ -116,7 +121,7 @@ pub const Response = struct {
     }
 
     /// Write the server ids of the nodes to retry on, best first, and return them.
-    pub fn alternatives(self: Response, out: *[node_heights.max_nodes]u64) []const u64 {
+    pub fn alternatives(self: Response, out: *[max_alternatives]u64) []const u64 {
         var ids: std.ArrayList(u64) = .initBuffer(out);
         if (self.request.shape == .list and self.hasFreshWrite()) return ids.items;
         var absent_at: ?u64 = null;
@@ -130,20 +135,38 @@ pub const Response = struct {
         }
         const floor = absent_at orelse return ids.items;
         const own = self.ownNode() orelse return ids.items;
-        var ahead: [node_heights.max_nodes]*const Node = undefined;
-        var count: usize = 0;
-        for (self.pool.nodes()) |*node| {
-            if (node == own or !self.pool.trust.includes(node.id)) continue;
-            const is_untried = node.mayHave(self.now) > floor or !self.wasOnNewestBranch(own);
-            if (!self.mayHaveOtherBranch(node, own) and !(is_untried and self.isAhead(node, own))) continue;
-            ahead[count] = node;
-            count += 1;
-        }
-        std.sort.insertion(*const Node, ahead[0..count], self.now, isHigher);
-        for (ahead[0..count]) |node| appendNew(&ids, node.id);
+        var ahead: [max_alternatives]*const Node = undefined;
+        for (self.bestAhead(own, floor, &ahead)) |node| appendNew(&ids, node.id);
         // A node that has missed the last reorg may only return an orphan, so it comes last.
         std.sort.insertion(u64, ids.items, self, isOnNewerBranch);
         return ids.items;
+    }
+
+    /// The nodes that may have what `own` lacks, and what is absent up to the height `floor`. The best come first.
+    fn bestAhead(self: Response, own: *const Node, floor: u64, out: *[max_alternatives]*const Node) []*const Node {
+        const nodes = self.pool.nodes();
+        const is_large = nodes.len > few_nodes;
+        var best: std.ArrayList(*const Node) = .initBuffer(if (is_large) out[0..max_ahead_in_large_pool] else out);
+        const was_on_old_branch = !self.wasOnNewestBranch(own);
+        // Among equals the first wins, so one node would otherwise get the retries of all others.
+        const start = if (is_large) own.id % nodes.len else 0;
+        for ([_][]Node{ nodes[start..], nodes[0..start] }) |part| for (part) |*node| {
+            if (node == own) continue;
+            const is_untried = was_on_old_branch or node.mayHave(self.now) > floor;
+            if (!(is_untried and self.isAhead(node, own)) and !self.mayHaveOtherBranch(node, own)) continue;
+            if (!self.pool.trust.includes(node.id)) continue;
+            var position = best.items.len;
+            while (position > 0 and self.isBetter(node, best.items[position - 1])) position -= 1;
+            if (position == best.capacity) continue;
+            if (best.items.len == best.capacity) _ = best.pop();
+            best.insertAssumeCapacity(position, node);
+        };
+        return best.items;
+    }
+
+    fn isBetter(self: Response, node: *const Node, other: *const Node) bool {
+        const is_newest = self.mayBeOnNewestBranch(node);
+        return if (is_newest == self.mayBeOnNewestBranch(other)) isHigher(self.now, node, other) else is_newest;
     }
 
     /// Read-your-writes: a batch or list is retried as a whole, and another node may lack what was just sent to this

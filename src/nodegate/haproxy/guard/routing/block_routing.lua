@@ -10,7 +10,8 @@
 --                                       may then repeat the request
 --   lua.nodegate_serving_node           an action: sets txn.ahead to one of the servers in txn.serving
 --   nodegate nodes POOL REPORT          a command on the runtime socket
---   nodegate trusted POOL REPORT        another one
+--   nodegate part POOL N COUNT TEXT     the same for a report that is split over COUNT commands
+--   nodegate trusted POOL REPORT        another command
 
 local has_block -- (txn, server): false if the request requires a block that the server is not known to have
 
@@ -58,6 +59,29 @@ local function own_node(txn)
 end
 
 local function set_own_node(txn, node, height) txn:set_var(Var.OWN_NODE, concat({ node.id, height or 0, node.server }, " ")) end
+
+-- What the guard needs to select from a large pool's nodes: a `Query` of shortlist.zig. `named` are further nodes that must be
+-- on the list. The selection changes every 100 ms, so that waiting requests ask the same few nodes, and `probe` can limit them.
+local shortlisted
+do
+  local TURN_MS, LANE_SECONDS = 100, 1
+  local lanes = {} -- by backend
+
+  local function server_ids_of(backend)
+    local now, lane = core.now().sec, lanes[backend]
+    if lane and now - lane.at < LANE_SECONDS then return lane.ids end
+    local ids = {}
+    for _, server in pairs(core.backends[backend].servers) do ids[#ids + 1] = string.pack("I4", tonumber(server.puid)) end
+    lanes[backend] = { at = now, ids = concat(ids) }
+    return lanes[backend].ids
+  end
+
+  function shortlisted(txn, named, turn)
+    local own = own_node(txn)
+    local words = { txn:get_var(Var.PINNED) or "", own and own.server or "", named or "" }
+    return server_ids_of(txn.f:be_name()), concat(words, " "), turn or now_ms() // TURN_MS
+  end
+end
 
 -- HAProxy's HTTP client reports no error for a response that breaks off.
 local function is_cut_off(response)
@@ -173,17 +197,36 @@ do
     if not guard.set_node_heights(words[#words - 1], words[#words]) then applet:send("invalid node heights\n") end
   end)
 
+  -- The guard gets the report in one piece, so no request sees half of it. All parts arrive on one connection, and so on one
+  -- thread. Those of a connection that breaks off are dropped at the next first part.
+  local parts = {}
+  core.register_cli({ "nodegate", "part" }, "nodegate part POOL N COUNT TEXT: a part of a report for `nodegate nodes`", function(applet, ...)
+    local pool, number, count, text = select(-4, ...)
+    if number == "1" then parts = { pool = pool } end
+    if pool ~= parts.pool or tonumber(number) ~= #parts + 1 then return applet:send("unexpected part\n") end
+    table.insert(parts, text)
+    if number ~= count then return end
+    local report = concat(parts, "|")
+    parts = {}
+    if not guard.set_node_heights(pool, report) then applet:send("invalid node heights\n") end
+  end)
+
   core.register_cli({ "nodegate", "trusted" }, "nodegate trusted POOL REPORT: set a pool's trusted nodes", function(applet, ...)
     local words = { ... }
     if not guard.set_trusted(words[#words - 1], words[#words]) then applet:send("invalid trusted nodes\n") end
   end)
 
   -- The usable nodes of the request's lane, which are backups only if there is no other; and whether the block is plausible.
-  function lane_nodes(txn, pool, block)
+  -- Of a large pool, it returns the client's own node and some others. With a `turn`, all clients get the same.
+  function lane_nodes(txn, pool, block, turn)
     local lines, is_plausible = guard.nodes_by_block(pool, block)
+    if not lines then
+      local home = not turn and "#" .. guard.home_of(pool, txn:get_var(Var.DECISION))
+      lines, is_plausible = guard.nodes_by_block(pool, block, shortlisted(txn, home, turn))
+    end
     local preferred, others, pinned = {}, {}, txn:get_var(Var.PINNED) -- a quorum read has chosen its node
     local own = own_node(txn)
-    if own and is_up(txn, own.server) then -- in a large pool, the guard may not know it
+    if own and is_up(txn, own.server) then -- the guard may not know it
       own.has_block = own.height >= block
       table.insert(preferred, own)
     end
@@ -252,8 +295,7 @@ do
     if is_unindexed(txn, server) then return false end
     local block = guard.required_block(txn:get_var(Var.DECISION))
     if not block or server == txn:get_var(Var.AHEAD) then return true end
-    local lines = guard.nodes_by_block(txn:get_var(Var.POOL), block)
-    return string.find(lines, " 1 " .. server .. "\n", 1, true) ~= nil
+    return guard.has_block(txn:get_var(Var.POOL), block, server)
   end
 
   core.register_action("nodegate_serving_node", { "http-req" }, function(txn)

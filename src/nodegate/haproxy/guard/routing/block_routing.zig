@@ -12,6 +12,7 @@ const floors = @import("../chain/floors.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const node_heights = @import("../chain/node_heights.zig");
+const shortlist = @import("shortlist.zig");
 const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const eql = std.mem.eql;
@@ -21,7 +22,7 @@ const undecided = "?";
 
 /// The most that `luaNodesByBlock` writes for one node.
 const max_line_bytes = 280;
-threadlocal var output: [node_heights.max_nodes * max_line_bytes]u8 = undefined;
+threadlocal var output: [shortlist.max_nodes * max_line_bytes]u8 = undefined;
 
 /// `newest` is as in the decision. `affinity` identifies a sticky client, which last used `last_server`.
 const Request = struct {
@@ -60,42 +61,58 @@ fn serverWith(request: Request, at: i64) []const u8 {
         const may_be_missing = pool.height != null and (height > pool.common or has_rewound);
         return if (may_be_missing) undecided else "";
     }
-    // Most third parties of a large pool are not tracked, so all their clients would go to the few trusted nodes.
+    // Most third parties of such a pool are not tracked, so all their clients would go to the few trusted nodes.
     if (pool.trust.has_third_parties and !pool.is_complete and !is_named) return "";
     // No lookup is retried on a third party, so its writer would not find its way back.
     if (is_writer and pool.trust.has_third_parties and !pool.trust.includes(ownServer(pool, request, at))) return "";
     if (needs_newest) {
-        const quorum_height = @min(pool.height orelse 0, pool.greatestHeight(at));
-        height = @max(quorum_height, pool.greatestClaimedHeight(at));
+        height = @max(atMostReached(pool, pool.height orelse 0, at), pool.greatestClaimedHeight(at));
     } else if (has_rewound and !is_named) {
         // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
-        height = @min(height, pool.greatestHeight(at));
+        height = atMostReached(pool, height, at);
     }
     // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
-    const trusts_claim = has_batched_lookups and height > pool.greatestHeight(at);
+    const trusts_claim = has_batched_lookups and !pool.hasReached(height, at);
     if (height == 0 or (height <= pool.level and !has_rewound)) return "";
-    var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
-    var count: usize = 0;
-    const own = ownServer(pool, request, at);
-    for (pool.nodes()) |*node| {
-        const is_own = is_sticky and node.id == own;
-        const reported = if (trusts_claim) node.claimedHeight(at) else node.recent(at);
-        // A probe alone diverts only calls that need the block: the client's own node may just not be probed yet.
-        const trusts_probe = is_own or ((is_named or needs_newest) and node.preferred);
-        if (reported < height and !(trusts_probe and node.probedHeight() >= height)) continue;
-        if (!pool.trust.includes(node.id)) {
-            if (is_own) return ""; // only load balancing knows whether it still is
-            continue;
-        }
-        found[count] = node;
-        count += 1;
+    const need: Need = .{
+        .pool = pool,
+        .height = height,
+        .trusts_claim = trusts_claim,
+        .trusts_probe = is_named or needs_newest,
+        .at = at,
+    };
+    const own_id = ownServer(pool, request, at);
+    if (if (is_sticky) pool.byId(own_id) else null) |own| {
+        // Only load balancing knows whether a third party still is the client's own node.
+        if (need.isMetBy(own, true)) return if (pool.trust.includes(own.id)) copy(own.name()) else "";
     }
-    const candidates = found[0..count];
-    if (candidates.len == 0) return "";
-    for (candidates) |node| if (is_sticky and node.id == own) return copy(node.name());
     const hash = std.hash.Wyhash.hash(if (is_sticky) 0 else @bitCast(at), request.affinity);
-    return copy(candidates[hash % candidates.len].name());
+    return copy((pool.table.choose(hash, need) orelse return "").name());
 }
+
+fn atMostReached(pool: *node_heights.Pool, height: u64, at: i64) u64 {
+    return if (pool.hasReached(height, at)) height else pool.greatestHeight(at);
+}
+
+/// The block that a request needs, and what counts as evidence that a node has it.
+const Need = struct {
+    pool: *const node_heights.Pool,
+    height: u64,
+    trusts_claim: bool,
+    /// A probe alone diverts only calls that need the block: the client's own node may just not be probed yet.
+    trusts_probe: bool,
+    at: i64,
+
+    fn isMetBy(self: Need, node: *const node_heights.Node, counts_probe: bool) bool {
+        const reported = if (self.trusts_claim) node.claimedHeight(self.at) else node.recent(self.at);
+        return reported >= self.height or (counts_probe and node.probedHeight() >= self.height);
+    }
+
+    /// True if the request may be diverted to the node.
+    pub fn accepts(self: Need, node: *const node_heights.Node) bool {
+        return self.isMetBy(node, self.trusts_probe and node.preferred) and self.pool.trust.includes(node.id);
+    }
+};
 
 /// An API key's account does not tell: its last server may be that of another address, or in another pool. Nor does
 /// that of a third party's client, after a detour.
@@ -207,24 +224,61 @@ fn toHeight(lua: *Lua, index: c_int) u64 {
     return @intCast(@max(0, api.toInteger(lua, index)));
 }
 
-/// nodes_by_block(POOL, BLOCK): a line `ID PREFERRED HAS_BLOCK SERVER` per node, and whether the block is plausible.
+/// Sorts a pool's nodes by whether they have a block.
+const ByBlock = struct {
+    pool: *const node_heights.Pool,
+    block: u64,
+    at: i64,
+
+    pub fn isUsable(self: ByBlock, node: *const node_heights.Node) bool {
+        return node.listed or !self.pool.is_complete;
+    }
+
+    pub fn suffices(self: ByBlock, node: *const node_heights.Node) bool {
+        return node.height(self.at) >= self.block;
+    }
+};
+
+/// nodes_by_block(POOL, BLOCK, QUERY...): a line `ID PREFERRED HAS_BLOCK SERVER` per node of the shortlist, and whether
+/// the block is plausible. Nil if it needs a `shortlist.Query`.
 fn luaNodesByBlock(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
     const block = toHeight(lua, 2);
+    const query = shortlist.Query.read(lua, 3);
     const at = clock.monotonic();
     var lines: std.Io.Writer = .fixed(&output);
     var is_plausible = false;
-    if (node_heights.lock(name)) |pool| {
-        is_plausible = pool.isPlausible(block, at);
-        for (pool.nodes()) |*node| {
-            if (pool.is_complete and !node.listed) continue;
-            const is_preferred = @intFromBool(node.preferred);
-            const has_block = @intFromBool(node.height(at) >= block);
-            lines.print("{d} {d} {d} {s}\n", .{ node.id, is_preferred, has_block, node.name() }) catch break;
+    {
+        defer node_heights.unlock(); // before Lua allocates, which may raise an error
+        if (node_heights.lock(name)) |pool| {
+            if (query == null and shortlist.needsQuery(pool)) return 0;
+            is_plausible = pool.isPlausible(block, at);
+            const judge: ByBlock = .{ .pool = pool, .block = block, .at = at };
+            for (shortlist.select(pool, query, &.{}, judge)) |node| {
+                if (!judge.isUsable(node)) continue;
+                const is_preferred = @intFromBool(node.preferred);
+                const has_block = @intFromBool(judge.suffices(node));
+                lines.print("{d} {d} {d} {s}\n", .{ node.id, is_preferred, has_block, node.name() }) catch break;
+            }
         }
     }
-    node_heights.unlock(); // before Lua allocates, which may raise an error
     return api.pushString(lua, lines.buffered()) + api.pushBoolean(lua, is_plausible);
+}
+
+/// True if this server is known to have the block. Without a `server`, if any is.
+fn hasBlock(name: []const u8, block: u64, server: []const u8, at: i64) bool {
+    defer node_heights.unlock();
+    const pool = node_heights.lock(name) orelse return false;
+    const judge: ByBlock = .{ .pool = pool, .block = block, .at = at };
+    const nodes = if (server.len == 0) pool.nodes() else (pool.find(server) orelse return false)[0..1];
+    for (nodes) |*node| if (judge.isUsable(node) and judge.suffices(node)) return true;
+    return false;
+}
+
+/// has_block(POOL, BLOCK, SERVER): see `hasBlock`.
+fn luaHasBlock(lua: *Lua) callconv(.c) c_int {
+    const is_known = hasBlock(api.toString(lua, 1), toHeight(lua, 2), api.toString(lua, 3), clock.monotonic());
+    return api.pushBoolean(lua, is_known);
 }
 
 /// set_node_heights(POOL, REPORT): see `node_heights.update`; false if the report is invalid.
@@ -251,6 +305,7 @@ pub const functions = .{
     .{ "block_server", luaBlockServer },     .{ "own_node", luaOwnNode },
     .{ "required_block", luaRequiredBlock }, .{ "nodes_by_block", luaNodesByBlock },
     .{ "home_of", luaHomeOf },               .{ "set_node_heights", luaSetNodeHeights },
+    .{ "has_block", luaHasBlock },
 };
 
 // ---- C API, for tests

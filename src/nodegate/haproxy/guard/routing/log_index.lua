@@ -65,7 +65,7 @@ do
 
   -- True if a node is known to have a newer block than any in the relay's lines.
   local function has_new_head(pool, lines)
-    return string.find("\n" .. guard.nodes_by_block(pool, newest_checked(lines) + 1), "\n%d+ %d 1 ") ~= nil
+    return guard.has_block(pool, newest_checked(lines) + 1)
   end
 
   -- A late node makes the checks stricter for all clients, so a third party does not count.
@@ -173,7 +173,7 @@ do
 
   -- False if the request has to wait; then also the block to wait for, since `latest` moves on.
   local function route(txn, reads, pool, block, range_end)
-    local nodes = lane_nodes(txn, pool, 0)
+    local nodes = lane_nodes(txn, pool, 0, 0) -- the same nodes each time, so that their check can be reused
     if #nodes == 0 or stays_with_own_node(txn, block, range_end) then return true end
     local lines = check(txn, block, range_end, nodes)
     if not lines then -- the relay is down

@@ -14,7 +14,7 @@
 --   nodegate heads POOL REPORT               a command on the runtime socket
 
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
-local known_to_have_floor -- (txn): the set of servers that are, and whether all nodes are. It does not wait
+local known_to_have_floor -- (txn): a set of servers that are, and whether all nodes are. It does not wait
 local await_floor_elsewhere -- (txn, socket): a server that has the floor and has not failed the request, if there is one in time
 local has_complete_logs -- (txn, socket, node, text): false if the node's last response may lack logs (log_index.lua)
 
@@ -57,9 +57,11 @@ do
   end)
 
   -- The client's floor as of now: a ticket, the height, whether it is still held, the nodes with open reads, and the usable
-  -- nodes of the lane. With `release`, the floor is first given up by one step.
-  local function read_state(txn, release)
-    local text = guard.floor_state(txn:get_var(Var.FLOOR), release)
+  -- nodes of the lane. With `release`, the floor is first given up by one step. Of a large pool, it has the client's own
+  -- node, those that are `named` as for `shortlisted`, and some with and without the floor.
+  local function read_state(txn, release, named)
+    local floor = txn:get_var(Var.FLOOR)
+    local text = guard.floor_state(floor, release) or guard.floor_state(floor, release, shortlisted(txn, named))
     local ticket, height, held, writing = match(text, "^([^\n]*)\n(%d+) (%d) (%d)\n")
     local state = { ticket = ticket, height = tonumber(height), is_held = held == "1", is_writing = writing == "1", open = {}, nodes = {} }
     local pinned = txn:get_var(Var.PINNED) -- a quorum read has chosen its node
@@ -134,13 +136,14 @@ do
 
   function with_floor(txn, socket, servers)
     if not txn:get_var(Var.FLOOR) then return servers end
-    local pool, state = txn:get_var(Var.POOL), read_state(txn)
+    local named = concat(servers, " ")
+    local pool, state = txn:get_var(Var.POOL), read_state(txn, false, named)
     local having, lacking = nodes_among(state, servers)
     if #having > 0 or #lacking == 0 then return having end
     close_reads(socket, pool, state)
     state = read_state(txn)
     for index = 1, math.min(#lacking, MAX_ASKS) do probe(socket, pool, lacking[index], state.height) end
-    state = read_state(txn)
+    state = read_state(txn, false, named)
     txn:set_var(Var.FLOOR, state.ticket)
     return (nodes_among(state, servers))
   end
@@ -297,14 +300,15 @@ do
   end
 
   -- A node of the lane that may have what the copy's lookups lack.
-  local function node_ahead_of(txn, copy, state)
+  local function node_ahead_of(txn, copy)
     if not txn:get_var(Var.LOOKUPS) then return end
     local ids = read_lookups(txn, copy)
+    if ids == "" then return end
+    local state = read_state(txn, false, (string.gsub(ids, "%d+", "#%0")))
     for id in string.gmatch(ids, "%d+") do
       local node = node_with_id(state, id)
       if node then return node end
     end
-    if ids == "" then return end
     -- Those nodes may have died. Any other may have got their block since it was last seen.
     for _, node in ipairs(state.nodes) do
       if node.server ~= copy.node.server then return node end
@@ -329,7 +333,7 @@ do
   local function has_passed(txn, socket, node, found)
     local height = ask_for_block(socket, txn:get_var(Var.POOL), node) or 0
     if height ~= found.height then return height > found.height end
-    local known = node_with_id(read_state(txn), node.id)
+    local known = node_with_id(read_state(txn, false, node.server), node.id)
     return known ~= nil and known.is_on_newest_branch
   end
 
@@ -365,7 +369,7 @@ do
           has_lost_finder = true
           finder = nil
         end
-        finder = finder or node_ahead_of(txn, own, state)
+        finder = finder or node_ahead_of(txn, own)
         if not finder then return own end
       else
         failures = failures + 1

@@ -18,13 +18,13 @@ const new_hashes = @import("../chain/new_hashes.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const policies = @import("../validation/policy.zig");
 const pools = @import("../pools.zig");
+const shortlist = @import("shortlist.zig");
 const shown_block = @import("../chain/shown_block.zig");
 const storage = @import("../cache/store.zig");
 const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const Writer = std.Io.Writer;
 const eql = std.mem.eql;
-const assert = @import("../assertions.zig").assert;
 
 /// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
 const hold_ms = 5000;
@@ -145,6 +145,11 @@ const Ticket = struct {
         return floor_now.allows(pool, read, head, now);
     }
 
+    /// True if the request satisfies the floor at the node with this id, regardless of open reads.
+    fn allowsNode(self: *const Ticket, pool: *node_heights.Pool, id: u64, now: i64) bool {
+        return self.allows(self.floor(), pool, .{ .node = id, .started = self.routed }, null, now);
+    }
+
     /// `closed`, advanced over an open read at a node with backends. The best of them may have served that read.
     fn floorAtBackends(
         self: *const Ticket,
@@ -213,9 +218,10 @@ const Options = packed struct(OptionBits) {
 
 /// The most that `writeState` writes for one node.
 const max_line_bytes = 280;
-threadlocal var output: [node_heights.max_nodes * max_line_bytes]u8 = undefined;
+const max_ticket_bytes = 2048;
+threadlocal var output: [max_ticket_bytes + shortlist.max_nodes * max_line_bytes]u8 = undefined;
 threadlocal var open_reads_buffer: [floors.max_open_reads]OpenRead = undefined;
-threadlocal var input_copy: [2048]u8 = undefined;
+threadlocal var input_copy: [max_ticket_bytes]u8 = undefined;
 
 // ---- The request
 
@@ -391,7 +397,7 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
-    if (is_home_known and ticket.allows(ticket.floor(), pool, .{ .node = home_id, .started = at }, null, now)) {
+    if (is_home_known and ticket.allowsNode(pool, home_id, now)) {
         if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
         return;
     }
@@ -402,34 +408,65 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         const needed = if (ticket.named == 0) newest else @min(ticket.named, newest);
         if (needed > @max(ticket.height, pool.level)) return;
     }
-    var found: [node_heights.max_nodes]*const node_heights.Node = undefined;
-    var count: usize = 0;
-    var all_have_it = !is_home_known;
-    for (pool.nodes()) |*node| {
-        if (!node.listed) continue;
-        if (!ticket.allows(ticket.floor(), pool, .{ .node = node.id, .started = at }, null, now)) {
-            if (node.preferred) all_have_it = false;
-            continue;
-        }
-        const is_candidate = if (open_reads == 0) node.preferred else !ticket.isOpenElsewhere(node.id);
-        if (!is_candidate or !node.isReachable(now) or !pool.trust.includes(node.id)) continue;
-        found[count] = node;
-        count += 1;
-    }
+    const all_have_it = !is_home_known and allHaveFloor(ticket, pool, now);
     if (all_have_it and open_reads == 0) return;
     // Otherwise the few trusted nodes would collect the clients of all third parties.
     const needs_home = now < client.writing_until or (ticket.options().is_sticky and !pool.trust.includes(home_id));
-    const must_ask = all_have_it or count == 0 or needs_home;
-    if (must_ask or now -| pool.asked_at >= ask_interval_ms) {
+    const must_ask = all_have_it or needs_home or now -| pool.asked_at >= ask_interval_ms;
+    if (if (must_ask) null else Detour.choose(.{ .ticket = ticket, .pool = pool, .now = now })) |node| {
+        ticket.route = .use;
+        ticket.server = node.name();
+    } else {
         pool.asked_at = now;
         ticket.route = .ask;
-        return;
     }
-    assert(count > 0);
-    const choice = if (ticket.options().is_sticky) ticket.client else at;
-    ticket.route = .use;
-    ticket.server = found[choice % count].name();
 }
+
+/// True if any node that load balancing may choose has the floor. A busy client needs this for each request, so a large
+/// pool remembers the result until the daemon's next report, or a sign that a node has gone back.
+fn allHaveFloor(ticket: *const Ticket, pool: *node_heights.Pool, now: i64) bool {
+    const floor = ticket.floor().block;
+    const needs_floor_only = !ticket.options().requires_named;
+    if (needs_floor_only and floor.height == 0) return true;
+    const large = if (needs_floor_only and !pool.isForked(now)) pool.table.large() else null;
+    if (large) |table| {
+        const known = table.common_floor;
+        const is_same = floor.height == known.block.height and (floor.hash == 0 or floor.hash == known.block.hash);
+        const is_valid = known.at > @max(pool.fence, pool.lagged_at);
+        if (is_valid and (is_same or floor.height < known.block.height)) return true;
+    }
+    for (pool.nodes()) |*node| {
+        if (node.listed and node.preferred and !ticket.allowsNode(pool, node.id, now)) return false;
+    }
+    if (large) |table| table.common_floor = .{ .block = floor, .at = ticket.routed };
+    return true;
+}
+
+/// Finds a node that can serve a request at once, in place of the one that load balancing would choose.
+const Detour = struct {
+    ticket: *const Ticket,
+    pool: *node_heights.Pool,
+    now: i64,
+
+    fn choose(self: Detour) ?*const node_heights.Node {
+        const ticket = self.ticket;
+        const open = ticket.openReads();
+        const seed = if (ticket.options().is_sticky) ticket.client else ticket.routed;
+        if (open.len == 0) return self.pool.table.choose(seed, self);
+        // Any other node would have to wait until the read is closed.
+        const node = self.pool.byId(open[0].parse().node) orelse return null;
+        return if (open.len == 1 and self.canServe(node)) node else null;
+    }
+
+    pub fn accepts(self: Detour, node: *const node_heights.Node) bool {
+        return node.preferred and self.canServe(node);
+    }
+
+    fn canServe(self: Detour, node: *const node_heights.Node) bool {
+        if (!node.listed or !node.isReachable(self.now) or !self.pool.trust.includes(node.id)) return false;
+        return self.ticket.allowsNode(self.pool, node.id, self.now);
+    }
+};
 
 // ---- The response
 
@@ -630,12 +667,34 @@ fn luaCheck(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(checkInput, .{ api.toString(lua, 1), api.toString(lua, 2), api.toString(lua, 3) }));
 }
 
+/// Sorts a pool's nodes by whether they have a ticket's floor.
+const ByFloor = struct {
+    ticket: *const Ticket,
+    pool: *node_heights.Pool,
+    /// The ticket's open reads may have been closed since it was written.
+    closes_reads: bool,
+    now: i64,
+
+    pub fn isUsable(self: ByFloor, node: *const node_heights.Node) bool {
+        return node.listed and node.isReachable(self.now);
+    }
+
+    pub fn suffices(self: ByFloor, node: *const node_heights.Node) bool {
+        const ticket = self.ticket;
+        const next_read: floors.Read = .{ .node = node.id, .started = ticket.routed };
+        const closed = if (self.closes_reads) ticket.floorFor(node.id, self.pool, self.now) else null;
+        return ticket.allows(closed orelse ticket.floor(), self.pool, next_read, null, self.now);
+    }
+};
+
 /// Write the ticket for a request that starts now; a line `HEIGHT HELD WRITING` about the floor; and a line
-/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node. With `release`, it calls `Floor.release` first.
-fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
+/// `ID PREFERRED HAS_FLOOR OPEN HOME USABLE NEWEST SERVER` per node of the shortlist. With `release`, it calls
+/// `Floor.release` first. It does nothing if it needs a `query`.
+fn writeState(text: []const u8, release: bool, query: ?shortlist.Query, now: i64, out: *Writer) !void {
     var ticket = lines.parseFields(Ticket, text) orelse return;
     defer node_heights.unlock();
     const pool = node_heights.lock(ticket.pool) orelse return;
+    if (query == null and shortlist.needsQuery(pool)) return;
     const client = node_heights.client(pool, ticket.client, now);
     if (release) client.floor.release(pool, now);
     // Several owners announce blocks, but only the client's own node may serve it. If that lags by more than a block,
@@ -652,16 +711,17 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     try out.print("\n{d} {d} {d}\n", .{ ticket.height, @intFromBool(is_held), @intFromBool(is_writing) });
     const is_sticky = ticket.options().is_sticky;
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
-    for (pool.nodes()) |*node| {
+    var required: [floors.max_open_reads + 1]u64 = @splat(home_id);
+    for (client.open, required[1..]) |read, *id| id.* = read.node;
+    const judge: ByFloor = .{ .ticket = &ticket, .pool = pool, .closes_reads = keeps_floor, .now = now };
+    for (shortlist.select(pool, query, &required, judge)) |node| {
         const is_open = for (client.open) |read| {
             if (read.node == node.id) break ticket.options().follows_open_reads;
         } else false;
-        const next_read: floors.Read = .{ .node = node.id, .started = ticket.routed };
-        const closed = if (keeps_floor) ticket.floorFor(node.id, pool, now) else null;
-        const has_floor = ticket.allows(closed orelse ticket.floor(), pool, next_read, null, now);
+        const has_floor = judge.suffices(node);
         try out.print("{d} ", .{node.id});
         const is_home = is_sticky and node.id == home_id;
-        const is_usable = node.listed and node.isReachable(now);
+        const is_usable = judge.isUsable(node);
         const is_newest = pool.isOnNewestBranch(node, ticket.routed);
         for ([_]bool{ node.preferred, has_floor, is_open, is_home, is_usable, is_newest }) |flag| {
             try out.writeAll(if (flag) "1 " else "0 ");
@@ -670,9 +730,10 @@ fn writeState(text: []const u8, release: bool, now: i64, out: *Writer) !void {
     }
 }
 
-/// floor_state(TICKET, RELEASE): see `writeState`.
+/// floor_state(TICKET, RELEASE, QUERY...): see `writeState`.
 fn luaState(lua: *Lua) callconv(.c) c_int {
-    return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2) }));
+    const query = shortlist.Query.read(lua, 3);
+    return pushFound(lua, protect(writeState, .{ api.toString(lua, 1), api.toBoolean(lua, 2), query }));
 }
 
 /// Write the newest block that the client is known to have seen. `input` is POOL|DECISION.
