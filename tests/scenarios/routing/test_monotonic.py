@@ -428,6 +428,9 @@ async def test_in_a_large_pool_no_state_is_older_than_a_block_that_only_one_node
         for client in range(1, 6):
             assert (await read(client, "eth_getBlockByHash", pool.own.hash(6), False))["number"] == "0x6"
             assert await read(client, *NONCE) == "6a"
+        assert (
+            await read(6, "eth_getLogs", {"address": ADDRESS, "fromBlock": "0x5", "toBlock": "0x6"}) == "6a"
+        )
         # The other nodes have to be asked, since no probe shows that they have caught up.
         await pool.move_client()
         for chain in chains:

@@ -171,8 +171,8 @@ class NodeHeights:
         changed = {name: pool for name, pool in pools.items() if pool != sent.get(name)}
         running = {(server.name, server.host): number for number, server in servers.items()}
         commands = [each for name, pool in changed.items() for each in commands_for(name, pool, running)]
-        for name in crowded - self._sent_crowded if is_same_process else crowded:
-            commands.append(f"nodegate nodes {command_word(name)} {NO_REPORT}")
+        newly_crowded = crowded - self._sent_crowded if is_same_process else crowded
+        commands += [f"nodegate nodes {command_word(name)} {NO_REPORT}" for name in newly_crowded]
         try:
             await self._send(commands)
         except Refused:
