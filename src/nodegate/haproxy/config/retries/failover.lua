@@ -37,6 +37,7 @@ do
   local BODY_POLLS, BODY_POLL_MS = 20, 5
   local SERVER_LIST_SECONDS = 1
   local MAX_UNCACHED_PICK = 16 -- servers in a lane
+  local MAX_SIDE_CANDIDATES = 16
   local MASK = 0xffffffff
 
   -- How many responses were discarded for their content.
@@ -92,9 +93,11 @@ do
   local function ranked(txn, servers, seed, accepts)
     local groups, all = { {}, {}, {}, {}, {} }, {}
     for _, server in ipairs(servers) do
-      local group = server.weight == 1 and 2 or 1
-      if not is_trusted(txn, server.id) then group = group + 2 end
-      if accepts(server) then table.insert(groups[server.is_backup and #groups or group], server) end
+      if accepts(server) then
+        local group = server.weight == 1 and 2 or 1
+        if not is_trusted(txn, server.id) then group = group + 2 end
+        table.insert(groups[server.is_backup and #groups or group], server)
+      end
     end
     for _, group in ipairs(groups) do
       for index = 1, #group do all[#all + 1] = group[(seed + index) % #group + 1] end
@@ -314,9 +317,11 @@ do
     return false
   end
 
-  -- `ids`, followed by those of the pool's other trusted nodes, apart from the dead and the current one.
+  -- `ids`, followed by those of the pool's other trusted nodes, apart from the dead and the current one. Of a large pool it
+  -- adds only some, because each costs a search of the pool.
   local function with_other_nodes(txn, ids, dead_id)
     for _, server in ipairs(servers_of("pool_" .. txn:get_var(Var.POOL))) do
+      if count_in(ids, " ") >= MAX_SIDE_CANDIDATES then break end
       local is_listed = string.find(" " .. ids, " " .. server.id .. " ", 1, true)
       local is_other = server.id ~= dead_id and server.id ~= txn.f:srv_id()
       if not is_listed and is_other and is_trusted(txn, server.id) then ids = ids .. server.id .. " " end
