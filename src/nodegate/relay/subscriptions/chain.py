@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.blooms import parse_bloom
-from nodegate.nodes.kinds.fields import quantity
+from nodegate.nodes.kinds.fields import optional_quantity, quantity
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 
 MAX_BLOCKS = 256
@@ -25,7 +25,8 @@ _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "tota
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Block:
     """`header` is the JSON that `newHeads` subscribers get. `hashes` concatenates the `hash_prefix` of the
-    block's hash and of its known transactions' hashes. `transactions` is their number, and like `bloom` None if unknown."""
+    block's hash and of its known transactions' hashes. `transactions` is their number, and like `bloom` None if unknown.
+    An unknown `timestamp` is 0."""
 
     hash: str
     parent: str
@@ -34,6 +35,7 @@ class Block:
     hashes: str = ""
     transactions: int | None = None
     bloom: int | None = None
+    timestamp: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,6 +77,7 @@ def parse_block(document: object) -> Block:
             hashes="".join(hash_prefix(each) for each in hashes if isinstance(each, str)),
             transactions=transaction_count,
             bloom=parse_bloom(document.get("logsBloom")),
+            timestamp=optional_quantity(document.get("timestamp")) or 0,
         )
     except (KeyError, TypeError, ValueError) as error:
         raise Malformed(f"a block has no usable hash, parentHash or number: {error}") from error

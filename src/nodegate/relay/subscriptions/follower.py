@@ -194,12 +194,12 @@ class Follower:
             return bool(change.added)
 
     async def _start_of_branch(self, old: Block, new: Block, number: int) -> list[Block]:
-        """The ancestors of `new` that `old` does not share, oldest first, as far as nodes still have both branches.
+        """The ancestors of `new` that `old` does not share, oldest first, as far as they can be found.
 
         A chain that has just started, as after a restart, lacks the block at which even a short reorg begins."""
         ancestors: list[Block] = []
         lowest = old.number - MAX_TRACED_DEPTH
-        with suppress(Malformed, Unavailable):
+        try:
             for _ in range(2 * MAX_TRACED_DEPTH):
                 if old.parent in (new.parent, new.hash) or new.number <= lowest:
                     break
@@ -208,8 +208,21 @@ class Follower:
                 else:
                     new = await self._fetch_block(new.parent, number)
                     ancestors.append(new)
+        except (Malformed, Unavailable):
+            ancestors += await self._ancestors_since(old.timestamp, new, number)
         # Where heights are skipped, the last step may have reached the common ancestor itself.
         return [block for block in reversed(ancestors) if block.hash != old.parent]
+
+    async def _ancestors_since(self, timestamp: int, block: Block, number: int) -> list[Block]:
+        """The ancestors of `block` that were made after `timestamp`, newest first.
+
+        A rewind deletes the old branch. But the blocks that both branches share are no later than any of the old one."""
+        ancestors: list[Block] = []
+        with suppress(Malformed, Unavailable):
+            while 0 < timestamp < block.timestamp and len(ancestors) < MAX_TRACED_DEPTH:
+                block = await self._fetch_block(block.parent, number)
+                ancestors.append(block)
+        return [each for each in ancestors if each.timestamp > timestamp]
 
     async def _fetch_ancestor(self, block_hash: str, number: int) -> Block:
         block = await self._fetch_block(block_hash, number)

@@ -293,3 +293,30 @@ async def test_a_reorg_that_begins_before_the_first_known_block_is_published_fro
     await follower._offer(parse_block(blocks["b5"]), 1)
     assert changes(heads) == published.split()
     assert logs.lost  # the old branch's logs cannot be removed
+
+
+async def test_a_rewind_that_deletes_the_old_branch_skips_no_new_head(
+    follower: Follower, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def block(name: str, parent: str, timestamp: int) -> dict[str, str]:
+        return {"hash": name, "parentHash": parent, "number": name[1:], "timestamp": hex(timestamp)}
+
+    chain = [block("a1", "a0", 10), block("a2", "a1", 20), block("b3", "a2", 90), block("b4", "b3", 91)]
+    blocks = {each["hash"]: each for each in chain}
+    blocks["latest"] = block("b5", "b4", 92)
+
+    async def survey(*_: object, **__: object) -> list[object]:
+        return []
+
+    async def call(method: str, params: list[Any], number: int) -> tuple[int, object]:
+        if params[0] not in blocks:
+            raise Unavailable("no node")
+        return number, blocks[params[0]]
+
+    monkeypatch.setattr(follower.reads, "survey", survey)
+    monkeypatch.setattr(follower.reads, "call", call)
+    await follower._offer(parse_block(block("a8", "a7", 80)), 1)
+    heads = wish(follower, "newHeads")
+    for _ in range(JUMP_CONFIRMATIONS):
+        await follower._poll()
+    assert changes(heads) == ["b3", "b4", "b5"]
