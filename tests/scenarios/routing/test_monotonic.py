@@ -538,6 +538,20 @@ async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has
         assert await until(result, what="the client gets a result") == "6a"
 
 
+@pytest.mark.parametrize(("other_height", "result"), [(3, "3a"), (5, "5a")])
+async def test_a_filters_block_from_before_a_rewind_counts_only_if_a_node_still_has_it(
+    other_height: int, result: str
+) -> None:
+    async with two_nodes() as pool:
+        shown = hash_prefix(pool.other.hash(5))
+        pool.own.height = 3
+        pool.other.height = other_height
+        await pool.reorganise(pool.own, "a")
+        reads_socket = pool.rig.driver.paths.reads_socket
+        await announce_block(reads_socket, "main", height=5, hashes=shown, clients=["192.0.2.2"])
+        assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == result
+
+
 async def start_read(pool: Pool, node: Node) -> asyncio.Task[Any]:
     """A read that is in flight until the node's gate is set."""
     node.gate.clear()

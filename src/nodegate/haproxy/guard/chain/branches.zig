@@ -105,6 +105,11 @@ pub const Branches = struct {
         return rivals.indexOf(block.hash) != null and rivals.winner() != block.hash;
     }
 
+    /// True if a node has gone back below the block, and none has shown a block of its height since.
+    pub fn isRewound(self: *const Branches, block: Block) bool {
+        return self.isOrphan(block) and self.winnerAt(block.height).hash == 0;
+    }
+
     /// True if the block has a rival, and no node has replaced it.
     pub fn mayHaveWon(self: *const Branches, block: Block) bool {
         const rivals = self.find(block.height) orelse return false;

@@ -353,6 +353,10 @@ pub const Client = struct {
     /// Record that the client gets a notification. Its node may be late with a reorg that the client has already seen,
     /// so only that node's next head decides whether the floor goes down.
     pub fn recordAnnounced(self: *Client, pool: *Pool, announced: Floor, is_reorg: bool) void {
+        // The relay is late with a rewind. As in `reopenFloor`, the highest node shows whether the block still exists.
+        if (announced.node == 0 and pool.branches.isRewound(announced.block)) {
+            if (pool.highestNode()) |node| return self.addOpenRead(pool, .{ .node = node.id, .ended = announced.at });
+        }
         const is_lower = announced.block.height < self.floor.block.height;
         if (is_reorg and is_lower and announced.node != 0) {
             self.addOpenRead(pool, .{ .node = announced.node, .ended = announced.at });
