@@ -1,4 +1,4 @@
-//! Ends one of HAProxy's connections to a hung node. HAProxy takes that for the node's failure, and retries the request.
+//! Ends one of HAProxy's connections to a hung node. HAProxy takes that for a failure, and retries the request.
 //! Its own `shutdown session` would disconnect the client too, from 3.0 on.
 
 const std = @import("std");
