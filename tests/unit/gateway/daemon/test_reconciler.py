@@ -130,7 +130,9 @@ class Data:
     def observed(self, observation: Observation) -> None:
         pass
 
-    async def run(self, routing: Routing, fleet_health: FleetHealth, now: Instant) -> Mapping[str, int]:
+    async def run(
+        self, routing: Routing, fleet_health: FleetHealth, topology: object, now: Instant
+    ) -> Mapping[str, int]:
         return {}
 
     def server(self, name: str) -> Server:

@@ -15,7 +15,9 @@ from nodegate.common.model import (
     Server,
     ServerState,
     Status,
+    Traffic,
 )
+from nodegate.common.model.lanes import LaneConfig, Topology
 from nodegate.common.settings import Settings
 from nodegate.haproxy.runtime.release import StreamReleaser
 from nodegate.haproxy.runtime.socket import RuntimeSocket
@@ -24,6 +26,21 @@ from support.dataplane.haproxy_double import HaproxyDouble
 T0 = Instant(1000.0)
 SETTINGS = Settings.model_validate({"pools": {"main": {"drain_timeout": 60}, "once": {"retries": 0}}})
 HANGS = (FailureKind.TIMEOUT,)
+TOPOLOGY = Topology(
+    config_hash="",
+    maps={},
+    traffic={"main": Traffic(metered=True)},
+    lanes={
+        "main": {
+            "heavy": LaneConfig(concurrency=8, queue_timeout=None),
+            "write": LaneConfig(concurrency=8, queue_timeout=None, once=True),
+        }
+    },
+    policy_names={},
+    service_pools=frozenset(),
+    named=frozenset(),
+    basic_auth_pools=frozenset(),
+)
 
 
 def a_server(
@@ -67,7 +84,7 @@ class Rig:
 
     async def ended(self, at: Routing, fleet_health: FleetHealth, now: float = T0) -> list[str]:
         self.haproxy.said.clear()
-        self.sockets = await self.release.run(at, fleet_health, Instant(now))
+        self.sockets = await self.release.run(at, fleet_health, TOPOLOGY, Instant(now))
         return [command.rpartition(" ")[2] for command in self.haproxy.heard("shutdown session")]
 
 
@@ -82,8 +99,6 @@ OTHER = a_server("b")
 
 async def test_requests_leave_an_unresponsive_node_if_another_one_can_take_them(rig: Rig) -> None:
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE") + stream(2, "b", "MSG_RPBEFORE")
-    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == ["0x1"]
-    assert rig.sockets == {}
     assert await rig.ended(routing(OUT, OTHER), health_with("lag")) == []
     assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS, status=Status.UP)) == []
     for other in (
@@ -96,6 +111,16 @@ async def test_requests_leave_an_unresponsive_node_if_another_one_can_take_them(
         assert await rig.ended(routing(OUT, *([other] if other else [])), health_with(*HANGS)) == []
     assert await rig.ended(routing(replace(OUT, state=ServerState.DRAIN), OTHER), health_with(*HANGS)) == []
     assert await rig.ended(routing(a_server("a"), OTHER), health_with(*HANGS)) == []
+    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == ["0x1"]
+    assert rig.sockets == {}
+    assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == [], "a request moves only once"
+
+
+@pytest.mark.parametrize(("lane", "ended"), [("main:heavy", ["0x1"]), ("main:write", [])])
+async def test_a_request_stays_if_its_lane_would_not_retry_it(rig: Rig, lane: str, ended: list[str]) -> None:
+    rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE", pool=lane)
+    servers = routing(a_server("a", ServerState.MAINT, lane), a_server("b", pool=lane))
+    assert await rig.ended(servers, health_with(*HANGS)) == ended
 
 
 async def test_requests_stay_once_their_response_has_begun_or_if_the_pool_has_no_retries(rig: Rig) -> None:
@@ -111,17 +136,17 @@ async def test_haproxy_3_gets_a_map_of_hung_nodes_and_moves_their_requests_itsel
     rig.haproxy.replies["show sess"] = stream(1, "a", "MSG_RPBEFORE")
     assert await rig.ended(routing(OUT, OTHER), health_with(*HANGS)) == []
     assert rig.haproxy.maps["silent"] == {"a": "1"}
-    await rig.release.run(routing(OUT, OTHER), health_with(*HANGS), T0)
+    await rig.release.run(routing(OUT, OTHER), health_with(*HANGS), TOPOLOGY, T0)
     assert rig.haproxy.heard("prepare map") == []
-    await rig.release.run(routing(OTHER), health_with(*HANGS), T0)
+    await rig.release.run(routing(OTHER), health_with(*HANGS), TOPOLOGY, T0)
     assert rig.haproxy.maps["silent"] == {}
 
 
 async def test_a_suspected_node_is_named_at_once_and_stays_named_when_it_is_down(rig: Rig) -> None:
-    await rig.release.run(routing(a_server("a"), OTHER), health_with(), T0)
+    await rig.release.run(routing(a_server("a"), OTHER), health_with(), TOPOLOGY, T0)
     await rig.release.suspect({"a", "b"})
     assert rig.haproxy.maps["silent"] == {"a": "1", "b": "1"}
-    await rig.release.run(routing(OUT, OTHER), health_with(*HANGS), T0)
+    await rig.release.run(routing(OUT, OTHER), health_with(*HANGS), TOPOLOGY, T0)
     await rig.release.suspect(set())
     assert rig.haproxy.maps["silent"] == {"a": "1"}
 
@@ -141,5 +166,5 @@ async def test_websockets_end_at_once_unless_their_node_is_drained_which_gives_t
 
 
 async def test_streams_are_not_listed_if_no_ejected_server_has_any(rig: Rig) -> None:
-    await rig.release.run(routing(replace(OUT, sessions=0), OTHER), health_with(), T0)
+    await rig.release.run(routing(replace(OUT, sessions=0), OTHER), health_with(), TOPOLOGY, T0)
     assert rig.haproxy.heard("show sess") == []
