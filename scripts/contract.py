@@ -47,6 +47,7 @@ def zig() -> str:
         f'pub const key_client_prefix = "{clients.KEY_CLIENT_PREFIX}";',
         f'pub const all_policies = "{clients.ALL_POLICIES}";',
         f"pub const max_client_id_bytes = {clients.MAX_CLIENT_ID_BYTES};",
+        f"pub const max_session_addresses = {clients.MAX_SESSION_ADDRESSES};",
     ]
     sections = [
         f"//! {NOTICE}",

@@ -20,7 +20,6 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model.refusals import INVALID_PARAMS
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.headers import (
-    CLIENT,
     CLIENT_NETWORK,
     CONNECTION,
     GRPC,
@@ -35,6 +34,7 @@ from nodegate.haproxy.contract.headers import (
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.guard import receipts
 from nodegate.relay import BACKLOG, REVISION
+from nodegate.relay.announcements import sessions_of
 from nodegate.relay.audits.auditor import Auditor
 from nodegate.relay.billing import Bill
 from nodegate.relay.cache.nodes import Nodes
@@ -317,7 +317,7 @@ class Server:
         with self._budget.reserve(headers[CLIENT_NETWORK]) as reservation:
             caller = Caller(
                 client_id=headers[CLIENT_NETWORK],
-                client=headers[CLIENT],
+                client=sessions_of(headers),
                 pool=headers[POOL],
                 max_subscriptions=int(headers[SUBSCRIPTION_LIMIT]),
                 connection=self._connections.get(headers.get(CONNECTION, "")),

@@ -13,6 +13,9 @@ ALL_POLICIES = "*"
 DEFAULT_MAX_CONCURRENT = 2000
 """A client's requests in flight, unless its policy sets a limit."""
 
+MAX_SESSION_ADDRESSES = 100
+"""A key with more addresses within a minute has many users, who get consistency by address."""
+
 MAX_CLIENT_ID_BYTES = 112
 """The prefix, a name of 64 characters, a slash and an IPv6 address."""
 

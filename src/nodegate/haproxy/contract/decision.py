@@ -174,6 +174,8 @@ class Part(StrEnum):
     READY = auto()  # it is plain, not cacheable, and has no `ENCODING`
     ONLY_KEYED = auto()  # `KEY`, if it needs only the rules for its API key
     KEY_CLIENT_ID = auto()  # `CLIENT_ID`, if it has a valid API key and is not trusted
+    KEY_SESSION = auto()  # `key:NAME`, if the addresses of its key share a session: see `keys/sessions.zig`
+    UNCROWDED_KEY = auto()  # the same, also while the key has only one address
     ENCODING = auto()  # it may accept br or zstd, which the guard cannot inflate
     SPLITTABLE = auto()  # it is a batch of reads with cacheable calls
     IDEMPOTENT = auto()  # it may be retried

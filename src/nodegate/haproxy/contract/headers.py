@@ -47,7 +47,7 @@ SHOWN_NODE = "x-nodegate-shown-node"
 """Beside `NODE`, if clients get a header of that name: its value for them, which may be an alias."""
 
 SHOWN_TO = "x-nodegate-shown-to"
-"""With `ANNOUNCED`: the addresses of the clients that see the block, or `-` for none. Without it, all clients do."""
+"""With `ANNOUNCED`: the sessions of the clients that see the block, or `-` for none. Without it, all clients do."""
 
 REORG = "x-nodegate-reorg"
 """With `ANNOUNCED`: 1 if the block replaces others that were announced."""

@@ -115,6 +115,7 @@ class Var(StrEnum):
     # `affinity`.
     HASH_KEY = "txn.hash_key"  # the value hashed to pick a node: the client's network, or a random number
     AHEAD = "txn.ahead"  # the server of a node that has a new block, which others may lack
+    WRITING_KEY = "txn.writing_key"  # `Part.UNCROWDED_KEY` of a transaction
     WRITTEN_TO = "txn.written_to"  # the server that has just taken a transaction from the client
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
     INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs

@@ -60,6 +60,13 @@ pub fn publicKey(decision: []const u8) ?*const Key {
     return if (key.isPublic()) key else null;
 }
 
+/// `key:NAME` for a request with a valid key that is not public, unless it is from a trusted network.
+pub inline fn privateKeyId(decision: []const u8) ?[]const u8 {
+    if (decisions.isPlain(decision)) return null;
+    const holder = holderOf(decision);
+    return if (isKey(holder) and publicKey(decision) == null) holder else null;
+}
+
 fn isOneClient(holder: []const u8) bool {
     const stored = table.current() orelse return false;
     const key = stored.by_name.get(holder[key_prefix.len..]) orelse return false;

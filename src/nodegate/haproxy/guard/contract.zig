@@ -12,6 +12,7 @@ pub const over_limit_rule = "cost-over-limit";
 pub const key_client_prefix = "key:";
 pub const all_policies = "*";
 pub const max_client_id_bytes = 112;
+pub const max_session_addresses = 100;
 
 pub const Outcome = enum(u16) {
     allowed = 'o' | 'k' << 8,
@@ -93,6 +94,8 @@ pub const Part = enum(usize) {
     ready,
     only_keyed,
     key_client_id,
+    key_session,
+    uncrowded_key,
     encoding,
     splittable,
     idempotent,

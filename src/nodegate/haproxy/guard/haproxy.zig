@@ -20,6 +20,7 @@ const policies = @import("validation/policy.zig");
 const pools = @import("pools.zig");
 const decisions = @import("decision.zig");
 const log_index = @import("routing/log_index.zig");
+const sessions = @import("keys/sessions.zig");
 const shared = @import("shared.zig");
 const Lua = api.Lua;
 const allocator = std.heap.page_allocator;
@@ -74,6 +75,8 @@ inline fn partOf(decision: []const u8, comptime part: decisions.Part) []const u8
     return switch (part) {
         .client_id => accounts.clientId(decision),
         .key_client_id => accounts.keyClientId(decision),
+        .key_session => sessions.ofKey(decision) orelse "",
+        .uncrowded_key => sessions.uncrowdedKey(decision) orelse "",
         else => decisions.extract(decision, part),
     };
 }

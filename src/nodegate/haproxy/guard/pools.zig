@@ -4,10 +4,12 @@ const std = @import("std");
 const arguments = @import("validation/arguments.zig");
 const api = @import("lua.zig");
 const clock = @import("clock.zig");
+const decisions = @import("decision.zig");
 const finalized = @import("chain/finalized.zig");
 const guard = @import("guard.zig");
 const new_hashes = @import("chain/new_hashes.zig");
 const node_heights = @import("chain/node_heights.zig");
+const sessions = @import("keys/sessions.zig");
 const writes = @import("chain/writes.zig");
 const validation = @import("validation/validator.zig");
 const Lua = api.Lua;
@@ -84,7 +86,13 @@ pub fn validate(pool: []const u8, base: validation.Request) []const u8 {
     request.admit_guess = address_limits.admitGuess;
     var heights = found.readHeights();
     if (isBatch(request.body)) heights.is_contested = isContested(pool);
-    return guard.validate(loaded, heights, request, &decision_buffer);
+    is_write = false;
+    const decision = guard.validate(loaded, heights, request, &decision_buffer);
+    if (decisions.isPlain(decision)) return decision;
+    const now = clock.monotonic();
+    sessions.visit(pool, decision, now);
+    if (is_write) writes.addWriter(pool, sessions.of(decision), now);
+    return decision;
 }
 
 fn isBatch(body: []const u8) bool {
@@ -98,7 +106,11 @@ fn isContested(name: []const u8) bool {
     return pool.isContested(clock.monotonic());
 }
 
+/// Whether the request being validated is a write. Its key's session is known only from the decision.
+threadlocal var is_write = false;
+
 fn addWriter(pool: []const u8, client: []const u8) void {
+    is_write = true;
     writes.addWriter(pool, client, clock.monotonic());
 }
 

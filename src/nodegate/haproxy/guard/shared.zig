@@ -13,6 +13,7 @@ const floors = @import("chain/floors.zig");
 const new_hashes = @import("chain/new_hashes.zig");
 const node_heights = @import("chain/node_heights.zig");
 const node_table = @import("chain/node_table.zig");
+const sessions = @import("keys/sessions.zig");
 const sightings = @import("failover/sightings.zig");
 const writes = @import("chain/writes.zig");
 const verify = @import("assertions.zig").verify;
@@ -33,6 +34,7 @@ pub const State = struct {
     new_hashes: Table(new_hashes.NewHash, 1 << 17),
     address_usage: Table(address_limits.Usage, 1 << 16),
     key_users: Table(address_limits.Users, 1 << 12),
+    key_addresses: Table(sessions.Addresses, 1 << 14),
     /// The hash of each pool's name, or 0.
     pool_keys: [max_pools]u64,
     pools: [max_pools]node_heights.Pool,

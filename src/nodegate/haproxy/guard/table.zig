@@ -31,6 +31,12 @@ pub fn Table(comptime Value: type, comptime capacity: usize) type {
             return &entry.value;
         }
 
+        /// Give the key `to` the value of `from`, if there is one.
+        pub fn copy(self: *@This(), from: u64, to: u64, now: i64) void {
+            const value = (self.get(from) orelse return).*;
+            self.getOrAdd(to, now).* = value;
+        }
+
         fn find(self: *@This(), key: u64) ?*Entry {
             if (key == 0) return null;
             for (&self.sets[key % self.sets.len]) |*entry| if (entry.key == key) return entry;

@@ -14,8 +14,8 @@ from nodegate.common.model import BlockRef
 from nodegate.common.model.refusals import SERVER_ERROR
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract.decision import ANY_BLOCK, REQUIRED_BLOCK, Decision
-from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, PICK, QUORUM, RULE
-from nodegate.relay.announcements import announce_block
+from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RULE
+from nodegate.relay.announcements import announce_block, sessions_of
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.members import Members, MembersFile
@@ -118,7 +118,7 @@ async def handle_quorum_read(
         votes, shown = await _decide(sender, decision, request.calls[0], needed, members.of(sender.pool))
         if shown is not None:
             hashes = hash_prefix(shown.hash)
-            clients = [sender.request.headers[CLIENT]]
+            clients = [sessions_of(sender.request.headers)]
             await announce_block(
                 reads_socket, sender.pool, height=shown.height, hashes=hashes, clients=clients
             )

@@ -71,7 +71,7 @@ _FILTER_TOPICS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """The origin of a call. `client_id` is what the client's limits apply to, `client` its address. `connection` is its WebSocket, if that
+    """The origin of a call. `client_id` is what the client's limits apply to, `client` its sessions. `connection` is its WebSocket, if that
     is still open in this process. `call` calls another method on its behalf."""
 
     client_id: str

@@ -41,7 +41,7 @@ class Charge:
 @dataclass(eq=False, slots=True, kw_only=True)
 class Subscription:
     """Equal subscriptions share an `id`. `notify` is called with the id and a frame, and must neither block nor raise.
-    `close` ends the client's connection with a reason. `client` is its address."""
+    `close` ends the client's connection with a reason. `client` names it in announcements."""
 
     id: str
     topic: Topic
@@ -93,11 +93,11 @@ class Feed:
     def __init__(self) -> None:
         self._subscribers: dict[Topic, set[Subscriber]] = {}
         self._logs: dict[IndexKey, set[Topic]] = {}  # index of the log topics
-        self._clients: Counter[str] = Counter()  # subscriptions to heads and logs, by address
+        self._clients: Counter[str] = Counter()  # subscriptions to heads and logs, by client
 
     @property
     def notified_clients(self) -> Collection[str]:
-        """The addresses of the clients that are notified of new blocks or their logs."""
+        """The clients that are notified of new blocks or their logs."""
         return self._clients.keys()
 
     @property

@@ -103,7 +103,7 @@ class Follower:
         )
 
     async def announce_to(self, client: str) -> None:
-        """Keep the reads of the client with this address from being older than the blocks published so far."""
+        """Keep the reads of this client from being older than the blocks published so far."""
         if (head := self.chain.head) is not None:
             hashes = hash_prefix(head.hash)
             await announce_block(

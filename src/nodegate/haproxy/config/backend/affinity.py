@@ -24,6 +24,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Words, stick_table, words
+from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -77,6 +78,7 @@ def affinity_lines(
     own_node = cond(f"var({Var.POOL}),concat(|,{Var.DECISION}),lua.nodegate_own_node", "-m", "str", 1)
     movable = ("!", *own_node) if guarded else ()
     overflow = ("or", *queued, *movable) if overflows else ()
+    by_key = (words("http-request", f"set-var({Var.HASH_KEY},ifexists)", from_guard(Part.KEY_SESSION)),)
     return (
         words("balance", "hash", f"var({Var.HASH_KEY})"),
         words("hash-type", "consistent"),
@@ -90,6 +92,7 @@ def affinity_lines(
             *movable,
             *overflow,
         ),
+        *(by_key if guarded else ()),
         set_var(
             Var.HASH_KEY,
             "rand",

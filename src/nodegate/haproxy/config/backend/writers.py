@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, unless_found
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.variables import Var
 
 WRITE_LANE = "write"
@@ -32,6 +33,16 @@ def writer_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...
     stay = words("use-server", f"%[var({Var.WRITTEN_TO})]", "if", *cond(written_to, "-m", "found"))
     if lane != WRITE_LANE:
         return (stay,)
-    # The copies of a broadcast would move the client to whichever node responds last.
-    record = f"srv_id,concat(|,{gateway.client_network}),{of_pool},lua.nodegate_record_write"
-    return (stay, words("http-response", f"set-var({Var.STORED})", record, "if", *unless_found(Var.PICK)))
+
+    def record(client: Var, *when: str) -> Words:
+        sample = f"srv_id,concat(|,{client}),{of_pool},lua.nodegate_record_write"
+        # The copies of a broadcast would move the client to whichever node responds last.
+        return words("http-response", f"set-var({Var.STORED})", sample, "if", *when, *unless_found(Var.PICK))
+
+    return (
+        stay,
+        record(gateway.client_network),
+        # The key's next request may be its first from another address.
+        set_var(Var.WRITING_KEY, from_guard(Part.UNCROWDED_KEY)),
+        record(Var.WRITING_KEY, *if_found(Var.WRITING_KEY)),
+    )

@@ -5,6 +5,7 @@ const cache = @import("lookup.zig");
 const api = @import("../lua.zig");
 const haproxy = @import("../haproxy.zig");
 const dispatch = @import("dispatch.zig");
+const sessions = @import("../keys/sessions.zig");
 const pools = @import("../pools.zig");
 const clock = @import("../clock.zig");
 const decisions = @import("../decision.zig");
@@ -116,7 +117,7 @@ fn lookupRequest(
     const policy = policyOf(pool) orelse return "";
     const requester: cache.Requester = .{
         .last_server = std.fmt.bufPrint(&digits, "{d}", .{last_server}) catch return "",
-        .client = decisions.extract(decision, .client),
+        .client = sessions.of(decision),
         .pool = pool,
         .method = if (policy.form == .rest) decisions.extract(decision, .method) else "",
         .path = target,

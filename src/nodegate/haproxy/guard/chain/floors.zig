@@ -385,6 +385,6 @@ pub const Client = struct {
     }
 };
 
-pub fn keyOf(pool: []const u8, address: []const u8) u64 {
-    return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, pool), address);
+pub fn keyOf(pool: []const u8, session: []const u8) u64 {
+    return std.hash.Wyhash.hash(std.hash.Wyhash.hash(0, pool), session);
 }

@@ -12,13 +12,13 @@ const server_ttl_ms = 15_000;
 
 pub const Write = struct { at: i64 = 0, server: u64 = 0 };
 
-/// Record that the client with this address is sending a transaction.
-pub fn addWriter(pool: []const u8, address: []const u8, now: i64) void {
-    put(floors.keyOf(pool, address), .{ .at = now });
+/// Record that the client with this session is sending a transaction.
+pub fn addWriter(pool: []const u8, session: []const u8, now: i64) void {
+    put(floors.keyOf(pool, session), .{ .at = now });
 }
 
-pub fn isWriter(pool: []const u8, address: []const u8, now: i64) bool {
-    const write = get(floors.keyOf(pool, address)) orelse return false;
+pub fn isWriter(pool: []const u8, session: []const u8, now: i64) bool {
+    const write = get(floors.keyOf(pool, session)) orelse return false;
     return now -| write.at < writer_ttl_ms;
 }
 

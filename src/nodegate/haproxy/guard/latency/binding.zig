@@ -10,6 +10,7 @@ const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const pools = @import("../pools.zig");
+const sessions = @import("../keys/sessions.zig");
 const writes = @import("../chain/writes.zig");
 const Store = @import("../cache/store.zig").Store;
 const Kind = @import("tracker.zig").Kind;
@@ -56,7 +57,7 @@ const Request = struct {
 
     /// Only its own node is sure to know a client's recent transaction.
     fn isFromWriter(self: Request) bool {
-        return writes.isWriter(self.kind.pool, decisions.extract(self.decision, .client), clock.monotonic());
+        return writes.isWriter(self.kind.pool, sessions.of(self.decision), clock.monotonic());
     }
 
     /// True if the response may show that one node is a block behind or ahead of another.

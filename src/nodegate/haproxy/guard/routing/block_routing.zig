@@ -12,6 +12,7 @@ const floors = @import("../chain/floors.zig");
 const guard = @import("../guard.zig");
 const haproxy = @import("../haproxy.zig");
 const node_heights = @import("../chain/node_heights.zig");
+const sessions = @import("../keys/sessions.zig");
 const shortlist = @import("shortlist.zig");
 const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
@@ -123,8 +124,8 @@ fn ownServer(pool: *node_heights.Pool, request: Request, at: i64) u64 {
 }
 
 /// The id of the server that load balancing last chose for a client, trusted ones included; 0 if unknown.
-fn homeOf(pool: *node_heights.Pool, name: []const u8, address: []const u8, at: i64) u64 {
-    return node_heights.client(pool, floors.keyOf(name, address), at).home;
+fn homeOf(pool: *node_heights.Pool, name: []const u8, session: []const u8, at: i64) u64 {
+    return node_heights.client(pool, floors.keyOf(name, session), at).home;
 }
 
 /// The newest block that the client may have seen.
@@ -149,7 +150,7 @@ fn serverFor(input: []const u8, last_server: i64) []const u8 {
     return serverWith(.{
         .pool = pool,
         .newest = decisions.newestOf(decision),
-        .client = decisions.extract(decision, .client),
+        .client = sessions.of(decision),
         .affinity = affinity,
         .last_server = @intCast(@max(0, last_server)),
         .decision = decision,
@@ -168,7 +169,7 @@ fn needsOwnNode(input: []const u8) bool {
     const is_cheap = eql(u8, class, "read");
     if (eql(u8, class, "write") or (newest == blocks.pending and is_cheap)) return true;
     if (newest != blocks.pending and !(newest == decisions.any_block and is_cheap)) return false;
-    return writes.isWriter(pool, decisions.extract(decision, .client), clock.monotonic());
+    return writes.isWriter(pool, sessions.of(decision), clock.monotonic());
 }
 
 // ---- Native converters
@@ -214,8 +215,8 @@ fn luaRequiredBlock(lua: *Lua) callconv(.c) c_int {
 /// home_of(POOL, DECISION): see `homeOf`.
 fn luaHomeOf(lua: *Lua) callconv(.c) c_int {
     const name = api.toString(lua, 1);
-    const address = decisions.extract(api.toString(lua, 2), .client);
-    const home = if (node_heights.lock(name)) |pool| homeOf(pool, name, address, clock.monotonic()) else 0;
+    const session = sessions.of(api.toString(lua, 2));
+    const home = if (node_heights.lock(name)) |pool| homeOf(pool, name, session, clock.monotonic()) else 0;
     node_heights.unlock();
     return api.pushInteger(lua, @intCast(home));
 }

@@ -18,6 +18,7 @@ const new_hashes = @import("../chain/new_hashes.zig");
 const node_heights = @import("../chain/node_heights.zig");
 const policies = @import("../validation/policy.zig");
 const pools = @import("../pools.zig");
+const sessions = @import("../keys/sessions.zig");
 const shortlist = @import("shortlist.zig");
 const shown_block = @import("../chain/shown_block.zig");
 const storage = @import("../cache/store.zig");
@@ -266,7 +267,7 @@ fn optionsOf(
     }
     if (newest == blocks.pending or (is_single and newest == decisions.any_block)) {
         // Read-your-writes: only its own node is sure to know a client's pending transaction.
-        if (writes.isWriter(pool, decisions.extract(decision, .client), now)) {
+        if (writes.isWriter(pool, sessions.of(decision), now)) {
             options.accepts_pending = options.is_lookup and !is_pinned;
             options.is_checked = options.accepts_pending;
             return options;
@@ -327,8 +328,8 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     };
     const request = lines.parseFields(Input, input) orelse return;
     const decision = request.decision;
-    const address = decisions.extract(decision, .client);
-    if (address.len == 0) return;
+    const session = sessions.of(decision);
+    if (session.len == 0) return;
     const policy = &(pools.policyOf(request.pool) orelse return).policy;
     const method = policy.by_name.get(decisions.extract(decision, .method)) orelse &(policy.unlisted orelse return);
     const is_pinned = request.pinned.len > 0;
@@ -357,7 +358,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const routed = pool.stamp(now);
     var ticket: Ticket = .{
         .flags = @as(OptionBits, @bitCast(options)),
-        .client = floors.keyOf(request.pool, address),
+        .client = floors.keyOf(request.pool, session),
         .started = lines.parseHex(request.started) orelse routed,
         .routed = routed,
         .named = if (newest == decisions.any_block or newest == blocks.pending) 0 else newest % blocks.required,
@@ -374,7 +375,7 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     try lines.writeFields(out, &ticket);
 }
 
-/// True for the affinity of a client that is spread over the nodes. That of any other is its address.
+/// True for the affinity of a client that is spread over the nodes. That of any other is its session.
 fn isRandomNumber(affinity: []const u8) bool {
     for (affinity) |byte| if (!std.ascii.isDigit(byte)) return false;
     return true;
@@ -740,10 +741,10 @@ fn luaState(lua: *Lua) callconv(.c) c_int {
 fn handOver(input: []const u8, now: i64, out: *Writer) !void {
     const Input = struct { pool: []const u8, decision: []const u8 };
     const request = lines.parseFields(Input, input) orelse return;
+    const session = sessions.of(request.decision);
     defer node_heights.unlock();
     const pool = node_heights.lock(request.pool) orelse return;
-    const address = decisions.extract(request.decision, .client);
-    const client = node_heights.client(pool, floors.keyOf(request.pool, address), now);
+    const client = node_heights.client(pool, floors.keyOf(request.pool, session), now);
     const newest = decisions.newestOf(request.decision);
     if (newest > 0 and decisions.isFinalized(request.decision)) {
         // No lane sees a hit of the persistent cache. With instant finality, some nodes may still lack its block.

@@ -1,0 +1,110 @@
+//! Sessions: whose requests are consistent with each other. A session has one sticky node, one floor and one record of
+//! writes. It is the client's address, or `key:NAME` for a private key that is used from several addresses.
+//!
+//! A key with one address keeps that as its session, so it stays consistent with the address's other requests. A
+//! *crowded* key has so many addresses that it must be built into an app, and one node could not serve all its users.
+//!
+//! Times are in ms. The functions take the lock of `shared.zig`. They must not panic: HAProxy calls them outside
+//! `guard.protected`.
+
+const std = @import("std");
+const accounts = @import("../accounts.zig");
+const contract = @import("../contract.zig");
+const decisions = @import("../decision.zig");
+const floors = @import("../chain/floors.zig");
+const shared = @import("../shared.zig");
+const hash = std.hash.Wyhash.hash;
+
+const window_ms = 60_000;
+/// A key that was idle for so long starts again with one address.
+const idle_ms = 10 * window_ms;
+/// Long, because a change of sessions forgets what the key's users have seen.
+const crowded_ms = 60 * window_ms;
+const max_address_bytes = 45;
+
+const Spread = enum(u8) { one, several, crowded };
+
+/// The addresses of one private key.
+pub const Addresses = struct {
+    spread: Spread = .one,
+    first: [max_address_bytes]u8 = @splat(0),
+    last_at: i64 = 0,
+    crowded_at: i64 = 0,
+    /// The addresses since `window_start`, as bits by their hashes. Collisions make `count` about 5 % too low.
+    seen: [16]u64 = @splat(0),
+    count: u16 = 0,
+    window_start: i64 = 0,
+
+    fn firstAddress(self: *const Addresses) []const u8 {
+        return std.mem.sliceTo(&self.first, 0);
+    }
+
+    fn add(self: *Addresses, address: []const u8, now: i64) void {
+        const has_calmed = self.spread == .crowded and now -| self.crowded_at > crowded_ms;
+        if (self.count == 0 or now -| self.last_at > idle_ms or has_calmed) {
+            self.* = .{};
+            @memcpy(self.first[0..address.len], address);
+        }
+        self.last_at = now;
+        if (self.spread == .one and !std.mem.eql(u8, address, self.firstAddress())) self.spread = .several;
+        if (self.countWith(address, now) > contract.max_session_addresses) {
+            self.spread = .crowded;
+            self.crowded_at = now;
+        }
+    }
+
+    fn countWith(self: *Addresses, address: []const u8, now: i64) u16 {
+        if (now -| self.window_start > window_ms) {
+            self.window_start = now;
+            self.seen = @splat(0);
+            self.count = 0;
+        }
+        const digest = hash(0, address);
+        const word = &self.seen[(digest >> 6) % self.seen.len];
+        const bit = @as(u64, 1) << @as(u6, @truncate(digest));
+        if (word.* & bit == 0) self.count +|= 1;
+        word.* |= bit;
+        return self.count;
+    }
+};
+
+/// Record the address of a request that has just been validated.
+pub fn visit(pool: []const u8, decision: []const u8, now: i64) void {
+    const key = accounts.privateKeyId(decision) orelse return;
+    const address = decisions.extract(decision, .client);
+    if (address.len > max_address_bytes) return;
+    defer shared.unlock();
+    const state = shared.lock() orelse return;
+    const addresses = state.key_addresses.getOrAdd(hash(0, key), now);
+    const had_one = addresses.spread == .one;
+    addresses.add(address, now);
+    if (!had_one or addresses.spread != .several) return;
+    // The key's session continues that of its first address.
+    const from = floors.keyOf(pool, addresses.firstAddress());
+    const to = floors.keyOf(pool, key);
+    state.clients.copy(from, to, now);
+    state.writes.copy(from, to, now);
+}
+
+/// The request's session.
+pub fn of(decision: []const u8) []const u8 {
+    return ofKey(decision) orelse decisions.extract(decision, .client);
+}
+
+/// `key:NAME`, if that is the request's session.
+pub fn ofKey(decision: []const u8) ?[]const u8 {
+    const key = accounts.privateKeyId(decision) orelse return null;
+    return if (spreadOf(key) == .several) key else null;
+}
+
+/// `key:NAME`, if that is the request's session, or would be with a second address.
+pub fn uncrowdedKey(decision: []const u8) ?[]const u8 {
+    const key = accounts.privateKeyId(decision) orelse return null;
+    return if (spreadOf(key) == .crowded) null else key;
+}
+
+fn spreadOf(key: []const u8) Spread {
+    defer shared.unlock();
+    const state = shared.lock() orelse return .one;
+    return (state.key_addresses.get(hash(0, key)) orelse return .one).spread;
+}
