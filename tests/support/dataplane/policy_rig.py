@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Self
 from unittest.mock import patch
@@ -16,6 +17,7 @@ from nodegate.common.model.lanes import backend_name
 from nodegate.core.policy.active import PolicyApplied
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.config import build
+from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -58,6 +60,8 @@ def _one_thread() -> AbstractContextManager[object]:
 class PolicyRig(Rig):
     """One pool `main` of a kind under its shipped policy with `toml` over it."""
 
+    sharing = Sharing()
+
     def __init__(
         self, toml: str = BEHIND, kind: str = "iri", gateway: Mapping[str, Any] | None = None
     ) -> None:
@@ -98,7 +102,7 @@ class PolicyRig(Rig):
     def reshape(self) -> StaticConfig:
         """The static config that a reconciliation would want now."""
         pools = {"main": self.kind}
-        guarded = self.policies.guarded(pools)
+        guarded = replace(self.policies.guarded(pools), sharing=self.sharing)
         assert self.policies.faults == ()
         self.lanes = guarded.lanes_by_pool["main"]
         with _one_thread():

@@ -125,6 +125,9 @@ class ClusterSettings(Section):
     share_limits: bool = True
     """Apply each client's budget and rate limits across all gateways; this needs `peers`. If false, only bans are
     shared."""
+    forward_clients: bool = True
+    """Pass a client that reaches several gateways to its [home gateway](concepts/home-gateways.md), so that its filters
+    work and its reads are monotonic; this needs `peers`."""
     share_alerts: bool = True
     """Deduplicate alerts: only one gateway sends an alert that several have, and silences apply to all. If false,
     each gateway sends its own."""

@@ -305,6 +305,7 @@ class Cluster:
             limits=self._settings.share_limits,
             certificate=str(certificate),
             ca_file=str(ca),
+            forwards=self._settings.forward_clients,
         )
 
     def document(self) -> GatewaysDocument:

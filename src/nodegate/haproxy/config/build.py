@@ -9,6 +9,7 @@ from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend import error_responses
 from nodegate.haproxy.config.backend.backends import milliseconds, pool_backend
 from nodegate.haproxy.config.caching import cache
+from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall import program, sharing
 from nodegate.haproxy.config.firewall.counters import tables
 from nodegate.haproxy.config.firewall.refusals import refusals
@@ -49,7 +50,7 @@ def build(gateway: GatewaySpec) -> Config:
     return Config(
         process=_global_lines(gateway),
         defaults=(*_defaults(settings.gateway), *error_responses.default_errors(gateway.traffic.values())),
-        peers=sharing.sections(guarded.sharing, gateway.paths.peers_socket) if gateway.policies else (),
+        peers=sharing.sections(guarded.sharing, gateway.paths) if gateway.policies else (),
         users=access.userlists(services) if services is not None else (),
         frontends=tuple(_frontends(gateway)),
         backends=tuple(_backends(gateway)),
@@ -62,6 +63,9 @@ def _frontends(gateway: GatewaySpec) -> Iterator[Frontend]:
         yield listeners.grpc_calls(gateway)
     if gateway.policies:
         yield listeners.calls(gateway)
+    if gateway.forwards:
+        yield listeners.forwarded(gateway)
+    yield from peers_port.frontends(gateway)
     if history.is_enabled(gateway.guarded):
         yield listeners.history_reads(gateway)
     yield from subscriptions.reads(gateway)
@@ -79,6 +83,8 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     yield from refusals(gateway)
     yield from grpc.backends(gateway)
     yield from cache.backends(gateway)
+    yield from peers_port.backends(gateway)
+    yield from forwarding.backends(gateway)
     yield from health.backends(gateway)
     yield from registration.backends(gateway.settings)
     yield from acme.backends(gateway.settings.gateway)

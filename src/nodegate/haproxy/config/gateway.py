@@ -116,6 +116,11 @@ class GatewaySpec:
     # ---- clients ----------------------------------------------------------------------------------------
 
     @property
+    def forwards(self) -> bool:
+        """Whether clients may be forwarded to other gateways, and from them."""
+        return bool(self.policies) and self.guarded.sharing.forwards
+
+    @property
     def has_ipv6(self) -> bool:
         """Whether a listener accepts IPv6. IPv4 clients then appear as `::ffff:192.0.2.1`, which no IPv4 network matches."""
         options = self.settings.gateway

@@ -99,6 +99,10 @@ class Paths:
     """HTTP on a UNIX socket: the daemon's listener for clients that read their key's usage."""
     peers_socket = _File("peers.sock")
     """Where a replaced process hands its counters to its successor."""
+    tables_socket = _File("tables.sock")
+    """Behind the peers port: where other gateways' counters arrive."""
+    forwarded_socket = _File("forwarded.sock")
+    """HTTP on a UNIX socket, behind the peers port: requests that other gateways forward."""
     api_keys = _File("api-keys")
     """The stored API keys, for the guard (`haproxy.runtime.key_files`)."""
     quotas = _File("quotas")

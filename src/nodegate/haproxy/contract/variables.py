@@ -59,6 +59,12 @@ class Var(StrEnum):
     PEER = "txn.peer"  # the address of the connection that the original request came on
     CONNECTION = "txn.connection"  # the WebSocket that the call came through
 
+    # `cluster`.
+    HOME_KEY = "txn.home_key"  # the client and the pool, if they have a home gateway or get one
+    HOME = "txn.home"  # that gateway's number; 0 if there is none
+    HOME_SERVER = "txn.home_server"  # its server, if the request goes there
+    SENDER_VERSION = "txn.sender_version"  # the version of the policy at the gateway that has forwarded it
+
     # `firewall.shedding`: numbers of requests.
     IN_LANE = "txn.in_lane"  # queued or at a node
     AT_NODES = "txn.at_nodes"  # not queued, this one included

@@ -14,6 +14,7 @@ from nodegate.common.model import Server, ServerState, ServerTraffic
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.config.caching import cache
+from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.frontend import acme, health, registration
 from nodegate.haproxy.config.providers import rewriting
@@ -30,6 +31,8 @@ _NON_NODE_BACKENDS = (
     registration.BACKEND,
     acme.BACKEND,
     health.BACKEND,
+    forwarding.BACKEND,
+    peers_port.BACKEND,
     subscriptions.BACKEND,
     large_bodies.BACKEND,
     grpc.BACKEND,

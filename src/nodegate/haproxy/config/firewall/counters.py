@@ -27,6 +27,9 @@ COUNTERS = 8
     TRACK_BAN,
 ) = range(COUNTERS)
 
+TRACK_HOME = COUNTERS
+"""Tracks the client's home gateway. Each slot costs every request, so this one exists only in a cluster."""
+
 TRACK_FIRST = TRACK_BAN
 """Tracks the first of several coalesced calls. The slot is free: a request that reaches a lane was not refused."""
 

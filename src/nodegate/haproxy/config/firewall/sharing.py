@@ -13,16 +13,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from hashlib import blake2b
-from pathlib import Path
 
 from nodegate.haproxy.config.language.conditions import set_var
-from nodegate.haproxy.config.language.syntax import Peers, Words, words
+from nodegate.haproxy.config.language.syntax import Peers, Words, stick_table, words
+from nodegate.haproxy.contract.paths import Paths
 from nodegate.haproxy.contract.variables import Var
 
 SECTION = "gateways"
 SUCCESSOR = "successor"
 STANDALONE_NAME = "gateway"
 """The peer name of a standalone gateway."""
+
+HOMES = f"{SECTION}/homes"
+"""The table of each client's home gateway, by pool. It is declared in the `peers` section, because a replaced worker empties
+the tables of backends while it still gets requests."""
 
 SUFFIX_SEPARATOR = "@"
 """Separates an account from the gateway that wrote the entry. Accounts never contain it."""
@@ -51,6 +55,15 @@ class Sharing:
     limits: bool = True
     certificate: str = ""
     ca_file: str = ""
+    forwards: bool = False
+    """Clients are forwarded to their home gateways (`cluster.forwarding`). That needs the certificate."""
+
+    @property
+    def tls(self) -> Words:
+        """The options for mutual TLS. Names are not checked: any certificate from this CA identifies a gateway."""
+        if not (self.certificate and self.ca_file):
+            return ()
+        return words("ssl", "crt", self.certificate, "ca-file", self.ca_file, "verify", "required")
 
     @property
     def peer_suffixes(self) -> tuple[str, ...]:
@@ -72,6 +85,11 @@ def key_suffix(name: str) -> str:
     return SUFFIX_SEPARATOR + blake2b(name.encode(), digest_size=4).hexdigest()
 
 
+def gateway_number(name: str) -> int:
+    """Stands for a gateway in `HOMES`. It is never 0, and fits HAProxy's signed server numbers."""
+    return 1 + int.from_bytes(blake2b(name.encode(), digest_size=4).digest()) // 4
+
+
 def strip_suffix(key: str) -> str:
     """The account of an entry, whichever gateway wrote it."""
     return key.partition(SUFFIX_SEPARATOR)[0]
@@ -81,27 +99,35 @@ def localpeer_line(sharing: Sharing) -> Words:
     return words("localpeer", sharing.me or STANDALONE_NAME)
 
 
-def sections(sharing: Sharing, socket: Path) -> tuple[Peers, ...]:
-    """The `peers` sections: one on `socket` for the successor process, and one for other gateways if there can be any.
+def sections(sharing: Sharing, paths: Paths) -> tuple[Peers, ...]:
+    """The `peers` sections: one for the successor process, and one for other gateways if there can be any.
     HAProxy cannot change them at run time, so adding a gateway needs a reload."""
     successor = Peers(
         name=SUCCESSOR,
-        lines=(words("bind", socket, "mode", "600"), words("server", sharing.me or STANDALONE_NAME)),
+        lines=(
+            words("bind", paths.peers_socket, "mode", "600"),
+            words("server", sharing.me or STANDALONE_NAME),
+        ),
     )
     if sharing.listen:
-        return (successor, _gateways(sharing))
+        return (successor, _gateways(sharing, paths))
     return (successor,)
 
 
-def _gateways(sharing: Sharing) -> Peers:
-    secured = sharing.certificate and sharing.ca_file
-    files = ("ssl", "crt", sharing.certificate, "ca-file", sharing.ca_file, "verify", "required")
-    # Names in certificates are not checked: any certificate from this CA identifies a gateway.
-    tls = words(*files) if secured else ()
+def _gateways(sharing: Sharing, paths: Paths) -> Peers:
+    tls = sharing.tls
     others = sorted(
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
     )
-    lines = [words("bind", sharing.listen, *tls), words("server", sharing.me, *tls)]
+    if sharing.forwards:  # `cluster.peers_port` listens, and ends TLS
+        _, *columns = stick_table(144, "200k", "1h", "gpt0")
+        lines = [
+            words("bind", paths.tables_socket, "mode", "600"),
+            words("server", sharing.me),
+            words("table", HOMES.partition("/")[2], *columns),
+        ]
+    else:
+        lines = [words("bind", sharing.listen, *tls), words("server", sharing.me, *tls)]
     for other in others:
         # One connection carries both directions, so a peer without TLS needs no access to this port.
         options = tls if other.tls else ()

@@ -30,6 +30,8 @@ _WITHOUT_HEADER = f"{BACKEND}without-proxy-header"
 _HTTP_OPTIONS = ("http-ignore-probes", "idle-close-on-response", "disable-h2-upgrade")
 """Options from `defaults` that HAProxy warns about in a TCP frontend."""
 
+TCP_MODE = (words("mode", "tcp"), *(words("no", "option", name) for name in _HTTP_OPTIONS))
+
 _SIGNATURE_BYTES = 5
 _SIGNATURES = (b"PROXY", b"\r\n\r\n\0")
 """The first bytes of a PROXY header of version 1 and 2. No HTTP request begins with them."""
@@ -67,8 +69,7 @@ def _tcp_lines(address: str) -> tuple[Words, ...]:
     signatures = (each.hex() for each in _SIGNATURES)
     has_header = cond(f"req.payload(0,{_SIGNATURE_BYTES})", "-m", "bin", *signatures)
     return (
-        words("mode", "tcp"),
-        *(words("no", "option", name) for name in _HTTP_OPTIONS),
+        *TCP_MODE,
         words("bind", address),
         words("maxconn", MAX_CONNECTIONS),
         words("timeout", "client", "5s"),

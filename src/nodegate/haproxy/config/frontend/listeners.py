@@ -10,6 +10,7 @@ from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.caching import cache
+from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.firewall.counters import connection_lines
 from nodegate.haproxy.config.frontend import client_address, proxy_headers
 from nodegate.haproxy.config.frontend.request_rules import request_rules
@@ -94,6 +95,22 @@ def calls(gateway: GatewaySpec) -> Frontend:
             *handover.client_lines(),
             *finalized.source_lines(gateway),
             *request_rules(gateway, speaks_grpc=False, returned=True),
+        ),
+    )
+
+
+def forwarded(gateway: GatewaySpec) -> Frontend:
+    """The frontend for requests that another gateway has routed, and passes on to their clients' home."""
+    options = gateway.settings.gateway
+    return Frontend(
+        name=forwarding.FRONTEND,
+        lines=(
+            words("bind", gateway.paths.forwarded_socket, "mode", "600"),
+            words("maxconn", options.maxconn),
+            *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
+            *forwarding.arrival_lines(gateway),
+            *handover.client_lines(),
+            *request_rules(gateway, speaks_grpc=False, forwarded=True),
         ),
     )
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nodegate.haproxy.config.backend.backends import milliseconds
+from nodegate.haproxy.config.cluster import forwarding
 from nodegate.haproxy.config.firewall import api_keys, rules
 from nodegate.haproxy.config.frontend import acme, log_format, pool_lookup, registration
 from nodegate.haproxy.config.frontend.destinations import destination_lines
@@ -21,15 +22,18 @@ from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 from nodegate.haproxy.contract.variables import Var
 
 
-def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False) -> Iterator[Words]:
+def request_rules(
+    gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = False, forwarded: bool = False
+) -> Iterator[Words]:
     """The rules of a frontend that has identified the client. `speaks_grpc`: requests may be gRPC. `returned`: they come
-    back from the relay, with their route and possibly a decision."""
+    back from the relay, with their route and possibly a decision. `forwarded`: from another gateway, with their route."""
+    is_routed = returned or forwarded
     settings = gateway.settings
     options = gateway.settings.gateway
     # First, so that the request is logged whichever rule ends it.
-    yield from log_format.log_lines(gateway, returned=returned)
+    yield from log_format.log_lines(gateway, returned=is_routed)
     if gateway.proxied and (
-        returned or not options.trusted_proxies
+        is_routed or not options.trusted_proxies
     ):  # else see `client_address.header_lines`
         yield set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})")
     if not gateway.all_guarded:
@@ -38,7 +42,7 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
     yield from acme.frontend_lines(options)
     yield from registration.frontend_lines(settings)
     # The pool determines the policy, and the path that the guard sees, which is the path sent to nodes.
-    yield from pool_lookup.lookup_lines(gateway, returned=returned)
+    yield from pool_lookup.lookup_lines(gateway, returned=is_routed)
     yield from api_keys.closed_pool_lines(gateway)
     if returned and gateway.policies:
         yield from failover.pick_lines(gateway)
@@ -52,16 +56,20 @@ def request_rules(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool = F
         yield from rules.cors_lines(gateway)
     if speaks_grpc:
         yield grpc.exposed_headers_line(gateway)
-    yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
+    yield from _admission_lines(gateway, speaks_grpc=speaks_grpc, returned=returned, forwarded=forwarded)
     # Replaces the forwarding headers, so it must follow the last rule that reads them.
     yield from forwarding_lines(gateway)
     if gateway.policies:
         yield from rules.admitted_lines(gateway, returned=returned)
     yield from _method_lines(gateway)
+    if not is_routed:
+        yield from forwarding.destination_lines(gateway)
     yield from destination_lines(gateway, speaks_grpc=speaks_grpc, returned=returned)
 
 
-def _admission_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool) -> Iterator[Words]:
+def _admission_lines(
+    gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool, forwarded: bool
+) -> Iterator[Words]:
     """Wait for the body, validate the request, and apply the client's limits."""
     options = gateway.settings.gateway
     # gRPC calls are validated by path, and a client that keeps its stream open must not wait for a refusal. So their bodies
@@ -77,6 +85,10 @@ def _admission_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool)
         yield from rules.validation_lines(gateway, returned=returned)
         if returned:
             yield failover.free_repeat_line()
+        elif forwarded:
+            yield from forwarding.receiver_lines(gateway)
+        else:
+            yield from forwarding.sender_lines(gateway)
     if speaks_grpc and not returned:
         yield from api_keys.moving_lines() if gateway.policies else ()
         # Before the call is counted: that happens when it comes back from the relay.

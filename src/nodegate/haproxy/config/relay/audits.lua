@@ -10,7 +10,7 @@ do
   local OVERHEAD_BYTES = 64 * 1024 -- counted for each copy, which also bounds their number
   local SEND_TIMEOUT_MS = 5 * 1000
   local PARTIAL_CONTENT = 206
-  local CLIENT_FRONTENDS = { clients = true, calls = true, history = true }
+  local CLIENT_FRONTENDS = { clients = true, forwarded = true, calls = true, history = true }
 
   local held_bytes, held_by_server = 0, {}
 

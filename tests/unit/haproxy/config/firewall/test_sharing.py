@@ -21,6 +21,7 @@ from nodegate.haproxy.config.firewall.sharing import (
     table_words,
 )
 from nodegate.haproxy.config.language.syntax import Config, split_servers, to_text
+from nodegate.haproxy.contract.paths import Paths
 
 NAMES = st.from_regex(r"[A-Za-z0-9][A-Za-z0-9._-]{0,40}", fullmatch=True)
 ALONE = Sharing()
@@ -31,11 +32,11 @@ TWO = Sharing(
 )
 
 
-SOCKET = Path("/s/peers.sock")
+PATHS = Paths(directory=Path("/s"))
 
 
 def test_a_standalone_gateway_syncs_only_with_its_successor_and_has_plain_keys() -> None:
-    (section,) = sections(ALONE, SOCKET)
+    (section,) = sections(ALONE, PATHS)
     assert (section.name, section.lines) == (
         "successor",
         (("bind", "/s/peers.sock", "mode", "600"), ("server", "gateway")),
@@ -47,8 +48,8 @@ def test_a_standalone_gateway_syncs_only_with_its_successor_and_has_plain_keys()
 
 
 def test_the_section_does_not_depend_on_the_order_in_which_gateways_were_heard_of() -> None:
-    successor, section = sections(TWO, SOCKET)
-    _, other = sections(Sharing(me="b", listen="10.0.0.2:7", others=TWO.others[::-1]), SOCKET)
+    successor, section = sections(TWO, PATHS)
+    _, other = sections(Sharing(me="b", listen="10.0.0.2:7", others=TWO.others[::-1]), PATHS)
     assert successor.lines[-1] == ("server", "b")
     assert section == other
     assert section.lines == (
@@ -62,19 +63,19 @@ def test_the_section_does_not_depend_on_the_order_in_which_gateways_were_heard_o
 
 def test_a_gateway_is_never_its_own_remote_peer() -> None:
     alone = Sharing(me="a", listen="10.0.0.1:7", others=(PeerGateway(name="a", address="10.0.0.9:7"),))
-    _, section = sections(alone, SOCKET)
+    _, section = sections(alone, PATHS)
     assert section.lines == (("bind", "10.0.0.1:7"), ("server", "a"))
 
 
 def test_with_certificates_both_sides_must_show_one() -> None:
     secured = Sharing(me="a", listen="10.0.0.1:7", certificate="c.pem", ca_file="ca.pem")
-    _, section = sections(secured, SOCKET)
+    _, section = sections(secured, PATHS)
     required = ("ssl", "crt", "c.pem", "ca-file", "ca.pem", "verify", "required")
     assert section.lines[:2] == (("bind", "10.0.0.1:7", *required), ("server", "a", *required))
 
 
 def test_peers_stay_in_the_file_when_servers_are_taken_out_of_it() -> None:
-    text = to_text(Config(peers=sections(TWO, SOCKET)))
+    text = to_text(Config(peers=sections(TWO, PATHS)))
     kept, servers = split_servers(text)
     assert servers == {}
     assert "    server c 10.0.0.3:7" in kept

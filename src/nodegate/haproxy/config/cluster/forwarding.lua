@@ -1,0 +1,24 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua. forwarding.py has the rules.
+--
+--   lua.nodegate_await_homes TABLE   an action for a client without a home. A new worker accepts requests before it has
+--                                    received the table, and would claim other gateways' clients. So this waits until
+--                                    the table has stopped growing, and sets txn.home again.
+
+do
+  local MAX_WAIT_MS, STEP_MS = 2000, 25
+  local deadline
+  core.register_task(function() deadline = now_ms() + MAX_WAIT_MS end)
+
+  core.register_action("nodegate_await_homes", { "http-req" }, function(txn, homes)
+    local previous
+    while not deadline or now_ms() < deadline do
+      local count = txn.f:table_cnt(homes)
+      if count > 0 and count == previous then break end
+      previous = count
+      core.msleep(STEP_MS)
+      txn:set_var(Var.HOME, txn.c:table_gpt0(txn:get_var(Var.HOME_KEY), homes))
+    end
+  end, 1)
+end

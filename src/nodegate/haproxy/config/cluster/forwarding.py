@@ -1,0 +1,254 @@
+"""Forwards a client's requests to its *home*: the gateway that has its floor, its writes and its filters.
+
+The first gateway that serves a client claims it in a replicated table. Another gateway only validates the request and
+passes it on, so the home alone limits, bills and logs it. A request that the home declines, or that cannot reach it, is
+retried on the sender's own listener for forwarded requests. See docs/concepts/home-gateways.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from http import HTTPStatus
+
+from nodegate.common.model.lanes import MAIN_LANE, SUBSCRIPTIONS_LANE, backend_name
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.backend.affinity import has_affinity
+from nodegate.haproxy.config.cluster.peers_port import ALPN, IDLE_TIMEOUT
+from nodegate.haproxy.config.firewall.counters import TRACK_HOME
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.firewall.sharing import HOMES, gateway_number
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_found,
+    if_guard,
+    if_lane,
+    if_outcome,
+    if_pools,
+    set_var,
+    unless_found,
+)
+from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.relay.handover import identity_headers, peer_line
+from nodegate.haproxy.contract.decision import Outcome, Part
+from nodegate.haproxy.contract.headers import (
+    CLIENT,
+    HOME_KEY,
+    ID,
+    PEER,
+    POLICY_VERSION,
+    PREFIX,
+    ROUTE,
+    SERVER,
+)
+from nodegate.haproxy.contract.paths import GUARD, POOL_KEY, map_reference
+from nodegate.haproxy.contract.variables import Var
+
+FRONTEND = "forwarded"
+
+BACKEND = "homes:"
+"""The name prefix of the backends whose servers are gateways."""
+
+CHECKS_BACKEND = f"{BACKEND}checks"
+
+DECLINED = HTTPStatus.TOO_EARLY.value
+"""HAProxy can retry on this status, and it means that the request had no effect."""
+
+MAX_CONNECTION_SHARE = 1 / 8
+"""Of `gateway.maxconn`, for other gateways' requests. Each takes two connections: one to the peers port, one behind it."""
+
+_PEER_SERVER = "gateway"
+_OWN_SERVER = "self"
+
+_OWN_ADDRESSES = ("127.0.0.1", "::1")
+"""They mean another client on each machine."""
+
+
+def is_forwarded(gateway: GatewaySpec, pool: str) -> bool:
+    """Whether a pool's clients get a home. A validator lists several gateways so that its duties depend on none of them."""
+    traffic = gateway.traffic_of(pool)
+    if not gateway.forwards or gateway.guarded.of(pool) is None or traffic.grpc or traffic.beacon_errors:
+        return False
+    return has_affinity(gateway.settings.pool(pool), traffic)
+
+
+def _pools(gateway: GatewaySpec) -> list[str]:
+    return [pool for pool in gateway.pools if is_forwarded(gateway, pool)]
+
+
+def _policies(gateway: GatewaySpec) -> list[EnforcedPolicy]:
+    names = {gateway.guarded.names[pool] for pool in _pools(gateway)}
+    return [policy for policy in gateway.policies if policy.name in names]
+
+
+def _peers(gateway: GatewaySpec) -> dict[int, str]:
+    """The other gateways' addresses by their numbers."""
+    others = (other for other in gateway.guarded.sharing.others if other.tls)
+    return dict(sorted((gateway_number(other.name), other.address) for other in others))
+
+
+# ---- The gateway that a client has reached
+
+
+def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """For validated requests, before they are counted: find the client's home, or become it."""
+    pools = _pools(gateway)
+    if not pools:
+        return
+    is_remote = ("!", *cond(f"var({gateway.client})", "-m", "str", *_OWN_ADDRESSES))
+    is_admitted = ("!", *if_outcome(Outcome.REFUSED, Outcome.PREFLIGHT))
+    in_pool = f"concat(|,{Var.POOL})"
+    for here in [()] if len(pools) == len(gateway.pools) else if_pools(pools):
+        yield set_var(
+            Var.HOME_KEY, f"var({gateway.client_network}),{in_pool}", *here, *is_remote, *is_admitted
+        )
+    yield words(
+        "http-request", f"set-var({Var.HOME_KEY},ifexists)", f"{from_guard(Part.UNCROWDED_KEY)},{in_pool}"
+    )
+    yield from _lookup_lines()
+    for number in _peers(gateway):
+        server = f"{_PEER_SERVER}{number}"
+        is_home = (*cond(f"var({Var.HOME})", "eq", number), *cond(f"srv_is_up({CHECKS_BACKEND}/{server})"))
+        yield set_var(Var.HOME_SERVER, f"str({server})", *is_home)
+    is_elsewhere = if_found(Var.HOME_SERVER)
+    yield from _claim_lines(gateway, *unless_found(Var.HOME_SERVER))
+    stay = words("http-request", f"unset-var({Var.HOME_SERVER})", "if", *is_elsewhere)
+    # HAProxy could not retry it here if the home declined it.
+    yield (*stay, "!", *cond("internal.htx.has_eom"), "!", *if_outcome(Outcome.UPGRADE))
+    for policy in _policies(gateway):
+        if not policy.subscriptions:  # a tunnel to a node leaves no state in a gateway
+            yield (*stay, *if_outcome(Outcome.UPGRADE), *gateway.under(policy))
+    yield words("http-request", "allow", "if", *is_elsewhere)
+
+
+def _lookup_lines() -> Iterator[Words]:
+    yield set_var(Var.HOME, f"var({Var.HOME_KEY}),table_gpt0({HOMES})")
+    yield words("http-request", "lua.nodegate_await_homes", HOMES, "if", *cond(f"var({Var.HOME})", "eq", 0))
+
+
+def _claim_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
+    """Each request renews the claim. If two gateways claim a client at once, its next requests settle that."""
+    yield words("http-request", f"track-sc{TRACK_HOME}", f"var({Var.HOME_KEY})", "table", HOMES, "if", *when)
+    yield words("http-request", f"sc-set-gpt0({TRACK_HOME})", gateway_number(gateway.guarded.sharing.me))
+
+
+def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Must precede the `use_backend` rules that follow the guard's decision."""
+    for policy in _policies(gateway):
+        here = (*if_found(Var.HOME_SERVER), *gateway.under(policy))
+        yield words(
+            "use_backend", _backend_name(policy, is_repeatable=True), "if", *here, *if_guard(Part.IDEMPOTENT)
+        )
+        yield words("use_backend", _backend_name(policy, is_repeatable=False), "if", *here)
+
+
+def backends(gateway: GatewaySpec) -> Iterator[Backend]:
+    policies = _policies(gateway)
+    if policies:
+        yield _checks_backend(gateway)
+    for policy in policies:
+        yield _backend(gateway, policy, is_repeatable=True)
+        yield _backend(gateway, policy, is_repeatable=False)
+
+
+def _backend_name(policy: EnforcedPolicy, *, is_repeatable: bool) -> str:
+    return f"{BACKEND}{'repeatable' if is_repeatable else 'once'}.{policy.name}"
+
+
+def _peer_server(gateway: GatewaySpec, number: int, address: str) -> Words:
+    """`server-template`, because `server` lines are reserved for nodes."""
+    tls = gateway.guarded.sharing.tls
+    return words("server-template", _PEER_SERVER, f"{number}-{number}", address, *tls, "alpn", ALPN)
+
+
+def _checks_backend(gateway: GatewaySpec) -> Backend:
+    """A gateway that is far, or of an earlier release, fails these checks too."""
+    check = words("check", "check-alpn", ALPN, "inter", "1s", "fall", 3, "rise", 2)
+    lines = (
+        words("option", "httpchk"),
+        words("timeout", "check", "2s"),
+        *((*_peer_server(gateway, *peer), *check) for peer in _peers(gateway).items()),
+    )
+    return Backend(name=CHECKS_BACKEND, lines=lines)
+
+
+def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: bool) -> Backend:
+    """The other gateways are backups, so only `use-server` leads to them, and a retry ignores that."""
+    identity = identity_headers(gateway)
+    headers = {name: identity[name] for name in (CLIENT, PEER, ID, ROUTE)}
+    headers[HOME_KEY] = f"%[var({Var.HOME_KEY})]"
+    headers[POLICY_VERSION] = f"%[{_version(f'str({policy.name})')}]"
+    lines = [
+        words("balance", "roundrobin"),
+        words("timeout", "connect", "1s"),
+        words("timeout", "server", IDLE_TIMEOUT),
+        words("timeout", "tunnel", IDLE_TIMEOUT),
+        words("http-reuse", "always"),
+        words("retries", 1),
+        words("retry-on", "conn-failure", DECLINED, *(("empty-response",) if is_repeatable else ())),
+        words("http-request", "del-header", PREFIX, "-m", "beg"),  # the client's
+        peer_line(),
+        *(words("http-request", "add-header", name, text) for name, text in headers.items()),
+        words("http-send-name-header", SERVER),
+        words("http-response", "set-log-level", "silent"),
+        *error_responses.http_errors(policy.style, policy=policy.name),
+        words("use-server", f"%[var({Var.HOME_SERVER})]", "if", "TRUE"),
+        # Two, because HAProxy pauses before a retry in a backend with a single primary.
+        words(
+            "server-template", _OWN_SERVER, 2, f"unix@{gateway.paths.forwarded_socket}", "pool-max-conn", 0
+        ),
+    ]
+    # A machine that has lost power acknowledges nothing. Its reads are retried before the checks end them.
+    early_retry = ("tcp-ut", "1500ms") if is_repeatable else ()
+    for number, address in _peers(gateway).items():
+        tracking = (
+            "track",
+            f"{CHECKS_BACKEND}/{_PEER_SERVER}{number}",
+            "on-marked-down",
+            "shutdown-sessions",
+        )
+        lines.append((*_peer_server(gateway, number, address), "backup", *tracking, *early_retry))
+    return Backend(name=_backend_name(policy, is_repeatable=is_repeatable), lines=tuple(lines))
+
+
+def _version(policy_name: str) -> str:
+    return f"{policy_name},map_str({map_reference(GUARD)})"
+
+
+# ---- The home
+
+
+def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """The first rules of `FRONTEND`, before the internal headers are removed. The sender's own retry gets no `HOME_KEY`, so
+    it is neither declined nor claimed."""
+    yield from _respond(HTTPStatus.OK.value, "!", *cond(f"req.hdr({ROUTE})", "-m", "found"))  # a check
+    yield set_var(
+        Var.HOME_KEY, f"req.fhdr({HOME_KEY})", *cond(f"req.hdr({SERVER})", "-m", "beg", _PEER_SERVER)
+    )
+    yield set_var(Var.SENDER_VERSION, f"req.fhdr({POLICY_VERSION})")
+    from_peer = if_found(Var.HOME_KEY)
+    # The guard never counts such a request as local, whatever address the other gateway reports.
+    yield words("http-request", "add-header", "Via", "1.1 nodegate", "if", *from_peer)
+    yield set_var(Var.POOL, f"req.hdr({ROUTE}),field(1,/)")
+    has_nodes = cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0)
+    is_full = cond("fe_conn", "gt", int(gateway.settings.gateway.maxconn * MAX_CONNECTION_SHARE))
+    yield from _respond(DECLINED, *from_peer, "!", *has_nodes, "or", *from_peer, *is_full)
+
+
+def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """For validated requests, before they are counted. Forwarding must not change what a client may do, so the home
+    declines if it has another policy, or does not know a key yet. A filter's call has nowhere else to go, and both
+    gateways have validated all of it."""
+    from_peer = if_found(Var.HOME_KEY)
+    name = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
+    is_same = cond(f"{_version(name)},strcmp({Var.SENDER_VERSION})", "eq", 0)
+    differs = ("!", *is_same, "!", *if_lane(SUBSCRIPTIONS_LANE))
+    yield from _respond(DECLINED, *from_peer, *differs, "or", *from_peer, *if_outcome(Outcome.REFUSED))
+    yield from _lookup_lines()
+    yield from _claim_lines(gateway, *from_peer)
+
+
+def _respond(status: int, *when: str) -> Iterator[Words]:
+    yield words("http-request", "set-log-level", "silent", "if", *when)
+    yield words("http-request", "return", "status", status, "if", *when)

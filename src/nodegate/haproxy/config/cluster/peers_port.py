@@ -1,0 +1,55 @@
+"""The peers port of a gateway that forwards. It carries both table replication and forwarded requests, so that a cluster
+needs no further port. Both sides show a certificate, and only connections for requests use ALPN."""
+
+from __future__ import annotations
+
+from nodegate.haproxy.config.frontend.health import TCP_MODE
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
+
+BACKEND = "peers:"
+"""The name prefix of the backends that lead to the internal listeners. Their servers are not nodes."""
+
+ALPN = "http/1.1"
+
+MAX_ROUND_TRIP_MS = 20
+"""A gateway that is further away is in another region, and serves its clients itself."""
+
+IDLE_TIMEOUT = "2h"
+"""The timeouts of the home gateway's lanes and of the peers protocol expire first."""
+
+
+def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
+    if not gateway.forwards:
+        return ()
+    sharing = gateway.guarded.sharing
+    for_requests = cond("ssl_fc_alpn", "-m", "str", ALPN)
+    # The kernel measures it, so a busy gateway does not look far.
+    is_far = cond("fc_rtt(us)", "gt", 1000 * MAX_ROUND_TRIP_MS)
+    lines = (
+        *TCP_MODE,
+        words("bind", sharing.listen, *sharing.tls, "alpn", ALPN),
+        words("tcp-request", "content", "reject", "if", *for_requests, *is_far),
+        words("timeout", "client", "5s"),
+        words("use_backend", f"{BACKEND}requests", "if", *for_requests),
+        words("default_backend", f"{BACKEND}tables"),
+    )
+    return (Frontend(name="peers", lines=lines),)
+
+
+def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
+    if not gateway.forwards:
+        return ()
+    sockets = {"requests": gateway.paths.forwarded_socket, "tables": gateway.paths.tables_socket}
+    return tuple(
+        Backend(
+            name=BACKEND + name,
+            lines=(
+                words("mode", "tcp"),
+                words("timeout", "tunnel", IDLE_TIMEOUT),
+                words("server-template", name, 1, f"unix@{socket}"),
+            ),
+        )
+        for name, socket in sockets.items()
+    )

@@ -1,0 +1,205 @@
+"""Two real HAProxies that forward a client to its home. Each has a node of its own name, which shows who has served."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from nodegate.common.model import ChangeKind
+from nodegate.gateway.cluster.peers_tls import derive_pem
+from nodegate.haproxy.config.cluster import forwarding, peers_port
+from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, Sharing, gateway_number
+from nodegate.haproxy.contract.headers import CHARGED, CLIENT
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from support import free_port, until
+from support.cluster.haproxy_peers import until_learned
+from support.dataplane.dataplane_support import http, resting
+from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
+from support.dataplane.rpc_nodes import NONCE, encoded, rpc
+
+pytestmark = pytest.mark.scenario
+
+WALLET = "192.0.2.1"
+SECRET = "the-long-secret-of-a-backend"
+POLICY = f'{BEHIND}[keys.backend]\nhash = "{sha256(SECRET.encode()).hexdigest()}"\n'
+SEND = rpc("eth_sendRawTransaction", "0x02" + "ab" * 100)
+
+
+class Member(PolicyRig):
+    def __init__(self, sharing: Sharing) -> None:
+        self.sharing = sharing
+        super().__init__(POLICY, kind="evm")
+
+    async def served_by(self, call: object = NONCE, by: str = WALLET, **headers: Any) -> str:
+        return (await self.ask(encoded(call), by, **headers)).json["result"]
+
+    async def command(self, text: str) -> str:
+        (reply,) = await RuntimeSocket(self.driver.paths.runtime_socket).send([text])
+        return reply
+
+    async def until_home(self, client: str, home: str) -> None:
+        async def is_known() -> bool:
+            return f"gpt0={gateway_number(home)}" in await self.command(
+                f"show table {HOMES} key {client}|main"
+            )
+
+        await until(is_known, what=f"the home of {client} is {home}")
+
+    async def until_peer(self, status: str) -> None:
+        async def has_status() -> bool:
+            _, server, *_ = (await self.command(f"show stat {forwarding.CHECKS_BACKEND} 4 -1")).splitlines()
+            return f",{status}," in server
+
+        await until(has_status, what=f"the other gateway is {status}")
+
+
+@asynccontextmanager
+async def cluster(folder: Path, status: str = "UP") -> AsyncIterator[list[Member]]:
+    """The gateways `a` and `b`. The first is the home of `WALLET`, and has this `status` at the second."""
+    pem = folder / "peers.pem"
+    pem.write_bytes(derive_pem(b"secret"))
+    peers = [PeerGateway(name=name, address=f"127.0.0.1:{free_port()}") for name in "ab"]
+    common = Sharing(certificate=str(pem), ca_file=str(pem), forwards=True)
+    async with AsyncExitStack() as stack:
+        members = []
+        for me, other in (peers, peers[::-1]):
+            member = Member(replace(common, me=me.name, listen=me.address, others=(other,)))
+            await stack.enter_async_context(member)
+            response = http(encoded({"jsonrpc": "2.0", "id": NONCE["id"], "result": me.name}))
+            await member.serve(me.name, lambda _, response=response: response)
+            members.append(member)
+        assert await members[0].served_by() == "a"
+        await members[1].until_home(WALLET, "a")
+        await members[1].until_peer(status)
+        yield members
+
+
+async def test_the_home_serves_counts_and_logs_its_clients_requests(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b):
+        assert await b.served_by(SEND) == "a"
+        forged = await b.ask(encoded(NONCE), WALLET, **{CLIENT: "192.0.2.99", CHARGED: "charged"})
+        assert await b.served_by(by="192.0.2.2") == "b"
+        await until(lambda: len(a.lines()) >= 3 and b.lines(), what="the requests are logged")
+        assert [line["client"] for line in a.lines()] == [WALLET] * 3
+        assert [line["client"] for line in b.lines()] == ["192.0.2.2"]
+        assert forged.headers["x-request-id"] in {line["id"] for line in a.lines()}
+        assert WALLET + b.sharing.own_suffix not in await b.command("show table st_clients")
+        assert not [name for name in a.nodes[0].requests[-1].headers if name.startswith("x-nodegate-")]
+
+        async with (
+            aiohttp.ClientSession(headers={"X-Forwarded-For": WALLET}) as session,
+            session.ws_connect(f"http://127.0.0.1:{b.port}/") as socket,
+        ):
+            await socket.send_json(NONCE)
+            assert (await socket.receive_json())["result"] == "a"
+
+        assert await a.served_by(by="192.0.2.3", X_Api_Key=SECRET) == "a"
+        await b.until_home("key:backend", "a")
+        assert await b.served_by(by="192.0.2.4", X_Api_Key=SECRET) == "a"
+
+        assert [await each.served_by(by="") for each in (a, b, a, b)] == ["a", "b", "a", "b"]
+
+
+async def test_a_gateway_serves_what_the_home_cannot_and_keeps_its_own_policy(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b):
+        large = rpc("eth_call", {"to": "0x" + "11" * 20, "data": "0x" + "ab" * 20_000}, "latest")
+        assert await b.served_by(large) == "b"
+
+        servers = tuple(a.wanted.values())
+        await a.do(ChangeKind.SET_STATE, *map(resting, servers))
+        assert [await b.served_by(call) for call in (NONCE, SEND)] == ["b", "b"]
+        await a.do(ChangeKind.SET_STATE, *servers)
+        assert await b.served_by() == "a"
+
+        await b.put(f"{POLICY}[methods.eth_gasPrice]\ndeny = true\n")
+        assert rule(await b.ask(encoded(rpc("eth_gasPrice")), WALLET)) == "method-denied"
+        assert await b.served_by() == "b"
+
+
+async def test_a_client_keeps_its_home_through_reloads(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b), b.client() as kept_alive:
+
+        async def on_the_same_connection() -> str:
+            return (await kept_alive.send("POST", "/", encoded(NONCE), {"X-Forwarded-For": WALLET})).json[
+                "result"
+            ]
+
+        assert await on_the_same_connection() == "a"
+        for member in (b, a):
+            await until_learned(member.driver.paths.runtime_socket)
+            reload = asyncio.create_task(member.reload())
+            served = {await b.served_by()}
+            while not reload.done():
+                served.add(await b.served_by())
+            assert (await reload, served) == ((), {"a"})
+        assert await on_the_same_connection() == "a"
+
+
+async def test_no_call_fails_after_the_home_has_died(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b):
+        assert await b.served_by() == "a"
+        await a.driver.stop(grace=0)
+        assert [await b.served_by(call) for call in (SEND, NONCE)] == ["b", "b"]
+        await b.until_peer("DOWN")
+        assert await b.served_by() == "b"
+        await b.until_home(WALLET, "b")
+
+
+async def test_a_frozen_home_holds_a_request_only_until_its_checks_fail(tmp_path: Path) -> None:
+    async with cluster(tmp_path) as (a, b):
+        assert await b.served_by() == "a"
+        await a.driver.running()
+        os.kill(a.driver.pid, signal.SIGSTOP)
+        try:
+            # Whether it is retried or ends depends on HAProxy's version, and on whether its connection was new.
+            with suppress(ConnectionError, asyncio.IncompleteReadError):
+                await b.ask(encoded(NONCE), WALLET)
+            await b.until_peer("DOWN")
+            assert await b.served_by() == "b"
+        finally:
+            os.kill(a.driver.pid, signal.SIGCONT)
+
+
+async def test_a_far_gateway_shares_tables_but_gets_no_requests(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(peers_port, "MAX_ROUND_TRIP_MS", 0)
+    async with cluster(tmp_path, "DOWN") as (_, b):
+        assert await b.served_by() == "b"
+
+
+async def test_the_peers_port_takes_requests_only_with_the_clusters_certificate(tmp_path: Path) -> None:
+    async def status_with(certificate: Path | None) -> int | None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        context.set_alpn_protocols([peers_port.ALPN])
+        if certificate:
+            context.load_cert_chain(certificate)
+        with suppress(aiohttp.ClientError):
+            async with (
+                aiohttp.ClientSession() as session,
+                session.get(f"https://{a.sharing.listen}/", ssl=context) as response,
+            ):
+                return response.status
+        return None
+
+    foreign = tmp_path / "foreign.pem"
+    foreign.write_bytes(derive_pem(b"another secret"))
+    async with cluster(tmp_path) as (a, _):
+        assert [await status_with(each) for each in (tmp_path / "peers.pem", foreign, None)] == [
+            200,
+            None,
+            None,
+        ]
