@@ -23,6 +23,7 @@ WORKLOADS = {
 }
 TARGETS = {
     "nodegate": "consistency.targets:Nodegate",
+    "cluster": "consistency.cluster:Cluster",
     "direct": "consistency.targets:Direct",
     "haproxy": "consistency.proxies:PlainHAProxy",
     "nginx": "consistency.proxies:Nginx",

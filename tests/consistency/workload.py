@@ -7,6 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from random import Random
 
@@ -19,6 +20,9 @@ from consistency.truth import Condition, NodeFault, Truth
 
 CALL_TIMEOUT = 15.0
 """Seconds after which a client gives up on a call."""
+
+MIDDLEWARES: ContextVar[Sequence[aiohttp.ClientMiddlewareType]] = ContextVar("middlewares", default=())
+"""For all clients' requests. A target sets them while it serves."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,4 +141,5 @@ def client_session(number: int) -> aiohttp.ClientSession:
         timeout=aiohttp.ClientTimeout(total=CALL_TIMEOUT),
         headers={"Accept-Encoding": "identity" if number % 2 else "gzip"},
         cookie_jar=aiohttp.DummyCookieJar(),
+        middlewares=MIDDLEWARES.get(),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+from nodegate.haproxy.config.cluster.forwarding import CHECKS_BACKEND
 from support import TEST_TIMEOUT, until
 
 LEARNED = 0x3
@@ -14,9 +15,18 @@ and PEERS_F_RESYNC_REMOTE in HAProxy's source). Before that it has nothing to ha
 
 async def show_peers(runtime_socket: Path) -> str:
     """The output of `show peers`."""
+    return await _ask(runtime_socket, "show peers")
+
+
+async def reachable_homes(runtime_socket: Path) -> int:
+    """The number of gateways to which this one forwards clients."""
+    return (await _ask(runtime_socket, f"show stat {CHECKS_BACKEND} 4 -1")).count(",UP,")
+
+
+async def _ask(runtime_socket: Path, command: str) -> str:
     reader, writer = await asyncio.open_unix_connection(str(runtime_socket))
     try:
-        writer.write(b"show peers\n")
+        writer.write(f"{command}\n".encode())
         await writer.drain()
         return (await reader.read()).decode()
     finally:
