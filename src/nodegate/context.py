@@ -21,6 +21,7 @@ from nodegate.core.policy.key_requirement import key_notes
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
+from nodegate.core.views.guarantees import guarantee_notes
 from nodegate.core.views.key_plans import KeyPlanRow
 from nodegate.core.views.key_usage import Dimension, UsageDocument
 from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
@@ -272,13 +273,15 @@ class GatewayContext:
 
     def status(self) -> StatusDocument:
         condition = self.condition()
+        cluster = self.gateways()
         return status_document(
             self.snapshot(),
             now=self.clock.now(),
             version=__version__,
             state=condition.state,
             faults=condition.faults,
-            cluster=self.gateways(),
+            cluster=cluster,
+            missing_guarantees=tuple(guarantee_notes(self.snapshot(), self.settings, cluster)),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
             notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes()),

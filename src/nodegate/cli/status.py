@@ -61,7 +61,7 @@ def _show(document: StatusDocument) -> None:
         output.show(pools_listing(document.pools))
     for fault in document.faults:
         screen.print(output.cell(f"! {fault}"), style="bold red")
-    for note in document.notes:
+    for note in (*document.notes, *document.missing_guarantees):
         screen.print(output.cell(f"note: {note}"), style="yellow")
 
 

@@ -149,6 +149,7 @@ async def test_a_client_keeps_its_home_through_reloads(tmp_path: Path) -> None:
 async def test_no_call_fails_after_the_home_has_died(tmp_path: Path) -> None:
     async with cluster(tmp_path) as (a, b):
         assert await b.served_by() == "a"
+        assert (await b.driver.running()).unreachable_gateways == set()
         await a.driver.stop(grace=0)
         assert [await b.served_by(call) for call in (SEND, NONCE)] == ["b", "b"]
         await b.until_peer("DOWN")
@@ -176,6 +177,7 @@ async def test_a_far_gateway_shares_tables_but_gets_no_requests(
 ) -> None:
     monkeypatch.setattr(peers_port, "MAX_ROUND_TRIP_MS", 0)
     async with cluster(tmp_path, "DOWN") as (_, b):
+        assert (await b.driver.running()).unreachable_gateways == {"a"}
         assert await b.served_by() == "b"
 
 

@@ -181,6 +181,7 @@ class Snapshot:
     haproxy_error: str | None = None
     refused: tuple[str, ...] = ()
     storage_faults: tuple[str, ...] = ()
+    missing_guarantees: tuple[str, ...] = ()  # for the operator, each with its pools and its reason
 
     @property
     def nodes(self) -> tuple[Node, ...]:

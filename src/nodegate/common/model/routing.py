@@ -136,3 +136,4 @@ class Running:
     max_connections: int = 0
     votes: Mapping[str, ClientVotes] = field(default_factory=dict)
     alias_key: str | None = field(default=None, repr=False)
+    unreachable_gateways: frozenset[str] = frozenset()  # those whose checks for forwarding fail

@@ -426,6 +426,9 @@ class StatusDocument(View):
     changes: int = Field(description="changes in the latest plan")
     withheld: int = Field(description="changes in the latest plan blocked by safety checks")
     faults: tuple[str, ...]
+    missing_guarantees: tuple[str, ...] = Field(
+        (), description="consistency guarantees that are off, and why"
+    )
     notes: tuple[str, ...] = Field(
         (), description="advice that does not affect the state, such as a changed file"
     )

@@ -333,6 +333,7 @@ class Reconciler:
             websockets=websockets,
             usage=granted.usage,
             refused=refused,
+            missing_guarantees=static_config.missing_guarantees,
             haproxy_error=None,
         )
 

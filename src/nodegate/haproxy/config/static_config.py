@@ -15,6 +15,7 @@ from nodegate.haproxy.config.backend.servers import Transport, Transports
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.guarantees import missing_guarantees
 from nodegate.haproxy.config.language.syntax import Config, hash_config
 from nodegate.haproxy.config.maps import map_entries
 from nodegate.haproxy.config.rendering import is_writable, render
@@ -32,6 +33,7 @@ class StaticConfig(Topology):
     transports: Transports
     guarded: GuardedPools
     services: Services | None = None
+    missing_guarantees: tuple[str, ...] = ()
 
     def text(self, servers: Iterable[Server] = ()) -> str:
         """Render the configuration file with the valid ones among `servers`."""
@@ -70,6 +72,7 @@ def build_static_config(
         },
         guarded=guarded,
         services=services,
+        missing_guarantees=missing_guarantees(gateway),
         named=gateway.named,
         lanes=guarded.lanes_by_pool,
         policy_names=guarded.names,

@@ -16,6 +16,7 @@ from nodegate.haproxy.config.backend.servers import parse_traits
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.cluster import forwarding, peers_port
 from nodegate.haproxy.config.firewall.refusals import refusals_name
+from nodegate.haproxy.config.firewall.sharing import Sharing, gateway_number
 from nodegate.haproxy.config.frontend import acme, health, registration
 from nodegate.haproxy.config.providers import rewriting
 from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
@@ -62,6 +63,7 @@ _STAT_COLUMNS = (
     "bck",
     "cookie",
 )
+_DOWN_GATEWAY = re.compile(rf"\n{forwarding.CHECKS_BACKEND},[a-z]+(\d+),.*?,DOWN")
 _SUCCESS = re.compile(r"Success=(?P<done>[01])")
 
 
@@ -173,6 +175,12 @@ def parse_servers(state: str, stat: str) -> tuple[dict[Key, Server], dict[Key, S
         except ValueError as error:
             raise Malformed(f"cannot parse HAProxy's report of server {backend}/{name}: {error}") from error
     return servers, traffic
+
+
+def unreachable_gateways(stat: str, sharing: Sharing) -> frozenset[str]:
+    """The names of the peers to which no client can be forwarded, from the reply to `show stat`."""
+    down = _DOWN_GATEWAY.findall(stat) if sharing.others else ()
+    return frozenset(each.name for each in sharing.others if str(gateway_number(each.name)) in down)
 
 
 def parse_server_ids(state: str, servers: Mapping[Key, Server]) -> dict[int, Server]:

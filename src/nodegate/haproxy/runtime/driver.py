@@ -182,6 +182,7 @@ class HaproxyDriver:
             max_connections=limit,
             alias_key=self._store.alias_key(),
             votes=parse_votes(latency),
+            unreachable_gateways=reports.unreachable_gateways(stat, self._static.guarded.sharing),
         )
 
     async def apply(self, plan: Plan, wanted: Routing, static: StaticConfig) -> tuple[str, ...]:

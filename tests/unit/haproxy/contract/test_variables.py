@@ -53,7 +53,9 @@ def configurations() -> Iterator[str]:
         )
     )
     yield to_text(build(GatewaySpec(one, ("main",), traffic, PATHS)))
-    several = Sharing(me="a", listen="127.0.0.1:1", others=(PeerGateway(name="b", address="127.0.0.1:2"),))
+    several = Sharing(
+        me="a", listen="127.0.0.1:1", others=(PeerGateway(name="b", address="127.0.0.1:2"),), forwards=True
+    )
     yield to_text(
         build(
             GatewaySpec(

@@ -10,6 +10,7 @@ from nicegui.element import Element
 
 from nodegate.common.model import Instant
 from nodegate.core.views.formats import iso, plural
+from nodegate.core.views.models import StatusDocument
 from nodegate.monitoring import history as past
 from nodegate.monitoring.alerting.condition import Fault
 from nodegate.monitoring.alerting.remedies import REMEDIES
@@ -101,12 +102,16 @@ def _problems(frame: Frame) -> None:
     frame.on_list(items, most_severe, partial(_problem, frame))
 
 
+def _all_notes(status: StatusDocument) -> tuple[str, ...]:
+    return (*status.notes, *status.missing_guarantees)
+
+
 def _notes(frame: Frame) -> None:
     """The notes of `nodegate status`, such as the pools that need no API key."""
     with ui.element("div").classes("card problems") as box:
         items = ui.element("ul").props('aria-label="Notes"')
-    frame.on_update(lambda data: box.set_visibility(bool(data.status.notes)))
-    frame.on_list(items, lambda data: data.status.notes, _note)
+    frame.on_update(lambda data: box.set_visibility(bool(_all_notes(data.status))))
+    frame.on_list(items, lambda data: _all_notes(data.status), _note)
 
 
 def _note(text: str) -> None:

@@ -1,0 +1,35 @@
+"""Notes on the consistency guarantees that are off."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model import Snapshot
+from nodegate.common.settings import Settings
+from nodegate.core.views.cluster import GatewaysDocument
+
+_EFFECT = "filters and monotonic reads do not follow a client to"
+
+
+def guarantee_notes(
+    snapshot: Snapshot, settings: Settings, cluster: GatewaysDocument | None
+) -> Iterator[str]:
+    """Those of the pools, and those between live gateways."""
+    yield from snapshot.missing_guarantees
+    others = [row for row in cluster.gateways if row.alive and not row.this] if cluster else []
+    if not others:
+        return
+    if settings.cluster.peers is None:
+        yield f"{_EFFECT} other gateways: cluster.peers is not set"
+        return
+    if not settings.cluster.forward_clients:
+        yield f"{_EFFECT} other gateways: cluster.forward_clients is off"
+        return
+    unreachable = snapshot.running.unreachable_gateways if snapshot.running else ()
+    if names := [row.name for row in others if row.peers is None or row.name in unreachable]:
+        yield (
+            f"{_EFFECT} {', '.join(names)}: the peers port there is closed or too far away, "
+            "or that gateway does not forward clients"
+        )
+    if names := [row.name for row in others if row.differs]:
+        yield f"monotonic reads do not follow a client to {', '.join(names)}: the policies differ"
