@@ -35,6 +35,7 @@ ERRORS = {
 }
 READS = {
     "nonce": rpc("eth_getTransactionCount", ADDRESS, "latest"),
+    "proof": rpc("eth_getProof", ADDRESS, [], "latest"),
     "logs": rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x2"}),
     "balance": rpc("iotax_getBalance", "0x" + "11" * 32),
 }
@@ -67,7 +68,8 @@ class Cell:
     def is_streamed_by_haproxy(self) -> bool:
         """The node fails after HAProxy has begun to forward its response, and the relay does not have the request."""
         fails_late = self.failure.startswith("broken") or (self.is_batch and self.failure in ERRORS)
-        in_haproxy = not self.over_websocket and self.padding < REQUEST_PADDING[-1] and self.read != "logs"
+        is_held = self.read == "logs" or (self.read == "proof" and self.is_batch)
+        in_haproxy = not self.over_websocket and self.padding < REQUEST_PADDING[-1] and not is_held
         return fails_late and in_haproxy and self.response_bytes == LARGE
 
     @property
@@ -128,7 +130,7 @@ def cells(kind: str, read: str) -> Iterator[Cell]:
         cell = Cell(read, *values)
         if kind != "evm" and (cell.is_transaction or cell.over_websocket):  # its policy has neither
             continue
-        if cell.is_transaction and (cell.response_bytes == LARGE or read == "logs"):
+        if cell.is_transaction and (cell.response_bytes == LARGE or read != "nonce"):
             continue
         if not cell.is_streamed_by_haproxy:  # see "Requests" in docs/limitations.md
             yield cell
@@ -160,6 +162,7 @@ def billed_calls(rig: PolicyRig) -> int:
         ("evm", "nonce", "auto"),
         ("evm", "nonce", "lua"),
         ("evm", "logs", "auto"),
+        ("evm", "proof", "auto"),
         ("rebased", "balance", "auto"),
     ],
 )

@@ -94,13 +94,13 @@ pub const Totals = struct {
     any_cached: bool = false,
     blocks: blocks.Blocks = .{},
     finalized: bool = false,
-    /// Some call returns blocks, transactions, receipts or logs.
-    has_chain_data: bool = false,
+    /// Some call returns blocks, transactions, receipts or logs, or is a heavy one, such as a contract call.
+    may_be_large: bool = false,
     count: i64 = 0,
 
     /// True for a read whose response often exceeds HAProxy's buffer.
     fn isHeld(self: *const Totals) bool {
-        if (!self.has_chain_data or !self.idempotent) return false;
+        if (!self.may_be_large or !self.idempotent) return false;
         if (self.all_cached) return self.count > max_polling_calls;
         return self.count > 1 or self.lead.?.method.range != null;
     }
@@ -385,7 +385,8 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
-        totals.has_chain_data = totals.has_chain_data or (method.persist != null and method.height != null);
+        const is_chain_data = method.persist != null and method.height != null;
+        totals.may_be_large = totals.may_be_large or is_chain_data or eql(method.class, "heavy");
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| {
             const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);
