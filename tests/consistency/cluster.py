@@ -18,7 +18,7 @@ from consistency.schedule import Fault
 from consistency.targets import Nodegate, Target
 from consistency.workload import MIDDLEWARES, Pool, Run
 from support import free_port, until
-from support.cluster.haproxy_peers import reachable_homes, until_learned
+from support.cluster.haproxy_peers import reachable_homes, show_peers, until_learned
 
 GATEWAYS = 3
 
@@ -48,7 +48,8 @@ secret_file = "secret"
         socket = self._home / "s" / "haproxy" / "haproxy.sock"
 
         async def reaches_all() -> bool:
-            return await reachable_homes(socket) == GATEWAYS - 1
+            replicating = (await show_peers(socket)).count("last_status=ESTA")
+            return min(replicating, await reachable_homes(socket)) == GATEWAYS - 1
 
         await until(reaches_all, what="the gateway reaches the others", every=0.2)
         await until_learned(socket)

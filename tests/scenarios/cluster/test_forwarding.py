@@ -114,7 +114,7 @@ async def test_the_home_serves_counts_and_logs_its_clients_requests(tmp_path: Pa
 async def test_a_gateway_serves_what_the_home_cannot_and_keeps_its_own_policy(tmp_path: Path) -> None:
     async with cluster(tmp_path) as (a, b):
         large = rpc("eth_call", {"to": "0x" + "11" * 20, "data": "0x" + "ab" * 20_000}, "latest")
-        assert await b.served_by(large) == "b"
+        assert await b.served_by(large) == "a"
 
         servers = tuple(a.wanted.values())
         await a.do(ChangeKind.SET_STATE, *map(resting, servers))
@@ -124,7 +124,7 @@ async def test_a_gateway_serves_what_the_home_cannot_and_keeps_its_own_policy(tm
 
         await b.put(f"{POLICY}[methods.eth_gasPrice]\ndeny = true\n")
         assert rule(await b.ask(encoded(rpc("eth_gasPrice")), WALLET)) == "method-denied"
-        assert await b.served_by() == "b"
+        assert [await b.served_by(call) for call in (NONCE, large)] == ["b", "b"]
 
 
 async def test_a_client_keeps_its_home_through_reloads(tmp_path: Path) -> None:

@@ -112,7 +112,7 @@ WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
 
 POLICY_VERSION = "x-nodegate-policy-version"
-"""The version of the policy that admitted a WebSocket, or a request for another gateway."""
+"""The version of the policy that admitted a WebSocket. To another gateway: its checksum."""
 
 HOME_KEY = "x-nodegate-home-key"
 """To another gateway: the client and pool whose home it is."""

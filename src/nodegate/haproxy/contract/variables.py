@@ -63,7 +63,7 @@ class Var(StrEnum):
     HOME_KEY = "txn.home_key"  # the client and the pool, if they have a home gateway or get one
     HOME = "txn.home"  # that gateway's number; 0 if there is none
     HOME_SERVER = "txn.home_server"  # its server, if the request goes there
-    SENDER_VERSION = "txn.sender_version"  # the version of the policy at the gateway that has forwarded it
+    SENDER_VERSION = "txn.sender_version"  # the checksum of the forwarding gateway's policy version
 
     # `firewall.shedding`: numbers of requests.
     IN_LANE = "txn.in_lane"  # queued or at a node

@@ -18,7 +18,7 @@ do
       if count > 0 and count == previous then break end
       previous = count
       core.msleep(STEP_MS)
-      txn:set_var(Var.HOME, txn.c:table_gpt0(txn:get_var(Var.HOME_KEY), homes))
+      txn:set_var(Var.HOME, txn.c:table_gpt(txn:get_var(Var.HOME_KEY), 0, homes))
     end
   end, 1)
 end

@@ -61,6 +61,11 @@ MAX_CONNECTION_SHARE = 1 / 8
 _PEER_SERVER = "gateway"
 _OWN_SERVER = "self"
 
+_VERSION = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)}),map_str({map_reference(GUARD)}),crc32"
+"""The sample for the checksum of the version of the pool's policy. One map has both the policy's name and its version."""
+
+_IS_UNBUFFERED = ("!", *cond("internal.htx.has_eom"), "!", *if_outcome(Outcome.UPGRADE))
+
 _OWN_ADDRESSES = ("127.0.0.1", "::1")
 """They mean another client on each machine."""
 
@@ -114,8 +119,11 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
     is_elsewhere = if_found(Var.HOME_SERVER)
     yield from _claim_lines(gateway, *unless_found(Var.HOME_SERVER))
     stay = words("http-request", f"unset-var({Var.HOME_SERVER})", "if", *is_elsewhere)
-    # HAProxy could not retry it here if the home declined it.
-    yield (*stay, "!", *cond("internal.htx.has_eom"), "!", *if_outcome(Outcome.UPGRADE))
+    # HAProxy cannot retry a large request, so the home must not decline it. Its policy is compared here instead.
+    yield set_var(Var.SENDER_VERSION, _VERSION, *is_elsewhere)
+    is_same = cond(f"var({Var.HOME_KEY}),table_gpt(1,{HOMES}),sub({Var.SENDER_VERSION})", "eq", 0)
+    yield (*stay, *_IS_UNBUFFERED, "!", *is_same)
+    yield words("http-request", f"unset-var({Var.SENDER_VERSION})", "if", *is_elsewhere, *_IS_UNBUFFERED)
     for policy in _policies(gateway):
         if not policy.subscriptions:  # a tunnel to a node leaves no state in a gateway
             yield (*stay, *if_outcome(Outcome.UPGRADE), *gateway.under(policy))
@@ -123,14 +131,15 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 
 def _lookup_lines() -> Iterator[Words]:
-    yield set_var(Var.HOME, f"var({Var.HOME_KEY}),table_gpt0({HOMES})")
+    yield set_var(Var.HOME, f"var({Var.HOME_KEY}),table_gpt(0,{HOMES})")
     yield words("http-request", "lua.nodegate_await_homes", HOMES, "if", *cond(f"var({Var.HOME})", "eq", 0))
 
 
 def _claim_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
     """Each request renews the claim. If two gateways claim a client at once, its next requests settle that."""
     yield words("http-request", f"track-sc{TRACK_HOME}", f"var({Var.HOME_KEY})", "table", HOMES, "if", *when)
-    yield words("http-request", f"sc-set-gpt0({TRACK_HOME})", gateway_number(gateway.guarded.sharing.me))
+    yield words("http-request", f"sc-set-gpt(0,{TRACK_HOME})", gateway_number(gateway.guarded.sharing.me))
+    yield words("http-request", f"sc-set-gpt(1,{TRACK_HOME})", _VERSION)
 
 
 def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
@@ -178,7 +187,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
     identity = identity_headers(gateway)
     headers = {name: identity[name] for name in (CLIENT, PEER, ID, ROUTE)}
     headers[HOME_KEY] = f"%[var({Var.HOME_KEY})]"
-    headers[POLICY_VERSION] = f"%[{_version(f'str({policy.name})')}]"
+    version = words("http-request", "add-header", POLICY_VERSION, f"%[var({Var.SENDER_VERSION})]")
     lines = [
         words("balance", "roundrobin"),
         words("timeout", "connect", "1s"),
@@ -190,6 +199,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         words("http-request", "del-header", PREFIX, "-m", "beg"),  # the client's
         peer_line(),
         *(words("http-request", "add-header", name, text) for name, text in headers.items()),
+        (*version, "if", *if_found(Var.SENDER_VERSION)),
         words("http-send-name-header", SERVER),
         words("http-response", "set-log-level", "silent"),
         *error_responses.http_errors(policy.style, policy=policy.name),
@@ -212,10 +222,6 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
     return Backend(name=_backend_name(policy, is_repeatable=is_repeatable), lines=tuple(lines))
 
 
-def _version(policy_name: str) -> str:
-    return f"{policy_name},map_str({map_reference(GUARD)})"
-
-
 # ---- The home
 
 
@@ -226,27 +232,30 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     yield set_var(
         Var.HOME_KEY, f"req.fhdr({HOME_KEY})", *cond(f"req.hdr({SERVER})", "-m", "beg", _PEER_SERVER)
     )
-    yield set_var(Var.SENDER_VERSION, f"req.fhdr({POLICY_VERSION})")
     from_peer = if_found(Var.HOME_KEY)
+    yield set_var(Var.SENDER_VERSION, f"req.hdr_val({POLICY_VERSION})", *from_peer)
     # The guard never counts such a request as local, whatever address the other gateway reports.
     yield words("http-request", "add-header", "Via", "1.1 nodegate", "if", *from_peer)
     yield set_var(Var.POOL, f"req.hdr({ROUTE}),field(1,/)")
     has_nodes = cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0)
     is_full = cond("fe_conn", "gt", int(gateway.settings.gateway.maxconn * MAX_CONNECTION_SHARE))
-    yield from _respond(DECLINED, *from_peer, "!", *has_nodes, "or", *from_peer, *is_full)
+    yield from _decline(("!", *has_nodes), is_full)
 
 
 def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
     """For validated requests, before they are counted. Forwarding must not change what a client may do, so the home
     declines if it has another policy, or does not know a key yet. A filter's call has nowhere else to go, and both
     gateways have validated all of it."""
-    from_peer = if_found(Var.HOME_KEY)
-    name = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
-    is_same = cond(f"{_version(name)},strcmp({Var.SENDER_VERSION})", "eq", 0)
-    differs = ("!", *is_same, "!", *if_lane(SUBSCRIPTIONS_LANE))
-    yield from _respond(DECLINED, *from_peer, *differs, "or", *from_peer, *if_outcome(Outcome.REFUSED))
+    is_same = cond(f"{_VERSION},sub({Var.SENDER_VERSION})", "eq", 0)
+    yield from _decline(("!", *is_same, "!", *if_lane(SUBSCRIPTIONS_LANE)), if_outcome(Outcome.REFUSED))
     yield from _lookup_lines()
-    yield from _claim_lines(gateway, *from_peer)
+    yield from _claim_lines(gateway, *if_found(Var.HOME_KEY))
+
+
+def _decline(one: Words, other: Words) -> Iterator[Words]:
+    """Under either condition, if the sender can retry the request. Only then does it name its version."""
+    can_retry = if_found(Var.SENDER_VERSION)
+    return _respond(DECLINED, *can_retry, *one, "or", *can_retry, *other)
 
 
 def _respond(status: int, *when: str) -> Iterator[Words]:

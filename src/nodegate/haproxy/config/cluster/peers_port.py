@@ -3,10 +3,11 @@ needs no further port. Both sides show a certificate, and only connections for r
 
 from __future__ import annotations
 
+from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.frontend.health import TCP_MODE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, stick_table, words
 
 BACKEND = "peers:"
 """The name prefix of the backends that lead to the internal listeners. Their servers are not nodes."""
@@ -25,12 +26,15 @@ def frontends(gateway: GatewaySpec) -> tuple[Frontend, ...]:
         return ()
     sharing = gateway.guarded.sharing
     for_requests = cond("ssl_fc_alpn", "-m", "str", ALPN)
-    # The kernel measures it, so a busy gateway does not look far.
-    is_far = cond("fc_rtt(us)", "gt", 1000 * MAX_ROUND_TRIP_MS)
+    is_near = cond("fc_rtt(us)", "le", 1000 * MAX_ROUND_TRIP_MS)
     lines = (
         *TCP_MODE,
         words("bind", sharing.listen, *sharing.tls, "alpn", ALPN),
-        words("tcp-request", "content", "reject", "if", *for_requests, *is_far),
+        # Load can only lengthen a round trip, so an address that was near once stays so.
+        stick_table(48, "1k", "10m", "gpt0", *table_words(sharing, shared=False)),
+        words("tcp-request", "content", "track-sc0", "src"),
+        words("tcp-request", "content", "sc-set-gpt0(0)", 1, "if", *is_near),
+        words("tcp-request", "content", "reject", "if", *for_requests, *cond("sc_get_gpt0(0)", "eq", 0)),
         words("timeout", "client", "5s"),
         words("use_backend", f"{BACKEND}requests", "if", *for_requests),
         words("default_backend", f"{BACKEND}tables"),

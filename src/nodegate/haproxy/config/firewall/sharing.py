@@ -25,8 +25,8 @@ STANDALONE_NAME = "gateway"
 """The peer name of a standalone gateway."""
 
 HOMES = f"{SECTION}/homes"
-"""The table of each client's home gateway, by pool. It is declared in the `peers` section, because a replaced worker empties
-the tables of backends while it still gets requests."""
+"""The table of each client's home gateway, by pool: its number, and the checksum of its policy's version. It is declared in
+the `peers` section, because a replaced worker empties the tables of backends while it still gets requests."""
 
 SUFFIX_SEPARATOR = "@"
 """Separates an account from the gateway that wrote the entry. Accounts never contain it."""
@@ -120,7 +120,7 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
     )
     if sharing.forwards:  # `cluster.peers_port` listens, and ends TLS
-        _, *columns = stick_table(144, "200k", "1h", "gpt0")
+        _, *columns = stick_table(144, "200k", "1h", "gpt(2)")
         lines = [
             words("bind", paths.tables_socket, "mode", "600"),
             words("server", sharing.me),
