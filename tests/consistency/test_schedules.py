@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.scenario, pytest.mark.timeout(1200)]
 
 MAX_PER_10_000: dict[str, float | None] = {
     Guarantee.VALID: 0,
-    # The checker also counts the races under "Monotonic reads" in docs/limitations.md, which rare timing can hit.
+    # The checker also counts the races under "Limitations" in docs/concepts/consistency.md, which rare timing can hit.
     Guarantee.MONOTONIC: 1,
     Guarantee.SHARED: 1,
     Guarantee.READ_YOUR_WRITES: 0,

@@ -130,7 +130,7 @@ def cells(kind: str, read: str) -> Iterator[Cell]:
             continue
         if cell.is_transaction and (cell.response_bytes == LARGE or read == "logs"):
             continue
-        if not cell.is_streamed_by_haproxy:  # see "Requests" in docs/limitations.md
+        if not cell.is_streamed_by_haproxy:  # see "Sizes" in docs/concepts/failover.md
             yield cell
 
 
