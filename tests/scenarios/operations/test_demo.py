@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import tempfile
 from collections.abc import Iterator
@@ -26,6 +27,9 @@ STORY = [
     "it recovers",
     "a node reports a false height",
     "it recovers",
+    "a volunteer joins",
+    "the volunteer lies",
+    "the attack of 2018",
     "a node is added",
     "a node is drained",
     "nodegate is killed",
@@ -64,6 +68,11 @@ async def test_the_demo_goes_well_and_ends_with_a_pool_that_heals_itself(folder:
     assert said.json["fault"] is None
     assert [event["event"] for event in said.json["events"]] == STORY
     assert said.json["requests"]["failed"] == 0
+    texts = {event["event"]: event["text"] for event in said.json["events"]}
+    assert re.search(
+        r'after [1-9]\d* false balances: .* is "1000000" instead of "0"', texts["the volunteer lies"]
+    )
+    assert "gets 403 (body-pattern)" in texts["the attack of 2018"]
     healer, _, rest = said.json["events"][-1]["text"].partition(" ")
     assert healer.startswith("main-auto-")
     assert rest.startswith("was started to replace iri-5")

@@ -45,9 +45,10 @@ def demo(
     """Run five simulated nodes behind a gateway under client load, and show how failures are handled.
 
     One node crashes, one falls behind, one reports a false height, one is added and one is drained. Then nodegate
-    itself is killed, and autoscaling replaces a lost node. With --kind evm, one node also forks and one loses its
-    logs, while three clients subscribe to new blocks. With --story providers, self-hosted EVM nodes fail one by
-    one, a provider takes over, and a table shows the cost.
+    itself is killed, and autoscaling replaces a lost node. With IRI nodes, a volunteer also joins, lies and is
+    caught, and the attack of 2018 is refused. With --kind evm, one node forks and one loses its logs, while three
+    clients subscribe to new blocks. With --story providers, self-hosted EVM nodes fail one by one, a provider takes
+    over, and a table shows the cost.
 
     The exit code is 0 only if no client request failed and no block was missed. In a terminal, the gateway then
     keeps running for your own experiments, unless you give --once.

@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from nodegate.cli.demo.environment import CONNECTIONS, PROVIDER, Stage, T, scaled_by_the_lab
+from nodegate.cli.demo.public_pool import attack_of_2018, lying_volunteer
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Intent, Status
 from nodegate.core.planner.quotas import MAX_RESERVED_CALLS
@@ -53,6 +54,12 @@ async def _wrong_data(stage: Stage) -> None:
         await stage.lab.remote.heal(name)
     _, took = await timed(asyncio.gather(*(_recovered(stage, name) for name in faults)))
     stage.report("both recover", f"{' and '.join(faults)} serve again", took)
+
+
+async def _public_pool(stage: Stage) -> None:
+    if stage.mailbox is not None:
+        await lying_volunteer(stage)
+        await attack_of_2018(stage)
 
 
 async def _out(stage: Stage, name: str) -> NodeRow:
@@ -166,7 +173,7 @@ CHAPTERS: tuple[Chapter, ...] = (
     _fault(1, FaultName.REFUSE, "a node crashes"),
     _fault(2, FaultName.LAG, "a node falls behind", milestones=100),
     _fault(3, FaultName.LIE, "a node reports a false height"),
-    _wrong_data, _growth, _drain, _crash, _scaling, _subscribers,
+    _wrong_data, _public_pool, _growth, _drain, _crash, _scaling, _subscribers,
 )  # fmt: skip
 
 

@@ -20,6 +20,7 @@ import aiohttp
 
 from nodegate.cli.common.client import AdminClient
 from nodegate.cli.common.connection import find_daemon
+from nodegate.cli.demo.mailbox import Mailbox, open_mailbox
 from nodegate.cli.up import free_address
 from nodegate.common.errors import Conflict, NodegateError, Unavailable
 from nodegate.common.model import Question, Seconds
@@ -37,8 +38,8 @@ TIMEOUT = Seconds(120.0)
 MAX_LOAD_DURATION = Seconds(86_400.0)
 MAX_LOG_LINES = 15
 """Lines of the gateway's log that an error message quotes."""
-DEFAULT_PORTS = (14267, 9780)
-"""The usual ports for clients and for the admin API."""
+DEFAULT_PORTS = (14267, 9780, 9790)
+"""The usual ports for clients, the admin API and the registration page."""
 RANDOM_PORTS = range(20_000, 32_000)
 """Below the range that Linux assigns to outgoing connections."""
 START_ATTEMPTS = 3
@@ -70,6 +71,22 @@ panic_threshold = 0.7
 max_latency = 30.0
 tier_recovery = 1.0
 """
+
+REGISTRATION_PAGE = """\
+kind = "iri"
+
+[mail]
+server = "{mail_server}"
+security = "none"
+
+[portal]
+listen = "{listen}"
+path = "/join"
+public_url = "{url}"
+networks = ["127.0.0.0/8"]
+first_weight = 1.0
+"""
+"""Continues the pool's table in `SETTINGS`. The volunteer starts at its full weight, so that it soon has clients."""
 
 SCALING = """
 [pools.main.scaling]
@@ -109,18 +126,28 @@ class DemoGateway:
         self._process: asyncio.subprocess.Process | None = None
         """None while nodegate is stopped on purpose."""
 
-    async def start_on_free_ports(self, *, prefer_defaults: bool) -> None:
-        """The first start. Another program may take a free port before nodegate binds it. Raises as `start`."""
+    @property
+    def page_url(self) -> str:
+        return f"{self.url}/join"
+
+    async def start_on_free_ports(self, *, prefer_defaults: bool, mailbox: Mailbox | None = None) -> None:
+        """The first start; a `mailbox` enables the registration page. Another program may take a free port before
+        nodegate binds it. Raises as `start`."""
         for attempt in range(1, START_ATTEMPTS + 1):
             ports: Sequence[int]
             if prefer_defaults and attempt == 1:
                 ports = DEFAULT_PORTS
             else:
-                ports = random.sample(RANDOM_PORTS, 2)
+                ports = random.sample(RANDOM_PORTS, len(DEFAULT_PORTS))
             taken: set[int] = set()
-            clients, admin = (free_address(f"127.0.0.1:{port}", taken) for port in ports)
+            clients, admin, page = (free_address(f"127.0.0.1:{port}", taken) for port in ports)
             self.url = f"http://{clients}"
-            self.config.write_text(SETTINGS.format(clients=clients, admin=admin), encoding="utf-8")
+            settings = SETTINGS.format(clients=clients, admin=admin)
+            if mailbox is not None:
+                settings += REGISTRATION_PAGE.format(
+                    mail_server=mailbox.address, listen=page, url=self.page_url
+                )
+            self.config.write_text(settings, encoding="utf-8")
             try:
                 return await self.start()
             except Conflict:
@@ -300,6 +327,8 @@ class Stage:
     """Only for EVM nodes."""
     provider: LabProvider | None = None
     """Serves the last node of the lab, where the story has a provider."""
+    mailbox: Mailbox | None = None
+    """Receives the registration page's mails. Only for IRI nodes."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -388,9 +417,12 @@ async def staged(
         if account is not None:
             provider = LabProvider(lab.nodes[-1].url)
             running.push_async_callback(provider.stop)
+        mailbox = None
+        if kind == "iri":
+            mailbox = await running.enter_async_context(open_mailbox())
         gateway = DemoGateway(directory)
         running.push_async_callback(gateway.stop)
-        await gateway.start_on_free_ports(prefer_defaults=default_ports)
+        await gateway.start_on_free_ports(prefer_defaults=default_ports, mailbox=mailbox)
         for node in lab.nodes if provider is None else lab.nodes[:-1]:
             await gateway.add(node)
         if provider is not None:
@@ -440,6 +472,7 @@ async def staged(
             on_event=on_event,
             subscribers=subscribers,
             provider=provider,
+            mailbox=mailbox,
         )
 
 

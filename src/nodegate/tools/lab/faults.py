@@ -51,7 +51,7 @@ class FaultName(StrEnum):
     UNPLUGGED = "unplugged", "has lost its plug-ins (HORNET)"
     FORK = "fork", "replaces its last two blocks and continues on its own chain, at the others' height"
     NO_LOGS = "no-logs", "has lost its index: returns no logs and no receipts (EVM)"
-    WRONG_STATE = "wrong-state", "returns wrong balances (EVM)"
+    WRONG_STATE = "wrong-state", "returns wrong balances (EVM, IRI)"
     FALSE_FINALITY = "false-finality", "calls its latest block finalized (EVM, beacon)"
     LATE = "late", "gets each block late without knowing it, and cuts log ranges off at its head", "seconds"
     ABSURD = "absurd", "returns receipts with an absurd block number (EVM)"

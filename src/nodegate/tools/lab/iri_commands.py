@@ -15,6 +15,7 @@ from nodegate.tools.lab.outcomes import Rejected, Reply, Work
 Document = dict[str, Any]
 _FIND_FIELDS: Final = {"bundles": "bundle", "addresses": "address", "tags": "tag", "approvees": "approvee"}
 _GIB = 1024**3
+_INVENTED_IOTAS: Final = 1_000_000
 
 
 # --- the node itself ---
@@ -181,6 +182,8 @@ def _get_balances(node: IriNode, params: Params, now: Instant) -> Document:
     solid = node.height(now)
     pending = tangle.changes(tips) or {}
     balances = [tangle.balance(address, solid) + pending.get(address, 0) for address in addresses]
+    if node.has_fault(FaultName.WRONG_STATE):
+        balances = [balance + _INVENTED_IOTAS for balance in balances]
     return {
         "balances": list(map(str, balances)),
         "references": tips or [tangle.hash_of(solid)],
