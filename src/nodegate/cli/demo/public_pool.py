@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import time
-from dataclasses import replace
+from itertools import cycle
+from typing import Any
 
 import aiohttp
 
-from nodegate.cli.demo.environment import TIMEOUT, Stage
+from nodegate.cli.demo.environment import TIMEOUT, Stage, until
 from nodegate.cli.demo.registration import register
 from nodegate.common.errors import Unavailable
 from nodegate.core.views.models import NodeDetail
 from nodegate.tools.lab.faults import FaultName
-from nodegate.tools.lab.load import IRI_HEADERS, Load
+from nodegate.tools.lab.load import IRI_HEADERS
 from nodegate.tools.lab.remote import LabNode
 from nodegate.tools.lab.tangle import OLD_REFERENCE
 
-WALLETS = 100
-"""Enough that sticky sessions give the volunteer some."""
-BALANCES_PER_SECOND = 300.0
-"""Audits keep their usual sampling rate, so it takes some dozens of lies to catch one."""
+WALLET_ADDRESSES = tuple(f"127.0.1.{number}" for number in range(1, 255))
+ATTACKER_ADDRESS = "127.0.2.1"
+CALLS_PER_POLL = 10
 BALANCE_CALL = {"command": "getBalances", "addresses": ["A" * 81], "threshold": 100}
-TRUE_BALANCE = b'"balances":["0"]'
+TRUE_BALANCES = ["0"]
 
 STALL_COMMAND = "getTransactionsToApprove"
 STALL_CALL = {"command": STALL_COMMAND, "depth": 3, "reference": OLD_REFERENCE}
@@ -64,35 +63,37 @@ async def _join(stage: Stage, node: LabNode) -> str:
 
 
 async def _lies_until_suspended(stage: Stage, name: str) -> int:
-    """Let wallets read a balance, and count the false ones that they get."""
-    options = replace(
-        stage.load.options,
-        bodies=(json.dumps(BALANCE_CALL).encode(),),
-        connections=WALLETS,
-        rate=BALANCES_PER_SECOND,
-        expect=TRUE_BALANCE,
+    """Read a balance, and count the false ones. Audits keep their usual sampling rate, so that takes some dozens.
+
+    Only one call is in flight, so that a busy machine is not overloaded."""
+    wallets = cycle(WALLET_ADDRESSES)
+    wallet = next(wallets)
+    lies = 0
+
+    async def read_balances() -> None:
+        nonlocal wallet, lies
+        for _ in range(CALLS_PER_POLL):
+            response, body = await _call(stage, BALANCE_CALL, wallet)
+            if not response.ok:
+                raise Unavailable(f"a wallet's request failed with {response.status}: {body}")
+            if body["balances"] == TRUE_BALANCES:
+                wallet = next(wallets)  # sticky sessions keep this one away from the volunteer
+            else:
+                lies += 1
+
+    await until(
+        stage.gateway.nodes,
+        lambda rows: rows[name].suspended and not rows[name].serving,
+        "an audit to suspend the volunteer",
+        stage.gateway.raise_if_exited,
+        read_balances,
     )
-    async with Load(options) as wallets:
-        await stage.node(name, lambda row: row.suspended and not row.serving, "to be suspended")
-    failed = wallets.report().failed
-    lies = failed.pop("unexpected", 0)
-    if failed:
-        raise Unavailable(f"wallets' requests failed: {dict(failed)}")
     return lies
 
 
 async def attack_of_2018(stage: Stage) -> None:
-    try:
-        async with aiohttp.request(
-            "POST",
-            stage.gateway.url,
-            json=STALL_CALL,
-            headers=IRI_HEADERS,
-            timeout=aiohttp.ClientTimeout(TIMEOUT),
-        ) as response:
-            rule = response.headers.get("X-Nodegate-Rule")
-    except (aiohttp.ClientError, TimeoutError) as error:
-        raise Unavailable(f"the gateway did not respond to the attack: {error}") from error
+    response, _ = await _call(stage, STALL_CALL, ATTACKER_ADDRESS)
+    rule = response.headers.get("X-Nodegate-Rule")
     reached = [node["id"] for node in await stage.lab.remote.nodes() if STALL_COMMAND in node["requests"]]
     if reached:
         raise Unavailable(f"the attack reached {', '.join(reached)}")
@@ -100,3 +101,16 @@ async def attack_of_2018(stage: Stage) -> None:
         "the attack of 2018",
         f"the call that stalled IOTA's public nodes gets {response.status} ({rule}), and reaches no node",
     )
+
+
+async def _call(stage: Stage, call: object, client_address: str) -> tuple[aiohttp.ClientResponse, Any]:
+    """Return the gateway's response and its JSON body."""
+    connector = aiohttp.TCPConnector(local_addr=(client_address, 0))
+    try:
+        async with (
+            aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT)) as session,
+            session.post(stage.gateway.url, json=call, headers=IRI_HEADERS) as response,
+        ):
+            return response, await response.json()
+    except (aiohttp.ClientError, TimeoutError) as error:
+        raise Unavailable(f"a call to the gateway failed: {error}") from error
