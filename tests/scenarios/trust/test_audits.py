@@ -5,47 +5,20 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
 import pytest
-from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from nodegate.common.model import Seconds
 from support import until
 from support.gateway import ROUND_ROBIN, Gateway, declared, quick_lab
+from support.nodes.volunteer import CLIENT, Volunteer
 
-CLIENT = {"User-Agent": "wallet", "X-IOTA-API-Version": "1"}
 WITHOUT_CACHE = "[cache]\nenabled = false\n" + ROUND_ROBIN
-
-
-@dataclass
-class Volunteer:
-    """A proxy for a lab node. It compresses, and lies only to clients."""
-
-    id: str
-    kind: str
-    upstream: str
-    session: aiohttp.ClientSession
-    url: str = ""
-    falsify: Callable[[str], str] = str
-
-    async def handle(self, request: web.BaseRequest) -> web.Response:
-        url = self.upstream + request.path_qs
-        headers = {**CLIENT, "Content-Type": "application/json"}
-        async with self.session.request(
-            request.method, url, data=await request.read() or None, headers=headers
-        ) as reply:
-            text = await reply.text()
-        if request.headers.get("User-Agent") == "wallet":
-            text = self.falsify(text)
-        response = web.json_response(text=text, status=reply.status)
-        response.enable_compression()
-        return response
 
 
 @asynccontextmanager
