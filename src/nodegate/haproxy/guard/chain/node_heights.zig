@@ -239,6 +239,7 @@ pub const Pool = struct {
     }
 
     /// `heights`, but until the daemon has noticed a rewind, no block near it counts as final.
+    /// That keeps the 64 blocks below the new head, and later ones, out of the persistent cache for at least 15 s.
     pub fn usableHeights(self: *Pool, now: i64) Heights {
         var usable = self.heights;
         const is_recent = self.rewound_at > block_history.stampAt(now -| fork_ms);
