@@ -18,9 +18,11 @@ from nodegate.common.settings.nodes import KEY
 from nodegate.common.suggestions import suggest_url
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.core.health.formats import format_chain
+from nodegate.core.health.rules import sync_progress
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import adapter_of
 from nodegate.nodes.kinds.detect import candidates, description
+from nodegate.nodes.kinds.mistakes import setup_advice
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.registry.keys import read_key
 
@@ -51,7 +53,7 @@ def with_kinds(nodes: Sequence[str]) -> list[NamedNode]:
         if "=" in scheme or (separator and scheme.lower() not in {"http", "https"} and not suggest_url(text)):
             return NamedNode(text)  # has a kind, or is invalid, which the parser reports later
         shown = shown_url(text)
-        found, reading = await find_node(text, f"--node {shown}", unasked=f"--node iri={shown}")
+        found, reading = await find_node(text, f"--node {shown}", unasked="--node KIND=URL")
         return NamedNode(f"{found.kind}={_with_key(found)}", reading.chain)
 
     return asyncio.run(_gather(map(named, nodes)))
@@ -87,7 +89,7 @@ def with_kinds_in(text: str, file: str) -> str:
         async with limit:
             try:
                 url = words[0].strip("\"',;")
-                found, _ = await find_node(url, file, line=number, unasked=f"iri {shown_url(url)}")
+                found, _ = await find_node(url, file, line=number, unasked="KIND URL")
             except BadDocument as error:
                 return error
         return f"{found.kind} {_with_key(found)}"
@@ -114,7 +116,7 @@ async def find_node(
     typed: str,
     origin: str,
     *,
-    unasked: str = "--kind iri",
+    unasked: str = "--kind KIND",
     line: int | None = None,
     tls_verify: bool = True,
     options: Mapping[str, Scalar] | None = None,
@@ -124,7 +126,7 @@ async def find_node(
     """Detect the node at an address, print its kind and URL to standard error, and return it with its reading.
 
     `headers` are added to those derived from the address; `key`, a key reference, overrides a key in the address.
-    `unasked` is the hint for skipping detection, such as `--kind iri`, since the node may be down or unreachable from
+    `unasked` is the hint for skipping detection, such as `--kind KIND`, since the node may be down or unreachable from
     here. Raises BadDocument, naming `origin` and `line`, if `typed` is not an address or no node responds."""
     try:
         nodes = candidates(typed, tls_verify=tls_verify, options=lambda kind: options or {})
@@ -140,7 +142,12 @@ async def find_node(
         nodes = tuple(replace(node, key=key, secret=secret) for node in nodes)
     node, observation = await detect(nodes, ProbeSettings(timeout=TIMEOUT), SteadyClock())
     if isinstance(observation.outcome, Failure):
-        message = f"{observation.outcome.text}. To skip detection, name its kind, such as {unasked}"
+        message = (
+            f"{setup_advice(node, observation.outcome)}. If the URL is right, skip detection with `{unasked}`"
+        )
         raise BadDocument.at(origin, message, line=line)
     note(description(node, observation.outcome))
+    criteria = adapter_of(node.kind).criteria
+    if progress := sync_progress(observation.outcome, criteria, now=observation.at):
+        note(f"{node.url} has not caught up with its chain: {progress}")
     return node, observation.outcome

@@ -16,6 +16,7 @@ from nodegate.common.kind_names import unknown_kind_message
 from nodegate.common.model import Node
 from nodegate.common.redaction import shown_url
 from nodegate.common.settings import NodeSettings, Settings, load_settings
+from nodegate.common.settings.checks import checked_node_url
 from nodegate.monitoring.alerting.defaults import rules_of
 from nodegate.nodes.kinds import adapters
 from nodegate.nodes.registry.records.node import declared_nodes
@@ -87,7 +88,11 @@ def _source(url: str) -> dict[str, object]:
 def _node(text: str) -> NodeSettings:
     kind, equals, url = text.partition("=")
     if not equals or "://" in kind:
-        raise _bad_node(text, "write KIND=URL, such as iri=http://192.0.2.1:14265")
+        try:
+            checked_node_url(text)
+        except ValueError as error:
+            raise _bad_node(text, str(error)) from error
+        raise _bad_node(text, f"write KIND=URL, where KIND is one of {', '.join(sorted(adapters()))}")
     node = _validate(NodeSettings, {"kind": kind, "url": url}, f"--node {shown_url(text)}")
     if node.kind not in (known := adapters()):
         raise _bad_node(text, unknown_kind_message(kind, known))

@@ -157,6 +157,10 @@ def checked_url(text: str) -> str:
 
 def checked_node_url(text: str) -> str:
     """Like `checked_url`, but with an optional query, in which some providers expect the key and the network."""
+    if text.lower().startswith(("ws://", "wss://")):
+        raise ValueError(
+            f"this is a WebSocket URL; give the node's HTTP URL, such as {shown_url('http' + text[2:])} (its port may differ)"
+        )
     check_login(text)
     base, _, query = text.partition("?")
     if not re.fullmatch(r"[A-Za-z0-9._~!$&()*+,;=:@%/{}-]*", query):

@@ -165,7 +165,10 @@ def _after_reading(
     leader = quorum.leader
     if pool_height is not None and leader is not None:
         pool_height = max(pool_height, leader.height)
-    findings: Sequence[Finding] = assess(reading, quorum.criteria, now=at, latency=observation.latency)
+    is_advancing = old is not None and old.height is not None and (reading.height or 0) > old.height
+    findings: Sequence[Finding] = assess(
+        reading, quorum.criteria, now=at, latency=observation.latency, is_advancing=is_advancing
+    )
     if context.network is not None:
         findings = without_network_faults(findings, reading, context.network, quorum.criteria.max_lag)
     sample = sample_of(observation, old)

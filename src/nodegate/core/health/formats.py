@@ -36,6 +36,15 @@ def format_seconds(value: float) -> str:
     return f"{value:.2f}".rstrip("0").rstrip(".") + " s"
 
 
+def format_age(seconds: float) -> str:
+    """A long duration: `25 min`, `7 h`, `40 days`."""
+    if seconds < 7200:
+        return f"{seconds / 60:.0f} min"
+    if seconds < 172_800:
+        return f"{seconds / 3600:.0f} h"
+    return f"{seconds / 86_400:,.0f} days"
+
+
 def quoted(text: str, *, max_chars: int = _MAX_CHARS) -> str:
     """Quote and truncate a string from a node, escaping control characters."""
     if len(text) > max_chars:

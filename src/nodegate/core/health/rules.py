@@ -15,6 +15,7 @@ from typing import NamedTuple
 from nodegate.common.model import Criteria, Instant, Reading, Seconds, Status
 from nodegate.common.settings import PoolSettings
 from nodegate.core.health.formats import (
+    format_age,
     format_chain,
     format_heights,
     format_number,
@@ -46,6 +47,9 @@ FRESH_GENESIS_AGE = Seconds(86_400.0)
 HALTED_HEAD_AGE = Seconds(240.0)
 """From this age of its latest block, a node may report itself unhealthy for that reason alone. All HORNET nodes do
 so after five minutes without a milestone; one minute allows for clock skew."""
+
+SYNCING_HEAD_AGE = Seconds(600.0)
+"""From this age, a latest block that is too old is reported as sync progress. IOTA Rebased has no other sign of it."""
 
 POW_FEATURE = "RemotePOW"
 """IRI's name for remote proof of work in `features` (API.java of IRI ≥ 1.5.6)."""
@@ -90,12 +94,22 @@ def format_reasons(findings: Sequence[Finding]) -> tuple[str, ...]:
 
 
 def assess(
-    reading: Reading, criteria: Criteria, *, now: Instant, latency: Seconds | None
+    reading: Reading, criteria: Criteria, *, now: Instant, latency: Seconds | None, is_advancing: bool = False
 ) -> tuple[Finding, ...]:
-    """Apply `RULES` in order. `now` is the reading's time, `latency` the round-trip time of the first request."""
-    facts = RuleInput(reading, criteria, now, latency)
+    """Apply `RULES` in order. `now` is the reading's time, `latency` the round-trip time of the first request.
+    `is_advancing`: the height has risen since the previous probe."""
+    facts = RuleInput(reading, criteria, now, latency, is_advancing)
     rules = (_latency,) if reading.transactions_only else RULES
     return tuple(finding for rule in rules if (finding := rule(facts)) is not None)
+
+
+def sync_progress(reading: Reading, criteria: Criteria, *, now: Instant) -> str:
+    """How far a node is behind by its own report; empty if it seems to be current."""
+    if reading.height is None:
+        return ""
+    facts = RuleInput(reading, criteria, now, None, is_advancing=False)
+    findings = filter(None, (_syncing(facts), _own_lag(facts), _head_age(facts)))
+    return "; ".join(format_reasons([each for each in findings if each.severity is Status.DOWN]))
 
 
 def criteria_of(defaults: Criteria, pool: PoolSettings) -> Criteria:
@@ -120,6 +134,7 @@ class RuleInput(NamedTuple):
     criteria: Criteria
     now: Instant
     latency: Seconds | None
+    is_advancing: bool
 
 
 def _expected(facts: RuleInput) -> Finding | None:
@@ -247,6 +262,12 @@ def _head_age(facts: RuleInput) -> Finding | None:
     if head is None:
         return _unreported("head age", "the time of its latest block", "max_head_age")
     age = facts.now - head
+    if age > max(limit, SYNCING_HEAD_AGE) and facts.reading.height is not None:
+        state = "syncing" if facts.is_advancing else "syncing or stalled"
+        position = f"{facts.criteria.unit} {format_number(facts.reading.height)}"
+        return down(
+            "head age", f"{state} at {position}, {format_age(age)} behind (limit {format_seconds(limit)})"
+        )
     if not age <= limit:  # written so that NaN does not pass
         return down("head age", f"latest block is {format_seconds(age)} old (limit {format_seconds(limit)})")
     if age < -MAX_CLOCK_SKEW:

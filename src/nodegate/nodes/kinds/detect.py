@@ -108,14 +108,16 @@ def is_page(body: bytes) -> bool:
     return _PAGE.match(body) is not None
 
 
+def as_failure(outcome: Reading | Failure) -> Failure:
+    """The outcome of a probe that found no node, as a failure."""
+    if isinstance(outcome, Failure):
+        return outcome
+    return Failure(kind=FailureKind.STATUS, text=outcome.note)
+
+
 def detection_failure(outcomes: Iterable[tuple[str, Reading | Failure]]) -> Failure:
     """Combine the outcomes by kind into one failure that explains why no node was detected."""
-    failures = []
-    for kind, found in outcomes:
-        if isinstance(found, Failure):
-            failures.append((kind, found))
-        else:
-            failures.append((kind, Failure(kind=FailureKind.STATUS, text=found.note)))
+    failures = [(kind, as_failure(outcome)) for kind, outcome in outcomes]
     for _, failure in failures:
         if failure.kind is FailureKind.REDIRECT:
             return failure

@@ -11,7 +11,8 @@ from nodegate.common.model import Answer, Failure, FailureKind, Node, Observatio
 from nodegate.common.ports import Clock
 from nodegate.common.settings import ProbeSettings
 from nodegate.nodes.kinds import adapter_of
-from nodegate.nodes.kinds.detect import candidates, detection_failure, is_node, is_page
+from nodegate.nodes.kinds.detect import as_failure, candidates, detection_failure, is_node, is_page
+from nodegate.nodes.kinds.mistakes import likely_mistake
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.target import Target
@@ -74,6 +75,9 @@ async def detect(nodes: Sequence[Node], settings: ProbeSettings, clock: Clock) -
                 break
         else:
             failure = detection_failure((node.kind, observation.outcome) for node, observation in results)
+            mistake = likely_mistake([(node, as_failure(each.outcome)) for node, each in results])
+            if mistake is not None and failure.kind is not FailureKind.REDIRECT:
+                failure = replace(failure, text=mistake)
     node, observation = results[0]
     return replace(node, kind=""), replace(
         observation, outcome=failure, duration=Seconds(clock.now() - started), latency=None

@@ -25,6 +25,7 @@ from nodegate.common.model import Answer, Failure, FailureKind, Question, Second
 from nodegate.common.settings.nodes import KEY
 from nodegate.common.systemfile.pem import system_context
 from nodegate.nodes.kinds.fields import quote
+from nodegate.nodes.kinds.mistakes import PLAIN_HTTP_HINT
 from nodegate.nodes.probe.addresses import Addresses
 from nodegate.nodes.probe.target import Target
 
@@ -360,5 +361,5 @@ def _tls_error_text(error: Exception) -> str:
     reason = getattr(error, "reason", None) or "handshake refused"
     message = str(reason).replace("_", " ").lower()
     if "wrong version" in message or "record layer" in message:
-        message += "; does the node speak plain HTTP?"
+        message += f"; {PLAIN_HTTP_HINT}"
     return f"the TLS handshake failed: {message}"

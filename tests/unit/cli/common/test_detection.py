@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from nodegate.cli.common.detection import NamedNode, find_node, with_kinds, with_kinds_in
+from nodegate.cli.common.settings import settings_for
 from nodegate.common.errors import BadDocument
 from nodegate.tools.lab.lab import Lab
 from nodegate.tools.lab.rpc_provider import LabProvider, Terms
@@ -57,3 +58,21 @@ async def test_only_list_entries_without_a_kind_are_probed_and_all_failures_are_
             with_kinds_in, "\n".join([*lines[:3], f'"{node.url}",  # new']), "nodes.txt"
         )
     assert found.splitlines() == [*lines[:3], f"evm {node.url}"]
+
+
+async def test_a_mistyped_url_gets_its_correction_and_no_guessed_kind() -> None:
+    def start(url: str) -> None:
+        settings_for(None, {}, nodes=[each.text for each in with_kinds([url])])
+
+    async with Lab() as lab:
+        (node,) = await lab.start(1, "rebased")
+        for url, expected in (
+            (node.url.replace("http", "ws"), f"HTTP URL, such as {node.url} "),
+            (node.url.replace("http", "rebased=ws"), f"HTTP URL, such as {node.url} "),
+            (node.url.replace("http", "https"), f"try {node.url}."),
+            (f"http://127.0.0.1:{free_port()}", "check that the node runs"),
+        ):
+            with pytest.raises(BadDocument) as error:
+                await asyncio.to_thread(start, url)
+            assert expected in str(error.value)
+            assert "iri" not in str(error.value)

@@ -420,3 +420,16 @@ def test_a_node_that_is_as_in_an_earlier_run_has_been_so_since(status: Status, t
     evaluated = FleetHealth(nodes={"a": NodeHealth(node_id="a", status=Status.UP, since=Instant(5.0))})
     standing = {"a": (status, Instant(then)), "gone": (status, Instant(then))}
     assert restore_since(evaluated, standing).nodes["a"].since == since
+
+
+def test_a_node_with_an_old_head_is_reported_as_syncing_while_its_height_rises(fleet: Build) -> None:
+    pool = fleet(1, max_head_age=60.0)
+    reasons = []
+    for at, height in enumerate((1000, 1200, 1200), start=40 * 86_400):
+        pool.see(float(at), a=Reading(height=height, head_time=Instant(0.0)))
+        reasons += pool["a"].reasons
+    assert reasons == [
+        "syncing or stalled at height 1,000, 40 days behind (limit 60 s)",
+        "syncing at height 1,200, 40 days behind (limit 60 s)",
+        "syncing or stalled at height 1,200, 40 days behind (limit 60 s)",
+    ]

@@ -11,7 +11,7 @@ from nodegate.common.model import Criteria, Instant, Reading, Seconds, Status
 from nodegate.common.settings import PoolSettings
 from nodegate.core.health import assess, criteria_of, parse_version
 from nodegate.core.health.formats import listed, quoted, short
-from nodegate.core.health.rules import RULES
+from nodegate.core.health.rules import RULES, sync_progress
 from nodegate.nodes.kinds import adapter_of
 
 HEALTHY = Reading(
@@ -250,3 +250,10 @@ def test_any_reading_gives_short_printable_findings_and_never_an_exception(
         assert finding.text.isprintable()
         assert 0 < len(finding.text) < 600
         assert finding.severity in {Status.DEGRADED, Status.DOWN}
+
+
+def test_sync_progress_names_the_distance_and_is_empty_for_a_current_node() -> None:
+    criteria = Criteria(unit="block", max_lag=8)
+    syncing = Reading(height=100, claimed_tip=5100, syncing=True)
+    assert sync_progress(syncing, criteria, now=Instant(0.0)) == "syncing, 5,000 blocks behind (limit 8)"
+    assert sync_progress(Reading(height=100), criteria, now=Instant(0.0)) == ""

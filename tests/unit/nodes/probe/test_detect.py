@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import pytest
+
 from contract.nodes import installed
 from contract.registry_contract import FixedClock
 from nodegate.common.model import Failure, Reading
@@ -70,3 +72,28 @@ async def test_a_kind_that_raises_on_a_response_is_not_detected(serve: Any, send
 
 async def test_no_kind_is_detected_for_an_invalid_url() -> None:
     assert await kind_of(["two words"], FixedClock()) is None
+
+
+@pytest.mark.parametrize(
+    ("status", "body", "login", "expected"),
+    [
+        (
+            401,
+            b"missing token\n",
+            "",
+            "engine API, which is only for the consensus client; try the JSON-RPC port",
+        ),
+        (401, b"", "", "it needs credentials"),
+        (401, b"", "user:hunter22@", "it rejects the credentials"),
+        (403, b"invalid host specified", "", "invalid host specified"),
+        (404, b"", "", "check the port and the path"),
+    ],
+)
+async def test_a_status_that_all_probes_get_is_explained_once(
+    serve: Any, sending: Any, status: int, body: bytes, login: str, expected: str
+) -> None:
+    server = await serve(sending(page(body).replace(b"200 OK", b"%d No" % status)))
+    _, outcome = await found_at(server.url.replace("://", f"://{login}"))
+    assert isinstance(outcome, Failure)
+    assert expected in outcome.text
+    assert len(outcome.text) < 160
