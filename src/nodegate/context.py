@@ -236,6 +236,8 @@ class GatewayContext:
     reloader: Reloader = field(default_factory=Reloader)
     client_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about clients' addresses."""
+    haproxy_notes: Callable[[], tuple[str, ...]] = lambda: ()
+    """Returns advice about the running HAProxy."""
     conditions: ConditionCache = field(default_factory=ConditionCache)
 
     @property
@@ -281,5 +283,5 @@ class GatewayContext:
             cluster=self.gateways(),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
-            notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes()),
+            notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes(), *self.haproxy_notes()),
         )

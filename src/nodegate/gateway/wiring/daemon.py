@@ -230,6 +230,7 @@ class Daemon:
             firewall=self.driver.firewall,
             answers=self.driver.cache,
             haproxy_metrics=self.driver.metrics,
+            haproxy_notes=self.driver.notes,
             subscriptions=self.relay_monitor,
             persistent_cache=self.cache,
             lost_lines=self.driver.access_log.lost_lines,

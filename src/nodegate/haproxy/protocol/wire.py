@@ -23,6 +23,7 @@ PROMPT = b"\n> "
 MAX_PAYLOAD_BYTES = 8_000
 """Bytes of map entries per command, which must fit into one HAProxy buffer."""
 
+SHOW_LIBRARY_PATH = "show env LD_LIBRARY_PATH"
 SHOW_INFO = "show info"
 SHOW_SERVERS = "show servers state"
 SHOW_STAT = "show stat"

@@ -8,12 +8,13 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import date, timedelta
 from pathlib import Path
 
+from nodegate.common.addresses import is_loopback, split_host_port
 from nodegate.common.errors import Unsafe
 
 MIN_VERSION = (2, 8)
@@ -162,6 +163,22 @@ def bundled_path() -> Path | None:
     if not os.access(path, os.X_OK):
         return None
     return path
+
+
+def is_bundled(path: str) -> bool:
+    """Whether a program or library search path is that of the bundled HAProxy, in any installation of nodegate."""
+    return f"/{_WHEEL}/bin/" in path
+
+
+def bundled_tls_warning(tls_addresses: Iterable[str]) -> str | None:
+    """The warning for a bundled HAProxy that serves TLS on these addresses; None if all are loopback."""
+    public = [address for address in tls_addresses if not is_loopback(split_host_port(address)[0])]
+    if not public:
+        return None
+    return (
+        f"TLS on {', '.join(public)} uses the bundled HAProxy, whose OpenSSL gets no system updates; switch to a "
+        "distribution's package (2.8 to 3.2) or the container image: see docs/guides/install.md#which-haproxy"
+    )
 
 
 def _library_path(path: Path) -> dict[str, str]:

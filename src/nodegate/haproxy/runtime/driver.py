@@ -156,6 +156,7 @@ class HaproxyDriver:
         info_reply, state, stat, latency, *map_replies = await self._process.runtime.send(commands)
         info = read_info(info_reply)
         await self._lifecycle.init_process(info)
+        await self._lifecycle.check_tls(info.pid)
         self.access_log.dropped(info.pid, info.dropped_logs)
         try:
             # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
@@ -358,6 +359,11 @@ class HaproxyDriver:
         self.force_reload = False
         await self._lifecycle.init_process(await self._lifecycle.info())
         return None
+
+    def notes(self) -> tuple[str, ...]:
+        """Advice about the running HAProxy, for `nodegate status`."""
+        warning = self._lifecycle.tls_warning
+        return () if warning is None else (warning,)
 
     def _persist(self, wanted: Routing, failed: set[Key]) -> list[str]:
         """Persist the running state. Blocks. A disk failure is reported, but does not stop the service."""

@@ -23,6 +23,7 @@ from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.rendering import parse_binds
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.protocol import reports, wire
+from nodegate.haproxy.runtime.binary import bundled_tls_warning, is_bundled
 from nodegate.haproxy.runtime.firewall import HaproxyFirewall
 from nodegate.haproxy.runtime.listeners import offered_addresses, wait_for_addresses
 from nodegate.haproxy.runtime.process import HaproxyProcess
@@ -54,6 +55,8 @@ class Lifecycle:
         self._adopted = False
         self._initialized_pid: int | None = None
         self._lost_at: float | None = None
+        self._tls_checked_pid: int | None = None
+        self.tls_warning: str | None = None
 
     async def adopt(self, static: StaticConfig) -> str | None:
         """Adopt the responding HAProxy. Returns a message the first time."""
@@ -221,6 +224,16 @@ class Lifecycle:
             await self._firewall.restore_bans(info.pid)
         except (Refused, Malformed) as error:
             log.debug("no bans are active: %s", error)
+
+    async def check_tls(self, pid: int) -> None:
+        """Update `tls_warning` for a new process. HAProxy itself is queried, because an adopted one may be another
+        binary than nodegate would choose now, and the service's sandbox hides it in /proc. Raises Unavailable."""
+        if pid == self._tls_checked_pid:
+            return
+        if warning := bundled_tls_warning(self._gateway.https_addresses):
+            (libraries,) = await self._process.runtime.send([wire.SHOW_LIBRARY_PATH])
+            self.tls_warning = warning if is_bundled(libraries) else None
+        self._tls_checked_pid = pid
 
     def _warn(self, static: StaticConfig) -> None:
         """Warn if this HAProxy is outdated, or cannot send per-node Host headers."""

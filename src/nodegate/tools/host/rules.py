@@ -475,6 +475,14 @@ RULES = tuple(
             "Install or upgrade your distribution's HAProxy, which nodegate prefers if it is 2.8 to 3.2, and restart HAProxy.",
         ),
         (
+            "haproxy-tls",
+            _W,
+            "docs/guides/install.md",
+            "public TLS does not use the bundled HAProxy",
+            "The bundled HAProxy has its own OpenSSL, which system updates do not patch.",
+            "Install a package of HAProxy 2.8 to 3.2 (Debian 13 has one), run `nodegate install`, and restart HAProxy.",
+        ),
+        (
             "nodegate-version",
             _W,
             "docs/guides/install.md",

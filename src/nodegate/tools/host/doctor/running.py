@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from nodegate.haproxy.runtime.binary import bundled_tls_warning, is_bundled
 from nodegate.tools.host.doctor.facts import (
     CheckResult,
     Expect,
@@ -254,6 +255,18 @@ def haproxy_fixes(facts: HostFacts, _expect: Expect) -> CheckResult | None:
     if problem is None:
         return good(versions["haproxy"])
     return bad(problem)
+
+
+def haproxy_tls(facts: HostFacts, _expect: Expect) -> CheckResult | None:
+    servers = [server for server in facts.get("tls_servers") if server["addresses"]]
+    if not servers:
+        return None
+    for server in servers:
+        if is_bundled(server["program"]) and (warning := bundled_tls_warning(server["addresses"])):
+            return bad(warning)
+    return good(
+        format_list(f"{server['program']} on {format_list(server['addresses'])}" for server in servers)
+    )
 
 
 def nodegate_version(facts: HostFacts, expect: Expect) -> CheckResult | None:

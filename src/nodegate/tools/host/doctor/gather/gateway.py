@@ -28,6 +28,7 @@ _SECRET_KEYWORDS = re.compile(
     r"(?im)^[^#\n]*(?:pass(?:word|wd)?|token|secret|api_?key|auth_pass|jwt|private[_ ]key)\b|PRIVATE KEY-----"
 )
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
+_TLS_BIND = re.compile(r"^ +bind (\S+:\d+) .*\balpn ", re.MULTILINE)
 _TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
@@ -104,6 +105,31 @@ def dominant_client(params: Mapping[str, Any]) -> list[str] | None:
     if not maps:
         return None
     return re.findall(r"^(\S+) proxy$", "\n".join(maps), re.MULTILINE)
+
+
+def tls_servers(params: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """The `program` of each gateway's running HAProxy, and the `addresses` on which it serves TLS to clients."""
+    configs = {os.path.join(state, "haproxy/haproxy.cfg") for state in (*_STATES, *params.get("states", ()))}
+    running: set[tuple[str, str]] = set()
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):  # it has exited
+            program, *arguments = read(f"/proc/{pid}/cmdline").split("\0")
+            if "-W" in arguments:  # HAProxy's master-worker mode; an editor may name the file too
+                running.update((program, config) for config in configs.intersection(arguments))
+    return [
+        {"program": program, "addresses": _TLS_BIND.findall(read(config))}
+        for program, config in sorted(running)
+        if not _is_missing(config)
+    ]
+
+
+def _is_missing(path: str) -> bool:
+    """True for a file that only a container has. Raises PermissionError, unlike `os.path.exists`."""
+    try:
+        os.stat(path)
+    except FileNotFoundError:
+        return True
+    return False
 
 
 def _socket(path: Path) -> dict[str, Any]:
