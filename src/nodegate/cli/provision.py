@@ -23,9 +23,11 @@ from nodegate.common.systemfile import write
 from nodegate.core.views.formats import plural
 from nodegate.tools.host.provision import document as fleet
 from nodegate.tools.host.provision import run
+from nodegate.tools.host.provision.downloads import pin_checksums
 from nodegate.tools.host.provision.events import HostReport, exit_code
 from nodegate.tools.host.provision.login import own_keys
 from nodegate.tools.host.provision.reading import read_fleet
+from nodegate.tools.host.provision.rebased import RELEASES, Release
 
 STYLES = {"same": "green", "changed": "yellow"}
 
@@ -37,6 +39,10 @@ def provision(
     ),
     init: Annotated[
         bool, Option("--init", help="Prompt for the details of one host, and write FILE.")
+    ] = False,
+    pin: Annotated[
+        bool,
+        Option("--pin", help="Fetch the downloads whose sha256 is empty, and write their checksums to FILE."),
     ] = False,
     check: Annotated[bool, Option("--check", help="Change nothing; show what would change.")] = False,
     diff: Annotated[bool, Option("--diff", help="Show the changes to files as diffs.")] = False,
@@ -54,10 +60,18 @@ def provision(
     Exit codes: 0 all hosts are set up, 1 a step failed on a host, 4 a host is unreachable, 9 a safety check refused
     a host before any change.
     """
+    if pin and (init or check):
+        raise typer.BadParameter("--pin changes FILE, so it cannot be combined with --init or --check")
     if init:
         return _write_draft(document)
 
     source = read_fleet(document)
+    if pin:
+        count = pin_checksums(source, document, note)
+        if json_:
+            print_json({"pinned": count})
+        return note(f"{plural(count, 'checksum')} written to {document}")
+
     password = None
     if ask_sudo_password:
         password = typer.prompt("sudo password", hide_input=True, err=True)
@@ -66,7 +80,7 @@ def provision(
         note_on_interrupt("the hosts keep what was changed; the same command goes on from there"),
         _progress(check=check) as show,
     ):
-        reports = run.provision(source, options, show)
+        reports = run.provision(source, options, show, note)
     if json_:
         print_json({"check": check, "hosts": [report.document() for report in reports]})
     else:
@@ -85,7 +99,9 @@ def _write_draft(document: Path) -> None:
     if not (keys := own_keys()):
         raise NotFound("there is no SSH key in ~/.ssh: make one with `ssh-keygen -t ed25519`")
     kind = ask(
-        "Kind of node (iri, hornet, rebased, geth)", Literal["iri", "hornet", "rebased", "geth"], "iri"
+        "Kind of node (rebased for IOTA, geth, hornet, iri)",
+        Literal["rebased", "geth", "hornet", "iri"],
+        "rebased",
     )
     address = ask("Address of the host", fleet.Address)
     first_user = ask("Who can log in there now", fleet.User, "root")
@@ -98,6 +114,7 @@ def _write_draft(document: Path) -> None:
             Annotated[tuple[fleet.Neighbour, ...], BeforeValidator(str.split)],
             "",
         )
+    release = _ask_release() if kind == "rebased" else None
     drafts = fleet.draft(
         kind=kind,
         address=address,
@@ -105,12 +122,25 @@ def _write_draft(document: Path) -> None:
         user=user,
         key=key,
         neighbours=neighbours,
+        release=release,
     )
     for name, text in drafts.items():
         write(paths[name], text)
         note(f"{paths[name]} is written")
-    note(f"put {', '.join(fleet.needed_files(kind))} beside it, from {fleet.SOURCES[kind]}")
+    if release is not None:
+        note(f"download the node and record its checksums: nodegate provision {document} --pin")
+    else:
+        note(f"put {', '.join(fleet.needed_files(kind))} beside it, from {fleet.SOURCES[kind]}")
     note(f"then see what would change: nodegate provision {document} --check --diff")
+
+
+def _ask_release() -> Release:
+    network = ask("IOTA network (mainnet, testnet)", Literal["mainnet", "testnet"], "mainnet")
+    return Release(
+        network=network,
+        version=ask(f"Latest {network} version at {RELEASES}", fleet.Version),
+        architecture=ask("CPU of the host (x86_64, arm64)", Literal["x86_64", "arm64"], "x86_64"),
+    )
 
 
 @contextmanager

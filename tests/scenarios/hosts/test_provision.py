@@ -16,7 +16,18 @@ from support import TEST_TIMEOUT, until_sync
 from support.cluster.consulpackage import consul_binary
 from support.hosts.acme import AcmeServer
 from support.hosts.gatewaypair import Pair, become_a_pair
-from support.hosts.provisionbed import ADDRESS, HOME, NAME, Bed, bare_host, commands, documents, snapshot
+from support.hosts.provisionbed import (
+    ADDRESS,
+    GUIDE,
+    HOME,
+    NAME,
+    NEIGHBOURS,
+    Bed,
+    bare_host,
+    commands,
+    documents,
+    snapshot,
+)
 from support.hosts.publicnode import (
     SSH_PORT,
     a_bundle_has_the_nodes_own_words,
@@ -81,8 +92,8 @@ def _a_refusal_explains_why_nothing_was_changed(bed: Bed) -> None:
 def _the_guide_is_true(bed: Bed) -> None:
     """Word for word, on the reader's own machine."""
     bed.follow("Install nodegate on your workstation")
-    neighbours = "tcp://198.51.100.20:15600 tcp://198.51.100.21:15600"
-    bed.follow("Write the fleet file", f"\n{bed.host.address}\n\n\n\n{neighbours}\n")
+    neighbours = " ".join(NEIGHBOURS)
+    bed.follow("Write the fleet file", f"iri\n{bed.host.address}\n\n\n\n{neighbours}\n")
     written = [(bed.own.root / HOME / name).read_text() for name in ("fleet.toml", "nodegate.toml")]
     assert [text.replace(bed.host.address, ADDRESS) for text in written] == documents()
 
@@ -131,7 +142,7 @@ def _audit(bed: Bed, line: str) -> dict[str, set[str]]:
 
 def _wallets_ask_by_https(bed: Bed, acme: AcmeServer) -> None:
     """The guide's last section, with an ACME server of the test's own."""
-    (table,) = documents("Certificate")
+    (table,) = GUIDE.section("Certificate").blocks("toml")
     for folder in (bed.own.root / HOME, bed.folder):
         text = (folder / "nodegate.toml").read_text()
         (folder / "nodegate.toml").write_text(re.sub(r"\[gateway\]\n(?:.+\n)*", table, text, count=1))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from nodegate.tools.host.provision.document import draft
 from nodegate.tools.host.provision.wheel import own_wheel
 from support import until_sync
 from support.hosts import hostimage, hostlab, hostprogram, netlab
@@ -18,6 +19,14 @@ from support.hosts.wayout import way_out
 from support.manual import Page
 
 GUIDE = Page.read("tools/provision.md")
+IRI_GUIDE = GUIDE.replace(
+    {
+        """--json '{"jsonrpc":"2.0","id":1,"method":"iota_getChainIdentifier"}'""": """-H 'X-IOTA-API-Version: 1' -d '{"command": "getNodeInfo"}'""",
+        "iota-node.service": "iri.service",
+    }
+)
+"""The guide as an owner of IRI follows it."""
+NEIGHBOURS = ("tcp://198.51.100.20:15600", "tcp://198.51.100.21:15600")
 UNREACHABLE = 4
 """nodegate's exit code for a host whose connection broke off, as that of one that is short of disk and CPU may. The guide says
 to run the same command again."""
@@ -109,12 +118,21 @@ def _reached(run: Callable[[], subprocess.CompletedProcess[str]]) -> subprocess.
 
 def commands(heading: str) -> list[str]:
     """The commands in a section of the guide."""
-    return GUIDE.section(heading).commands()
+    return IRI_GUIDE.section(heading).commands()
 
 
-def documents(heading: str = "Write the fleet file") -> list[str]:
-    """The TOML files in a section of the guide: by default fleet.toml and nodegate.toml."""
-    return GUIDE.section(heading).blocks("toml")
+def documents() -> list[str]:
+    """fleet.toml and nodegate.toml for IRI."""
+    texts = draft(
+        address=ADDRESS,
+        first_user="root",
+        user="admin",
+        key="~/.ssh/id_ed25519",
+        kind="iri",
+        neighbours=NEIGHBOURS,
+    )
+    assert GUIDE.section("Other kinds of node").blocks("toml")[0] in texts["fleet.toml"]
+    return list(texts.values())
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from nodegate.cli import run
 from nodegate.cli.provision import _progress, _summary
 from nodegate.tools.host.provision.events import HostOutcome, HostReport
 from support import free_port
+from support.manual import Page
 
 pytest.importorskip("ansible", reason="needs ansible-core: see scripts/setup")
 DOCUMENT = '[ssh]\nuser = "ops"\nport = {}\nfirst_port = {}\n[[hosts]]\nname = "a"\naddress = "127.0.0.1"\n'
@@ -149,3 +150,21 @@ def test_each_change_and_an_ssh_port_move_are_printed_once_during_provisioning(
     with _progress(check=True) as show:
         show(report)
     assert "SSH is going to move" not in capsys.readouterr().err
+
+
+def test_the_default_answers_give_the_guides_files_for_iota_rebased(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / ".ssh").mkdir()
+    for name in ("id_ed25519", "id_ed25519.pub"):
+        (tmp_path / ".ssh" / name).touch()
+    monkeypatch.setattr("sys.stdin", StringIO("\n192.0.2.11\n\n\n\n\nlatest\n1.36.2\n\n"))
+    assert run(["provision", "--init"]) == 0
+    messages = capsys.readouterr().err
+    assert "'latest' is not a version" in messages
+    guide = Page.read("tools/provision.md")
+    assert guide.section("Download the node").commands()[0] in messages
+    written = [(tmp_path / name).read_text() for name in ("fleet.toml", "nodegate.toml")]
+    assert written == guide.section("Write the fleet file").blocks("toml")

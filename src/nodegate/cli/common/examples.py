@@ -197,6 +197,9 @@ $ nodegate check http://192.0.2.1:3030 --kind-file kinds/near.toml
 # Write fleet.toml for one host
 $ nodegate provision --init
 
+# Download the node, and record its checksums
+$ nodegate provision fleet.toml --pin
+
 # Show what would change on the hosts
 $ nodegate provision fleet.toml --check --diff
 

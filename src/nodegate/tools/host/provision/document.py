@@ -9,12 +9,14 @@ import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, Self
+from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, model_validator
 
 from nodegate.common.settings import Section
 from nodegate.tools.host.provision.kinds import KINDS
+from nodegate.tools.host.provision.rebased import Release
 from nodegate.tools.host.rules import WANTED
 
 Port = Annotated[int, Field(ge=1, le=65535)]
@@ -64,6 +66,14 @@ Below = Annotated[
 ]
 Variable = Annotated[str, _matching(r"[A-Za-z_][A-Za-z0-9_]*", "a variable's name")]
 Package = Annotated[str, _matching(r"[a-z0-9][a-z0-9+.-]+", "a Debian package's name")]
+_FILE_NAME = r"[A-Za-z0-9_][A-Za-z0-9._+-]{0,200}"
+FileName = Annotated[str, _matching(_FILE_NAME, "a file name without a folder")]
+Checksum = Annotated[
+    str,
+    AfterValidator(lambda text: text.lower().removeprefix("sha256:")),  # as GitHub shows it
+    _matching(r"([0-9a-f]{64})?", "a SHA-256 checksum of 64 hexadecimal digits"),
+]
+Version = Annotated[str, _matching(r"v?[0-9]+\.[0-9]+\.[0-9]+(-[a-z0-9.]+)?", "a version such as 1.36.2")]
 PEER_ID = "/p2p/"
 """Occurs only in HORNET peer addresses."""
 Neighbour = Annotated[
@@ -134,6 +144,7 @@ class Node(Section):
     absolute program path with arguments; `program` is a local file uploaded to that path. `files` maps names in the
     data directory to local files. `api_from` lists the hosts (gateways) that may reach the API and `grpc_port`; if
     it is empty, the API listens on loopback only. `peer_ports` are public. `memory` limits the whole unit.
+    `snapshot` is the network whose latest snapshot an IOTA Rebased node restores if it has no database.
     """
 
     name: User = "iri"
@@ -157,6 +168,7 @@ class Node(Section):
     peer_ports: tuple[Opening, ...] = (Opening(port=15600),)
     fd_limit: Annotated[int, Field(ge=1024, le=1_048_576)] = WANTED.fd_limit
     memory: Annotated[str, _matching(_SIZE, "a size such as 6G")] | None = None
+    snapshot: Literal["mainnet", "testnet", "devnet"] | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -167,6 +179,30 @@ class Node(Section):
         if kind is None:
             return given
         return kind.defaults(given)
+
+
+class Download(Section):
+    """A URL that supplies files in place of local ones: those in `extract` from a tar archive, or else one file called
+    `name` (None: as in the URL). An empty `sha256` is refused until `--pin` fills it in."""
+
+    url: str
+    sha256: Checksum
+    name: FileName | None = None
+    extract: tuple[FileName, ...] = ()
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return self.extract or (self.name or urlsplit(self.url).path.rpartition("/")[2],)
+
+    @model_validator(mode="after")
+    def _is_complete(self) -> Self:
+        if not re.fullmatch(r"https?://[^\s/]+/\S*", self.url):
+            raise ValueError("url must be like https://HOST/FILE")
+        if self.name and self.extract:
+            raise ValueError("give either name (for one file) or extract (for an archive)")
+        if not re.fullmatch(_FILE_NAME, self.names[0]):
+            raise ValueError("the URL does not end with a file name: add name")
+        return self
 
 
 class Gateway(Section):
@@ -242,6 +278,7 @@ class Fleet(Section):
     hosts: Annotated[tuple[Host, ...], Field(min_length=1)]
     ssh: Ssh
     node: Node | None = None
+    downloads: tuple[Download, ...] = ()
     firewall: Firewall = Firewall()
     system: System = System()
     gateway: Gateway | None = None
@@ -259,17 +296,23 @@ IRI_PORT = 14265
 SOURCES: Mapping[str, str] = {
     "iri": "https://github.com/iotaledger-archive/iri/releases",
     "hornet": "https://github.com/iotaledger/hornet/releases",
-    "rebased": "https://github.com/iotaledger/iota/releases, and https://docs.iota.org/operator/full-node/configuration",
     "geth": "https://geth.ethereum.org/downloads",
 }
-"""Download locations by kind."""
+"""Download locations of the kinds whose files the operator supplies."""
 
 
 def draft(
-    *, address: str, first_user: str, user: str, key: str, kind: str, neighbours: Sequence[str] = ()
+    *,
+    address: str,
+    first_user: str,
+    user: str,
+    key: str,
+    kind: str,
+    neighbours: Sequence[str] = (),
+    release: Release | None = None,
 ) -> Mapping[str, str]:
     """Generate fleet.toml and nodegate.toml, keyed by file name. `key` is the private SSH key, with KEY.pub beside
-    it; `first_user` is a user who can log in now."""
+    it; `first_user` is a user who can log in now. With `release`, an IOTA Rebased node's files are downloaded."""
     text = json.dumps  # a JSON string is valid TOML
     node = [f"kind = {text(kind)}"]
     if kind == "iri":
@@ -279,6 +322,8 @@ def draft(
         ]
     if neighbours:
         node.append(f"neighbours = {text(list(neighbours))}")
+    if release is not None:
+        node.append(release.toml())
     fleet = f"""\
 [ssh]
 user = {text(user)}

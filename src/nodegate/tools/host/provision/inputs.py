@@ -24,7 +24,9 @@ from nodegate.common.settings import Settings, load_settings
 from nodegate.common.systemfile.pem import check_plain
 from nodegate.common.systemfile.text import UnusableFile, read_bytes, read_text
 from nodegate.tools.host.provision.document import Fleet
+from nodegate.tools.host.provision.downloads import Report, downloaded_files
 from nodegate.tools.host.provision.reading import FleetFile
+from nodegate.tools.host.provision.rebased import TOOL
 from nodegate.tools.host.provision.wheel import own_wheel
 
 T = TypeVar("T")
@@ -59,20 +61,21 @@ class Inputs:
     gossip_key: str
 
 
-def read_inputs(source: FleetFile, folder: Path) -> Inputs:
+def read_inputs(source: FleetFile, folder: Path, report: Report = lambda _: None) -> Inputs:
     """Load all inputs. `folder` receives generated files and must outlive the upload. Raises BadDocument with every
-    missing or invalid file, and Unavailable like `own_wheel`."""
+    missing or invalid file, and Unavailable like `own_wheel`. `report` announces each download."""
     fleet = source.fleet
     gateway = source.fleet.gateway
     consul = source.fleet.consul
     faults: list[Fault] = []
+    downloaded = downloaded_files(source, folder / "downloaded", report)
 
     def read(key: KeyPath, name: str | None, parse: Callable[[Path], T]) -> T | None:
         """Load the file named at `key`. Errors are collected, so that the operator sees them all at once."""
         try:
             if name is None:
                 return None
-            return parse(source.path(name))
+            return parse(downloaded.get(name) or source.path(name))
         except BadDocument as error:
             faults.extend(error.faults)
         except OSError as error:
@@ -183,6 +186,8 @@ def _upload_names(source: FleetFile) -> list[tuple[KeyPath, str]]:
     if fleet.node is not None:
         names += [(("node", "jar"), fleet.node.jar), (("node", "program"), fleet.node.program)]
         names += [(("node", "files", remote), local) for remote, local in fleet.node.files.items()]
+        if fleet.node.snapshot is not None:
+            names.append((("node", "snapshot"), TOOL))
     if fleet.gateway is not None:
         names.append((("gateway", "config"), fleet.gateway.config))
         names += [(("gateway", "files", remote), local) for remote, local in fleet.gateway.files.items()]

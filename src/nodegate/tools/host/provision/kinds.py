@@ -17,7 +17,7 @@ class NodeKind:
     `name` names its unit, user and directories; `program` is the released executable. `files` maps names in the
     data directory to local files. `port` and `grpc` (None: unsupported) are API ports, `peers` the peering ports with
     their protocols, and `gateway` the kind in nodegate.toml. `stop` is the shutdown timeout in seconds. `home` is the
-    data directory that the upstream config files expect, if any.
+    data directory that the upstream config files expect, if any. `packages` are those that its programs need.
     """
 
     name: str
@@ -30,6 +30,7 @@ class NodeKind:
     files: Mapping[str, str] = field(default_factory=dict)
     home: str = ""
     grpc: int | None = None
+    packages: tuple[str, ...] = ()
 
     def defaults(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Fill in defaults for [node]. A `command` means that the program is already on the host."""
@@ -54,7 +55,7 @@ KINDS: Mapping[str, NodeKind] = {
     "rebased": NodeKind(
         name="iota-node", program="iota-node", port=9000, peers=((8084, "udp"),), gateway="rebased",
         files={f"config/{name}": name for name in ("fullnode.yaml", "genesis.blob", "migration.blob")},
-        home="/opt/iota", fd_limit=65_536, stop=120, grpc=50051,
+        home="/opt/iota", fd_limit=65_536, stop=120, grpc=50051, packages=("ca-certificates", "libpq5"),
     ),
     "geth": NodeKind(
         name="geth", program="geth", port=8545, peers=((30303, "tcp"), (30303, "udp")), gateway="evm",

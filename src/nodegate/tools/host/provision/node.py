@@ -8,6 +8,7 @@ from ipaddress import ip_address
 from pathlib import PurePosixPath
 from typing import Any
 
+from nodegate.tools.host.provision import rebased
 from nodegate.tools.host.provision.document import Fleet, Host, Node
 from nodegate.tools.host.provision.inputs import Inputs
 from nodegate.tools.host.provision.kinds import KINDS, STOP_TIMEOUT
@@ -118,8 +119,28 @@ def add_node(build: Build) -> None:
         build.directory(home)  # where the unit sees the node's data
     if node.kind == "iri" and node.java_package:
         build.variables["nodehost_packages"].append(node.java_package)
-    build.variables["nodehost_node"] = _node_variables(node, build.host)
+    if node.kind in KINDS:
+        build.variables["nodehost_packages"].extend(KINDS[node.kind].packages)
+    variables = _node_variables(node, build.host)
+    if node.snapshot is not None:
+        variables["start"] = f"{_add_snapshot(build, node, node.snapshot)} {variables['start']}"
+    build.variables["nodehost_node"] = variables
     build.unit(f"{node.name}.service", *restart_on)
+
+
+def _add_snapshot(build: Build, node: Node, network: str) -> str:
+    """Install the snapshot tool and the start script. Returns the command that goes in front of the node's."""
+    paths = None
+    if rebased.CONFIG in node.files:
+        paths = rebased.restore_paths(build.inputs.uploads[node.files[rebased.CONFIG]].text)
+    if paths is None:
+        message = f"needs {rebased.CONFIG} in node.files, as valid YAML with db-path and genesis.genesis-file-location"
+        raise build.source.fault(("node", "snapshot"), message)
+    tool = f"/opt/{node.name}/{rebased.TOOL}"
+    script = f"/opt/{node.name}/start-from-snapshot"
+    build.program(rebased.TOOL, tool, mode="0755")
+    build.file(script, rebased.START_SCRIPT, mode="0755")
+    return " ".join(map(quoted, (script, tool, network, *paths)))
 
 
 def _node_variables(node: Node, host: Host) -> dict[str, Any]:

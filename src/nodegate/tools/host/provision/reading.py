@@ -42,6 +42,7 @@ def read_fleet(path: Path) -> FleetFile:
 def _contradictions(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
     yield from _host_errors(fleet)
     yield from _node_errors(fleet)
+    yield from _download_errors(fleet)
     ssh = fleet.ssh
     if ssh.user == "root":
         yield ("ssh", "user"), "not root, which may not log in afterwards: name a user with sudo"
@@ -102,10 +103,21 @@ def _node_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
         yield ("node", "command"), "should begin with the program's absolute path"
     if node.kind != "iri" and node.jar is not None:
         yield ("node", "jar"), 'a jar needs kind = "iri"'
+    if node.kind != "rebased" and node.snapshot is not None:
+        yield ("node", "snapshot"), 'a snapshot needs kind = "rebased"'
     yield from _neighbour_errors(fleet, node)
     if "NEIGHBORS" in node.environment:
         message = "neighbours have a key of their own: node.neighbours"
         yield ("node", "environment", "NEIGHBORS"), message
+
+
+def _download_errors(fleet: Fleet) -> Iterator[tuple[KeyPath, str]]:
+    seen = set()
+    for number, download in enumerate(fleet.downloads):
+        for name in download.names:
+            if name in seen:
+                yield ("downloads", number, "url"), f"{name} is downloaded twice"
+            seen.add(name)
 
 
 def _neighbour_errors(fleet: Fleet, node: Node) -> Iterator[tuple[KeyPath, str]]:

@@ -20,6 +20,7 @@ import yaml
 
 from nodegate.common.errors import NotFound, Unavailable, install_command
 from nodegate.tools.host.provision.document import Host
+from nodegate.tools.host.provision.downloads import Report
 from nodegate.tools.host.provision.events import KEY_REJECTED, HostOutcome, HostReport, Progress
 from nodegate.tools.host.provision.inputs import read_inputs
 from nodegate.tools.host.provision.login import SshLogin, find_logins, login_command, remember_port
@@ -42,17 +43,20 @@ class Options:
     sudo_password: str | None = None
 
 
-def provision(source: FleetFile, options: Options, watch: WATCH = lambda _: None) -> list[HostReport]:
+def provision(
+    source: FleetFile, options: Options, watch: WATCH = lambda _: None, announce: Report = lambda _: None
+) -> list[HostReport]:
     """Provision the hosts and return their reports in the fleet file's order.
 
     `watch` is called on every progress event. Raises BadDocument for invalid input files, NotFound if `limit` names
     an unknown host, and Unavailable if Ansible is missing or fails to run. Host failures appear in the reports.
+    `announce` is called before each download.
     """
     program = playbook_program()
     hosts = chosen(source, options.limit)
     progress = Progress(tuple(host.name for host in hosts))
     with tempfile.TemporaryDirectory(prefix="ng-wheel-") as folder:
-        inputs = read_inputs(source, Path(folder))
+        inputs = read_inputs(source, Path(folder), announce)
         variables = {host.name: host_variables(source, inputs, host) for host in hosts}
         reached = {}
         for host, login in zip(hosts, asyncio.run(find_logins(source.fleet, hosts)), strict=True):
