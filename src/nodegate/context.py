@@ -237,6 +237,8 @@ class GatewayContext:
     reloader: Reloader = field(default_factory=Reloader)
     client_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about clients' addresses."""
+    haproxy_notes: Callable[[], tuple[str, ...]] = lambda: ()
+    """Returns advice about the running HAProxy."""
     conditions: ConditionCache = field(default_factory=ConditionCache)
 
     @property
@@ -284,5 +286,5 @@ class GatewayContext:
             missing_guarantees=tuple(guarantee_notes(self.snapshot(), self.settings, cluster)),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
-            notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes()),
+            notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes(), *self.haproxy_notes()),
         )
