@@ -28,7 +28,7 @@ _SECRET_KEYWORDS = re.compile(
     r"(?im)^[^#\n]*(?:pass(?:word|wd)?|token|secret|api_?key|auth_pass|jwt|private[_ ]key)\b|PRIVATE KEY-----"
 )
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
-_TLS_BIND = re.compile(r"^ +bind (\S+:\d+) .*\balpn ", re.MULTILINE)
+_TLS_BIND = re.compile(r"^ +bind (\S+:\d+) .*\balpn h2", re.MULTILINE)
 _TLS_CERTIFICATE = re.compile(r'^\s*(?:tls_)?certificate\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
