@@ -156,3 +156,19 @@ async def test_a_rolling_upgrade_reaches_the_derived_certificate_without_a_split
                 await source.driver.firewall.ban(clients[-1], 600)
             for each in (one, two):
                 await each.until_banned(*clients)
+
+
+async def test_gateways_share_bans_while_only_some_of_them_forward(tmp_path: Path) -> None:
+    """One that does not has the peers port of release 0.5.0."""
+    authority = Authority()
+    clients = list[str]()
+    async with proxies(*pair(tmp_path, authority, authority)) as both:
+        for upgraded in both:
+            upgraded.share(replace(upgraded.sharing, forwards=True))
+            await upgraded.reload()
+            for source in both:
+                await until_learned(source.driver.paths.runtime_socket)
+                clients.append(f"192.0.2.{len(clients) + 1}")
+                await source.driver.firewall.ban(clients[-1], 600)
+            for each in both:
+                await each.until_banned(*clients)
