@@ -120,6 +120,13 @@ class Node:
         return self.effective_ownership is Ownership.THIRD_PARTY
 
     @property
+    def paid_plan(self) -> Provider | None:
+        """The limits for whose sake the gateway checks the node less. A volunteer's capacity is no such reason."""
+        if self.is_third_party and self.provider is not None and self.provider.has_only_rate:
+            return None
+        return self.provider
+
+    @property
     def transactions_only(self) -> bool:
         """True for an endpoint such as a sequencer or a private relay: all its `provider.methods` send transactions."""
         if self.provider is None:

@@ -164,6 +164,8 @@ class Traffic:
     headers: frozenset[str] = frozenset()
     tells_server: bool = False
     metered: bool = False
+    paid: bool = False
+    """Some node has a `Node.paid_plan`."""
     third_parties: bool = False
     """The pool has or expects some."""
     audited: bool = False

@@ -50,6 +50,10 @@ class Provider:
         """True if calls count against a limit or cost money."""
         return any((self.requests_per_second, self.requests_per_day, self.requests_per_month, self.price))
 
+    @property
+    def has_only_rate(self) -> bool:
+        return self == Provider(requests_per_second=self.requests_per_second)
+
 
 def provider_of(fields: Mapping[str, Any]) -> Provider | None:
     """The provider with these fields; None if all have their defaults."""

@@ -200,7 +200,7 @@ def _keep_or_release(state: Slowness, now: Instant, has_recovered: bool, load: f
 
 def _is_metered(node: Node) -> bool:
     """Speed is no reason to spend more of a quota, or more money."""
-    return node.provider is not None and node.provider.counts_calls
+    return node.paid_plan is not None and node.paid_plan.counts_calls
 
 
 def _is_behind(peer: Node, node: Node, facts: ReconcileFacts) -> bool:

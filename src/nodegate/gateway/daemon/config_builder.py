@@ -31,6 +31,7 @@ class DesiredConfigBuilder:
         self._paths: dict[str, str] = {}
         self._headers: dict[str, frozenset[str]] = {}
         self._metered: frozenset[str] = frozenset()
+        self._paid: frozenset[str] = frozenset()
         # The first registration, and the last volunteer's departure, need no reload.
         self._open_to_third_parties = frozenset(settings.portal.pools if settings.portal.listen else ())
         self._crowded: frozenset[str] = frozenset()
@@ -40,6 +41,7 @@ class DesiredConfigBuilder:
         self._paths = upstream_paths(nodes, self._paths)
         self._headers = custom_header_names(nodes, self._paths, self._settings)
         self._metered = frozenset(node.pool for node in nodes if node.provider is not None)
+        self._paid = frozenset(node.pool for node in nodes if node.paid_plan is not None)
         self._open_to_third_parties |= {node.pool for node in nodes if node.is_third_party}
 
     def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
@@ -79,6 +81,7 @@ class DesiredConfigBuilder:
             upstream_path=self._paths.get(pool, ""),
             headers=self._headers.get(pool, frozenset()),
             metered=pool in self._metered,
+            paid=pool in self._paid,
             third_parties=pool in self._open_to_third_parties,
             audited=pool in self._open_to_third_parties and bool(audits_of(kind).rules),
             coded_errors=coded_errors(),

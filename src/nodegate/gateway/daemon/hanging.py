@@ -108,7 +108,7 @@ class HangingNodes:
         others: defaultdict[str, list[_Serving]] = defaultdict(list)
         metered: dict[str, list[_Serving]] = {}
         for each in self._serving():
-            if each.node.provider is not None:
+            if each.node.paid_plan is not None:
                 metered[each.node.pool] = [each]
             elif each.node.id in silent:
                 suspects.append(each)

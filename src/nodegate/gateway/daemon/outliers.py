@@ -152,7 +152,7 @@ class Outliers:
             return
         finally:
             self._testing.discard(node.id)
-            pause = TEST_INTERVAL if node.provider is None else PROVIDER_TEST_INTERVAL
+            pause = TEST_INTERVAL if node.paid_plan is None else PROVIDER_TEST_INTERVAL
             self._next_test[node.id] = Instant(self.clock.now() + pause)
         last = self.ejections.get(node.id)
         ejection = after_test(last, methods, failure, self.clock.now())
@@ -166,7 +166,7 @@ class Outliers:
         witnesses = self._witnesses(node, view.trust)
         if not witnesses:
             return ""
-        attempts = ATTEMPTS if node.provider is None else MIN_FAILURES
+        attempts = ATTEMPTS if node.paid_plan is None else MIN_FAILURES
         for method, request in canaries(node.kind, methods, *self._heads(node)).items():
             failures = 0
             for _ in range(attempts):

@@ -81,7 +81,7 @@ def seen_pools(facts: ReconcileFacts) -> dict[str, PoolSnapshot]:
         if health.status.is_healthy:
             serving.setdefault(node.pool, []).append(health)
             gets_traffic = health.standing not in {Standing.STANDBY, Standing.WAITS}
-            if gets_traffic and node.provider is not None and node.provider.counts_calls:
+            if gets_traffic and node.paid_plan is not None and node.paid_plan.counts_calls:
                 paid.add(node.pool)
     views = {pool: fleet_health.pools.get(pool) or PoolView(pool=pool) for pool in serving}
     return {

@@ -67,7 +67,7 @@ def probe_history(node: Node, head: int) -> Conversation[tuple[int | None, Mappi
     known = {name: value for name in names if type(value := node.options.get(name)) is int}
     search = _Search(**{"first_slot": head, **known})
     is_finished = search.oldest_slot - search.missing_slot == 1
-    if node.provider is None or not is_finished:  # a provider charges for each check
+    if node.paid_plan is None or not is_finished:  # a provider charges for each check
         with suppress(_Interrupted):
             if not (yield from _continue(search)):
                 return None, {}

@@ -114,7 +114,7 @@ class Evm(KindAdapter):
         if node.transactions_only:
             return ProbeResult((yield from _probe_transaction_endpoint()))
         options = node.options
-        metered = node.provider is not None
+        metered = node.paid_plan is not None
         learned = dict[str, Scalar]()
         if metered and CACHED_RESULTS in options:
             (response,) = yield (single(_BLOCK),)

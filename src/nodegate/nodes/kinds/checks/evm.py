@@ -168,7 +168,7 @@ def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
             return parse_batch(calls, response) or tuple(
                 Reply(method=each.method, error="failed") for each in calls
             )
-    responses = yield tuple(replace(single(call), parallel=node.provider is None) for call in calls)
+    responses = yield tuple(replace(single(call), parallel=node.paid_plan is None) for call in calls)
     return tuple(map(parse_single, calls, responses))
 
 
