@@ -50,6 +50,19 @@ PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
 """An HTML page with one of these says that the endpoint is closed. A client can provoke others, such as a firewall's 403,
 413 for a large body, or 504 for a heavy call."""
 
+_CALL_RULES = (
+    "method-", "arg-", "range-", "batch-", "body-", "cost", "head", "url-size", "path-unknown", "query", "upgrade",
+    "user-agent", "json-depth", "json-values", "key-method", "rate-overall", "concurrent", "no-node",
+)  # fmt: skip
+"""Prefixes of the rules by which a node that is itself a nodegate declines one call. A client can provoke them, so they
+start no cooldown."""
+
+_ACCESS_RULES = ("key-", "network-")
+"""Prefixes of its other rules that concern this gateway's access, and so all calls."""
+
+_DECLINED = "x-nodegate-declined"
+"""The response header with the original status of a declined call."""
+
 _ERROR_FIELD = r'^[[ ]*{[^{]*"error" *: *{[^{]*"%s" *: *'
 """A field of the response's own error. An object within a result does not count: a client may have chosen it."""
 
@@ -152,6 +165,7 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
     json = (*cond("res.hdr(content-type)", "-m", "sub", "json"), *external)
     after = f"var({Var.RETRY})"
     return (
+        *_declined_lines(),
         words(
             "http-response",
             "wait-for-body",
@@ -215,6 +229,20 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
     )
 
 
+def _declined_lines() -> tuple[Words, ...]:
+    """Take a call to another node if the firewall of a nodegate has kept it from this one."""
+
+    def has_rule(prefixes: Sequence[str]) -> Words:
+        return (*if_found(Var.TERMS), *cond("res.hdr(x-nodegate-rule)", "-m", "beg", *prefixes))
+
+    is_locked_out = (*has_rule(_ACCESS_RULES), "!", *cond("status", REFUSED))
+    return (
+        words("http-response", "set-header", _DECLINED, "%[status]", "if", *has_rule(_CALL_RULES)),
+        words("http-response", "set-status", REFUSED, "if", *has_rule(_CALL_RULES)),
+        words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *is_locked_out),
+    )
+
+
 def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Iterator[Words]:
     """Conditions on a provider's response, any of which means that it is throttling."""
     start = f"res.body,bytes(0,{ERROR_SCAN_BYTES})"
@@ -245,7 +273,13 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
 def pool_lines() -> tuple[Words, ...]:
     """The pool backend's rules for the response to the client when no other node took the request either."""
     last = cond("status", REFUSED)
+    # Before the rule is recorded: that of a declined call is not this gateway's.
+    declined = (
+        words("http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({_DECLINED})", *original))
+        for status, original in ((200, ("eq", 200)), (503, ("ge", 429)), (403, ("ge", 400)))
+    )
     return (
+        *declined,
         words("http-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)", "if", *last),
         words("http-response", "set-status", 200, "if", *last, *if_equals(Var.RULE, *PERMANENT_RULES)),
         words("http-response", "set-status", 429, "if", *last),
