@@ -3,6 +3,7 @@
 -- Appended to guard.lua: failover on what a response contains. failover.py has the rules, and explains the mechanism.
 --
 --   lua.nodegate_no_response      an action: retries a request whose node has closed the connection early, or is unavailable
+--   lua.nodegate_held_back        an action: directs the retry of a request that a node's limits have held back
 --   ${NODEGATE_INSPECTED}         a sample: present if the native binding has found no fault in the current response
 --   lua.nodegate_failover         an action on any other response: after a fault, retries the request on another node
 --   lua.nodegate_retry_elsewhere  the same for any response, without blaming its node
@@ -241,6 +242,19 @@ do
     if not is_broken then return end
     txn:set_var(Var.DOUBTFUL, 1) -- the node may have taken a transaction
     discard_response(txn)
+  end)
+
+  -- HAProxy's own retries would alternate between two nodes, which may both be full.
+  core.register_action("nodegate_held_back", { "tcp-res" }, function(txn)
+    if not txn:get_var(Var.ARRIVAL) or txn:get_var(Var.PINNED) then return end
+    local current, takes_third_party = txn.f:srv_name(), discarded_responses(txn) == 0
+    local server = select_server(txn, function(each)
+      return each.name ~= current and (takes_third_party or is_trusted(txn, each.id))
+    end)
+    if not server then return end
+    txn:set_var(Var.HASH_KEY, hash_key_for(server.id))
+    attempts.add(txn, current, "failed")
+    if txn:get_var(Var.UNBUFFERED) and is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
   end)
 
   local function has_whole_body(txn)

@@ -14,6 +14,7 @@ from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
+from nodegate.haproxy.config.providers.quotas import REFUSED
 from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RESENT, TRIED
@@ -73,7 +74,7 @@ def lane_lines(
     # `slow` has its own delay, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
-        lines = [*_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
+        lines = [*_held_back_rules(gateway, pool), *_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
         if not streams:
             lines.insert(0, _no_response_rule((502,) if more else (502, 503)))
     finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
@@ -131,6 +132,17 @@ def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Word
     if not is_partial or not gateway.traffic_of(pool).third_parties:
         return ()
     return (words("http-request", "lua.nodegate_own_or_trusted", gateway.paths.reads_socket),)
+
+
+def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
+    """Find an untried node for a call that is beyond a volunteer's capacity or allowlist."""
+    traffic = gateway.traffic_of(pool)
+    if not (traffic.metered and traffic.third_parties):
+        return ()
+    return tuple(
+        words("tcp-response", "content", action, "if", *cond("status", REFUSED))
+        for action in ("lua.nodegate_held_back", "accept")
+    )
 
 
 def _lookup_rules() -> tuple[Words, ...]:
