@@ -9,7 +9,7 @@ from hashlib import blake2b
 from typing import Literal, NamedTuple
 
 from nodegate.common.model import Instant
-from nodegate.common.model.api_keys import CallTotals
+from nodegate.common.model.api_keys import POOL_KEY_PREFIX, CallTotals
 from nodegate.core.api_keys import QUOTA_WARNING, KeyRecord, day_of
 from nodegate.core.views.api_keys import Quota, quotas_of
 from nodegate.core.views.formats import iso, span
@@ -41,6 +41,8 @@ def due_notices(key: KeyRecord, totals: CallTotals, now: float) -> Iterator[KeyN
         yield _quota_notice("key-quota-warning", key, quota, now)
         if _is_used_up(quota, totals):
             yield _quota_notice("key-quota-exhausted", key, quota, now)
+    if key.name.startswith(POOL_KEY_PREFIX):  # it has an expiry while `nodegate join` runs
+        return
     if expires := key.enforced.expires:
         lead = next((seconds for seconds in EXPIRY_WARNINGS if expires - now <= seconds), None)
         if lead is not None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
 from nodegate.haproxy.config.firewall.counters import TRACK_TUNNEL, TUNNELS
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -33,6 +33,9 @@ HEADER = "X-Api-Key"
 
 MIN_TARGET_WITH_KEY = len("/?apikey=")
 """Bytes, as in `credentials.splitTarget`. Checking the length is cheaper than calling the guard."""
+
+UNLESS_POOL_KEY = ("!", *cond(from_guard("account"), "-m", "sub", f"|key:{POOL_KEY_PREFIX}"))
+"""A pool stands for many clients, which it limits and bans itself. Only a valid key is named in the account."""
 
 
 def _for_pool(sample: str, converter: str) -> str:

@@ -9,12 +9,14 @@ from __future__ import annotations
 from nodegate.haproxy.config.firewall.counters import TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, from_guard, if_outcome, unless_found
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_outcome, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import Outcome, RefusalField
 from nodegate.haproxy.contract.variables import Var
 
 PATH = "/nodegate/usage"
+TRUSTED_PATH = "/nodegate/trusted"
+"""Tells a registration page, by status 204, that this gateway does not limit it."""
 KEY_NAME_HEADER = "x-nodegate-key-name"
 MAX_CONNECTIONS = 8
 
@@ -34,7 +36,9 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
         *cond(from_guard("api_key"), "-m", "str", "--", "-"),
     )
     socket = f"unix@{gateway.paths.usage_socket}"
+    is_trusted = (*cond("path_end", TRUSTED_PATH), "!", *if_guard("account"))
     return (
+        words("http-request", "return", "status", 204, "if", *is_trusted),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", policy.refused_units, "if", *here),
         words("http-request", "set-header", KEY_NAME_HEADER, f"%[{from_guard('api_key')}]", "if", *here),
         words("http-request", "allow", "if", *here),

@@ -210,7 +210,9 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
             *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.RATE_LIMITS),
         ),
         set_var(Var.METHOD, from_guard("method"), *rated),
-        set_var(Var.PAIR, f"{from_guard('account')},concat(|,{Var.METHOD})", *rated),
+        set_var(
+            Var.PAIR, f"{from_guard('account')},concat(|,{Var.METHOD})", *rated, *api_keys.UNLESS_POOL_KEY
+        ),
         words("http-request", f"track-sc{TRACK_RATE}", own_key(pair, sharing), "table", RATES, "if", *mine),
         words(
             "http-request",

@@ -275,7 +275,9 @@ def pool_lines() -> tuple[Words, ...]:
     last = cond("status", REFUSED)
     # Before the rule is recorded: that of a declined call is not this gateway's.
     declined = (
-        words("http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({_DECLINED})", *original))
+        words(
+            "http-response", "set-status", status, "if", *last, *cond(f"res.hdr_val({_DECLINED})", *original)
+        )
         for status, original in ((200, ("eq", 200)), (503, ("ge", 429)), (403, ("ge", 400)))
     )
     return (
