@@ -409,6 +409,17 @@ class SubscriptionsView(View):
     pools: Mapping[str, PoolSubscriptions] = Field({}, description="by pool")
 
 
+class MembershipRow(View):
+    """Another gateway's pool that this one has joined."""
+
+    page: str = Field(description="URL of its registration page")
+    pools: tuple[str, ...] = Field(description="this gateway's pools that it may use")
+    key: str = Field(description="the name of its API key")
+    capacity: int = Field(description="calls per second")
+    calls_today: int
+    status: str | None = Field(None, description="as the pool reports it; only `nodegate status` asks")
+
+
 class StatusDocument(View):
     """The daemon's state: starting, ok or impaired. `faults` lists the problems."""
 
@@ -430,6 +441,8 @@ class StatusDocument(View):
         (), description="advice that does not affect the state, such as a changed file"
     )
     rescued: RescuesView | None = None
+    endpoints: Mapping[str, str] = Field({}, description="each pool's URL, with the host on which it listens")
+    memberships: tuple[MembershipRow, ...] = ()
     cluster: ClusterView | None = Field(None, description="null without a cluster")
     subscriptions: SubscriptionsView | None = Field(None, description="null if no pool has subscriptions")
     panic_threshold: float | None = Field(

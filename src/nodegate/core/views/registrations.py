@@ -27,6 +27,7 @@ class RegistrationRow(View):
     proven_seconds: float = Field(description="total time served, which counts towards its probation")
     weight: int | None = Field(description="the weight that the portal last assigned")
     paused: bool = Field(description="its owner has paused it")
+    capacity: int | None = Field(None, description="calls per second, if its owner used `nodegate join`")
 
 
 class MailsView(View):

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from pydantic import Field
 
+from nodegate.common.addresses import host_port, is_loopback, split_host_port
 from nodegate.common.model import Instant, Node, PoolView, Snapshot, Status, by_pool
+from nodegate.common.settings import Settings, routes_of
 from nodegate.core.views.calls import rescues_view
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.formats import age, iso, milliseconds, plural, readable, span
@@ -59,6 +61,21 @@ def status_document(
         panic_threshold=panic_threshold,
         notes=tuple(readable(text) for text in notes),
     )
+
+
+def endpoints_of(settings: Settings, pools: Iterable[str]) -> dict[str, str]:
+    """Each pool's URL on the first listener that other machines can reach, preferably with TLS."""
+    gateway = settings.gateway
+    listeners = (*gateway.https_addresses, *gateway.listen)
+    listener = min(listeners, key=lambda each: is_loopback(split_host_port(each)[0]))
+    scheme = "https" if listener in gateway.https_addresses else "http"
+    host, port = split_host_port(listener)
+    urls = {}
+    for pool in pools:
+        if routes := routes_of(pool, settings.pool(pool)):
+            name, _, path = routes[0].partition("/")
+            urls[pool] = f"{scheme}://{host_port(name or host, port)}/{path}".rstrip("/")
+    return urls
 
 
 def cluster_view(document: GatewaysDocument | None) -> ClusterView | None:

@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_netw
 from urllib.parse import urlsplit
 
 from nodegate.common.addresses import ascii_host, url_host_port, within
+from nodegate.common.redaction import looks_secret
 from nodegate.common.settings import checked_url
 from nodegate.nodes.kinds import conventions_of
 
@@ -45,7 +46,7 @@ def url_of(text: str, *, kind: str, path: str = "") -> str:
     Raises ValueError with a message for the owner."""
     typed = text.strip()
     if not typed:
-        raise ValueError("enter the address of your node, such as node.example.org:14265")
+        raise ValueError(f"enter the address of your node, such as {_with_port('node.example.org', kind)}")
     if len(typed) > MAX_ADDRESS_CHARS:
         raise ValueError(f"a node's address has at most {MAX_ADDRESS_CHARS} characters")
     if "@" in typed:
@@ -68,6 +69,15 @@ def url_of(text: str, *, kind: str, path: str = "") -> str:
     if own:
         return url
     return f"{url}{path}"
+
+
+def gateway_url_of(text: str) -> str:
+    """As `url_of`, for an owner's nodegate, which may serve its pool under any plain path."""
+    url = checked_url(text)
+    path = urlsplit(url).path
+    if not re.fullmatch(r"(/[A-Za-z0-9][A-Za-z0-9_.-]*)*", path) or any(map(looks_secret, path.split("/"))):
+        raise ValueError("the path of a gateway's URL must be that of its pool, such as /iota")
+    return url_of(url, kind="http", path=path)
 
 
 def forbidden(address: str, allowed: Sequence[str] = ()) -> str | None:

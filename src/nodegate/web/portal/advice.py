@@ -1,8 +1,10 @@
-"""Advice for a node's owner: the findings of `nodegate check`, with a remedy for each rule or kind of failure. Pure."""
+"""Advice for a node's owner: the findings of `nodegate check`, with a remedy for each rule or kind of failure."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import tomllib
+from dataclasses import dataclass, replace
+from importlib.resources import files
 
 from nodegate.common.model import Failure, FailureKind, Reading, Status
 from nodegate.core.health import Finding
@@ -16,26 +18,28 @@ class Advice:
     text: str
     remedy: str
     blocking: bool
+    topic: str = ""
+    command: str = ""
 
 
 _RULES: dict[str, str] = {
-    "chain": "Join the network of this fleet: check which network, coordinator or chain id your node is set up for.",
+    "chain": "Join the network of this fleet: check which network your node is set up for.",
     "expected": "Check that this address leads to the node's own API and not to a web server or an error page in front of it, and that your node has caught up with the network.",
     "height": "Restart your node; if that does not help, its database is damaged and must be resynchronised.",
     "syncing": "Wait until your node has caught up with the network, then try again.",
-    "healthy": "Check that your node has peers, that it receives new milestones, and that its software is current.",
-    "lag": "Wait until your node has caught up with the network, then try again. If it never does, check its neighbours, its disk and its clock.",
+    "healthy": "Check that your node has peers, that it follows the chain, and that its software is current.",
+    "lag": "Wait until your node has caught up with the network, then try again. If it never does, check its peers, its disk and its clock.",
     "head age": "Check that your node receives new blocks (its peers), and that its clock is right (NTP).",
     "peers": "Give your node more neighbours, and check that their port is open in your firewall.",
     "version": "Update the node's software.",
     "app": "Check the kind that you chose, and that this address leads to the node itself.",
     "pow": "Allow proof of work (attachToTangle) on your node.",
     "latency": "It may join, but gets less traffic. Check its load, its disk and its network connection.",
-    "exposed": "It may join, but gets less traffic. Disable public access to these commands (IRI: REMOTE_LIMIT_API, HORNET: restAPI.publicRoutes): anyone who finds your node could control it.",
+    "exposed": "It may join, but gets less traffic. Disable public access to these commands: anyone who finds your node could control it.",
 }
 _FAILURES: dict[FailureKind, str] = {
     FailureKind.NAME: "Check the spelling, and that the name has an address record in the DNS.",
-    FailureKind.REFUSED: "Check that the node runs, that its API listens on all addresses (IRI: API_HOST = 0.0.0.0), and the port.",
+    FailureKind.REFUSED: "Check that the node runs, that its API listens on all addresses, and the port.",
     FailureKind.TIMEOUT: "Check that your firewall and your router allow this port from the internet, and that the node is not overloaded.",
     FailureKind.TLS: "Check the certificate and its name, or use http:// if the node speaks plain HTTP.",
     FailureKind.CLOSED: "Check the node's log; also try https:// if something in front of it speaks TLS.",
@@ -43,18 +47,33 @@ _FAILURES: dict[FailureKind, str] = {
     FailureKind.REDIRECT: "Enter the node's final address; redirects are not followed.",
     FailureKind.TOO_LARGE: "Check that this address leads to the node's API.",
     FailureKind.MALFORMED: "Check the kind that you chose, and that this address leads to the node's own API.",
+    FailureKind.LIMITED: "Wait a minute, then try again.",
 }
+_BY_KIND: dict[str, dict[str, str]] = tomllib.loads(
+    files("nodegate.web.portal").joinpath("advice.toml").read_text("utf-8")
+)
+
+
+def for_kind(advice: tuple[Advice, ...], kind: str) -> tuple[Advice, ...]:
+    """Add the names of this kind's settings."""
+    hints = _BY_KIND.get(kind, {})
+    return tuple(
+        replace(each, remedy=f"{each.remedy} {hints.get(each.topic, '')}".strip()) for each in advice
+    )
 
 
 def advice_on(found: Failure | tuple[Finding, ...]) -> tuple[Advice, ...]:
-    """All findings about a node with their remedies; empty when there are none."""
+    """All findings about a node, with remedies that fit any kind; empty when there are none."""
     if isinstance(found, Failure):
-        return (Advice(text=sentence(found.text), remedy=_FAILURES[found.kind], blocking=True),)
+        return (
+            Advice(text=sentence(found.text), remedy=_FAILURES[found.kind], blocking=True, topic=found.kind),
+        )
     return tuple(
         Advice(
             text=sentence(f"it {finding.text}" if finding.text[:3] in _VERBS else finding.text),
             remedy=_RULES.get(finding.rule, "Ask the operator of this fleet."),
             blocking=finding.severity is Status.DOWN,
+            topic=finding.rule,
         )
         for finding in found
     )

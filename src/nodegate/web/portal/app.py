@@ -19,8 +19,9 @@ from nodegate.nodes.kinds import conventions_of
 from nodegate.web.api.bodies import read_form
 from nodegate.web.portal.badges import show_badge
 from nodegate.web.portal.check import CheckResult
+from nodegate.web.portal.members import Members
 from nodegate.web.portal.owners import Owners, owned_node
-from nodegate.web.portal.pages import FormErrors, behind_proxies, static
+from nodegate.web.portal.pages import FormErrors, behind_proxies, client_of, static
 from nodegate.web.portal.parts import PortalParts
 from nodegate.web.portal.records import OPEN, State
 from nodegate.web.portal.registrations import Registrar
@@ -44,7 +45,8 @@ SESSION_COOKIE = "nodegate_owner"
 
 
 class Portal:
-    def __init__(self, parts: PortalParts, registrar: Registrar, owners: Owners) -> None:
+    def __init__(self, parts: PortalParts, registrar: Registrar, owners: Owners, members: Members) -> None:
+        self._members = members
         self._parts = parts
         self._context = parts.context
         self._registrar = registrar
@@ -57,6 +59,7 @@ class Portal:
         routes = [
             *(Route(path, static(path, kind)) for path, kind in _STATIC.items()),
             Route("/badge/{node:str}.svg", partial(show_badge, self._parts)),
+            *self._members.routes(),
             Route("/mine", self.show_mine),
             Route("/mine/{id:str}/{action:str}", self.act, methods=["POST"]),
             Route("/signout", self.sign_out, methods=["POST"]),
@@ -90,7 +93,7 @@ class Portal:
             # Honeypot: the field is hidden, and bots that fill it in get the normal response.
             return self._pages.sent(fields.get("email", ""))
         try:
-            email, check_result = await self._registrar.register(fields, _client_of(request))
+            email, check_result = await self._registrar.register(fields, client_of(request))
         except FormErrors as error:
             return self._form(request, 422, values=fields, faults=error.faults)
         if check_result.passed:
@@ -143,7 +146,7 @@ class Portal:
         purpose, text = _token_of(request)
         await self._pages.fields(request)
         try:
-            await self._registrar.renew(purpose, text, _client_of(request))
+            await self._registrar.renew(purpose, text, client_of(request))
         except FormErrors as error:
             return self._pages.form(request, "link", 422, faults=error.faults)
         # Do not reveal the address to someone who merely found the link.
@@ -158,7 +161,7 @@ class Portal:
         if fields.get("website"):
             return self._pages.sent(email)
         try:
-            return self._pages.sent(await self._registrar.send_link(email, _client_of(request)))
+            return self._pages.sent(await self._registrar.send_link(email, client_of(request)))
         except FormErrors as error:
             return self._pages.form(request, "link", 422, values=fields, faults=error.faults)
 
@@ -195,15 +198,9 @@ class Portal:
         return response
 
 
-def _client_of(request: Request) -> str:
-    if request.client is None:
-        return "127.0.0.1"
-    return request.client.host
-
-
 def _owner(request: Request) -> Actor:
     """Owners are not named: viewers may read events, but not e-mail addresses. The entry's subject identifies them."""
-    return Actor(ActorType.OWNER, via="portal", address=_client_of(request))
+    return Actor(ActorType.OWNER, via="portal", address=client_of(request))
 
 
 def _token_of(request: Request) -> tuple[Purpose, str]:

@@ -10,7 +10,7 @@ from ipaddress import ip_address
 
 from nodegate.common.addresses import is_address, split_host_port, url_host_port, within
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import Failure, FailureKind, Node, Observation, PoolView, Reading, Status
+from nodegate.common.model import Answer, Failure, FailureKind, Node, Observation, PoolView, Reading, Status
 from nodegate.common.ports import Adapter
 from nodegate.context import GatewayContext
 from nodegate.core.health import Finding, assess, criteria_of
@@ -21,7 +21,9 @@ from nodegate.nodes.probe.addresses import resolve
 from nodegate.nodes.probe.once import probe_once
 from nodegate.nodes.probe.target import Target, upstreams_of
 from nodegate.web.portal.address_rules import forbidden
-from nodegate.web.portal.advice import Advice, advice_on, format_reading
+from nodegate.web.portal.advice import Advice, advice_on, for_kind, format_reading, sentence
+from nodegate.web.portal.gateways import limits_pool, read_grant, why_unconfirmed, with_grant
+from nodegate.web.portal.records import Grant, Registration
 
 Resolve = Callable[[str], Awaitable[tuple[str, ...]]]
 BeforeProbe = Callable[[Sequence[str]], Awaitable[None]]
@@ -39,6 +41,10 @@ LOOKUP_TIMEOUT = 5.0
 
 _NOT_PUBLIC = "Enter your node's public address: that of your router, if it forwards the port."
 _NOT_YOUR_NODE = "Enter the address of your own node."
+_NOT_YOUR_GATEWAY = (
+    "Check that this URL leads to the gateway on which you run the command, and that your firewall and router "
+    "allow its port from the internet. --url sets another one."
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +54,9 @@ class CheckResult:
     advice: tuple[Advice, ...]
     address: str | None = None
     facts: str = ""
+    responded: bool = False
+    grant: Grant | None = None
+    """As the owner's gateway has confirmed it."""
 
     @property
     def passed(self) -> bool:
@@ -66,7 +75,7 @@ class NodeChecker:
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_CHECKS)
 
     async def check(
-        self, url: str, kind: str, pool: str, *, before: BeforeProbe | None = None
+        self, url: str, kind: str, pool: str, *, before: BeforeProbe | None = None, grant: Grant | None = None
     ) -> CheckResult:
         """Check the node at a validated URL. The name is resolved once, all its addresses must be allowed, and only
         those are probed; `before` is called with them first, and may raise. Raises Unavailable if too many checks are
@@ -85,7 +94,10 @@ class NodeChecker:
             if before is not None:
                 await before(probed)
             for address in probed:
-                check_result = await self._probe(url, kind, pool, address)
+                node = Node(id="check", url=url, kind=kind, pool=pool, address=address)
+                check_result = await (
+                    self._probe(node) if grant is None else self._probe_gateway(node, grant)
+                )
                 if check_result.passed:
                     break
             return check_result
@@ -106,11 +118,27 @@ class NodeChecker:
         found: dict[str, CheckResult] = {}
         for kind, (url, pool) in candidates.items():
             found[kind] = await self.check(url, kind, pool, before=count)
-            if found[kind].facts:
-                return kind, found[kind]
+            node = Node(id="check", url=url, kind=kind, pool=pool, address=found[kind].address)
+            if found[kind].responded and await limits_pool(self._target(node)):
+                return kind, replace(found[kind], advice=(self._join_advice(),))
+            if found[kind].facts or len(candidates) == 1:
+                return kind, replace(found[kind], advice=for_kind(found[kind].advice, kind))
         # Only blockchain nodes report facts; a plain service may still pass its check.
         kind = next((kind for kind, result in found.items() if result.passed), next(iter(found)))
         return kind, found[kind]
+
+    def _join_advice(self) -> Advice:
+        return Advice(
+            text="This is a nodegate. It would count all our users as one client, and could throttle or ban them.",
+            remedy="Run this command on its machine instead. Or, to give us unlimited access, add our gateways' "
+            "addresses to client.trusted in its policy.",
+            command=f"nodegate join {self.context.settings.portal.public_url} --email ADDRESS",
+            blocking=True,
+        )
+
+    async def read_grant(self, registration: Registration, grant: Grant) -> Grant | Answer | Failure:
+        """As `gateways.read_grant`, at the registration's checked address."""
+        return await read_grant(self._target(node_of(registration)), grant)
 
     async def addresses(self, url: str) -> tuple[str, ...] | Advice:
         """The addresses of a URL's host, all of them allowed, or why it is refused."""
@@ -144,19 +172,30 @@ class NodeChecker:
         is_loop = port in {listening for _, listening in listeners}
         return (is_loop or not within(address, self.context.settings.portal.networks)) and is_local(address)
 
-    async def _probe(self, url: str, kind: str, pool: str, address: str) -> CheckResult:
-        adapter = adapter_of(kind)
-        options = conventions_of(kind).examination
-        node = Node(id="check", url=url, kind=kind, pool=pool, address=address, options=options)
+    def _target(self, node: Node) -> Target:
+        return Target.of(node, self._upstreams.get(node.pool))
+
+    async def _probe_gateway(self, node: Node, grant: Grant) -> CheckResult:
+        node = with_grant(node, grant)
+        found = await read_grant(self._target(node), grant)
+        if not isinstance(found, Grant):
+            advice = Advice(text=sentence(why_unconfirmed(found)), remedy=_NOT_YOUR_GATEWAY, blocking=True)
+            return CheckResult(advice=(advice,), address=node.address)
+        return replace(await self._probe(node), grant=found)
+
+    async def _probe(self, node: Node) -> CheckResult:
+        adapter = adapter_of(node.kind)
+        node = replace(node, options=conventions_of(node.kind).examination)
         settings = self.context.settings.probe.model_copy(update={"timeout": PROBE_TIMEOUT})
-        target = Target.of(node, self._upstreams.get(pool))
+        target = self._target(node)
         observation = await probe_once(adapter, node, settings, self.context.clock, target=target)
-        found = self._evaluate(observation, adapter, pool)
+        found = self._evaluate(observation, adapter, node.pool)
         reading = observation.outcome
         summary = ""
         if isinstance(reading, Reading):
             summary = format_reading(reading)
-        return CheckResult(advice=advice_on(found), address=address, facts=summary)
+        responded = observation.latency is not None
+        return CheckResult(advice=advice_on(found), address=node.address, facts=summary, responded=responded)
 
     def _evaluate(
         self, observation: Observation, adapter: Adapter, pool: str
@@ -182,6 +221,18 @@ class NodeChecker:
         if behind > allowed and not lagging:
             findings += (down("lag", f"{format_heights(behind, criteria.unit)} behind the other nodes"),)
         return findings
+
+
+def node_of(registration: Registration) -> Node:
+    """The node for requests of the page itself."""
+    node = Node(
+        id="check",
+        url=registration.url,
+        kind=registration.kind,
+        pool=registration.pool,
+        address=registration.address,
+    )
+    return with_grant(node, registration.grant)
 
 
 def is_local(address: str) -> bool:

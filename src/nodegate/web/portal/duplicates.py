@@ -15,7 +15,7 @@ from nodegate.nodes.kinds.checks.documents import document_of
 from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
 from nodegate.nodes.probe.exchange import Deadline, Exchanger
 from nodegate.nodes.probe.target import subject_of, upstreams_of
-from nodegate.web.portal.check import PROBE_TIMEOUT
+from nodegate.web.portal.check import PROBE_TIMEOUT, node_of
 from nodegate.web.portal.records import Registration
 
 MAX_CONCURRENT_REQUESTS = 64
@@ -35,17 +35,13 @@ class Duplicates:
     async def is_in_pool(self, registration: Registration) -> bool:
         """Raises Unavailable if the registry cannot be read, or this machine cannot probe."""
         kind = audits_of(registration.kind)
-        node = Node(
-            id="check",
-            url=registration.url,
-            kind=registration.kind,
-            pool=registration.pool,
-            address=registration.address,
-        )
+        node = node_of(registration)
         others = [
             other
             for other in (await self._context.registry.read()).nodes
-            if other.pool == node.pool and other.intent is not Intent.REMOVE and not other.is_provider
+            if other.pool == node.pool
+            and other.intent is not Intent.REMOVE
+            and (other.is_third_party or not other.is_provider)
         ]
         if others and kind.identity is not None:
             identity = await self._ask(node, kind.identity)

@@ -9,7 +9,7 @@ from functools import partial
 
 from nodegate.common.addresses import limit_key_of, url_host_port
 from nodegate.common.errors import BadDocument, Conflict, NotFound
-from nodegate.common.model import Intent, Inventory, Node
+from nodegate.common.model import Intent, Inventory, Node, Ownership, Provider
 from nodegate.common.model.trust import OWNER_LABEL
 from nodegate.common.ports import Registry
 from nodegate.common.settings import Settings, default_id
@@ -18,7 +18,8 @@ from nodegate.core.access import operator_override, stopped_by_operator
 from nodegate.nodes.registry.records.node import new_node
 from nodegate.nodes.registry.records.pools import conflicts
 from nodegate.web.api.intents import MAX_ATTEMPTS, write_with_retry
-from nodegate.web.portal.records import Registration
+from nodegate.web.portal.gateways import HEADERS
+from nodegate.web.portal.records import Grant, Registration
 
 
 @dataclass
@@ -44,7 +45,9 @@ class Nodes:
                 if (existing.url, existing.address) == (registration.url, registration.address):
                     if existing.intent is Intent.REMOVE:
                         raise Conflict(f"the former node {existing.id!r} is still being removed")
-                    return existing
+                    if registration.grant is None:
+                        return existing
+                    return await self.change(name, partial(_granted, grant=registration.grant))
         raise Conflict("too many concurrent changes to the registry")
 
     async def change(self, node_id: str, revise: Callable[[Node], Node]) -> Node:
@@ -113,7 +116,19 @@ class Nodes:
         node = new_node(fields, file="registration")
         if (fault := conflicts(node, inventory, self.settings, file="registration")) is not None:
             raise BadDocument([fault])
-        return node
+        if registration.grant is None:
+            return node
+        return _granted(node, registration.grant)
+
+
+def _granted(node: Node, grant: Grant) -> Node:
+    """The ownership is stated: a node with limits that loses its pinned address would count as a trusted provider."""
+    node = replace(node, headers=HEADERS, key=grant.secret, ownership=Ownership.THIRD_PARTY)
+    return with_capacity(node, grant.capacity)
+
+
+def with_capacity(node: Node, capacity: int) -> Node:
+    return replace(node, provider=replace(node.provider or Provider(), requests_per_second=capacity))
 
 
 def _ids(registration: Registration) -> tuple[str, str]:

@@ -113,6 +113,7 @@ class Operator:
         nodes = self._context.snapshot().nodes if registration.state is State.ACTIVE else ()
         found = {
             "node": registration.node_id,
+            "capacity": registration.grant and registration.grant.capacity,
             "created_at": iso(registration.created_at),
             "confirmed_at": iso(registration.confirmed_at),
             "ended_at": iso(registration.ended_at),

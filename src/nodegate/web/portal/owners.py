@@ -78,8 +78,7 @@ class Owners:
         if mine is None or mine.state not in OPEN:
             raise NotFound("You have no such node, or it has left already.")
         if action == "leave":
-            held = await self._nodes.decided_by_operator(mine)
-            after = await self._registrar.end(mine, State.LEFT, "its owner removed it", held=held)
+            after = await self._registrar.release(mine, State.LEFT, "its owner removed it")
         elif mine.node_id is None or action not in _INTENTS:
             raise NotFound("That cannot be done with this node now.")
         else:
@@ -145,6 +144,7 @@ def owned_node(
         "probation": span(settings.probation),
         "weight": registration.weight or 0,
         "full_weight": settings.weight,
+        "joined": registration.grant is not None,
         "open": registration.state in OPEN,
         "can_pause": intent is Intent.SERVE,
         "can_resume": intent is Intent.DRAIN and detail is not None and detail.by_owner,
@@ -185,6 +185,7 @@ def _facts(registration: Registration, detail: NodeDetail | None) -> tuple[tuple
         ("Requests served", _format_count(detail.requests)),
         ("of these failed", _format_count(detail.errors)),
         ("In flight", _format_count(detail.sessions)),
+        ("Capacity", None if registration.grant is None else f"{registration.grant.capacity:,} calls/s"),
         ("Height", _format_count(detail.height)),
         ("Behind the fleet", _format_count(detail.lag)),
         ("Latency", None if detail.latency_ms is None else f"{detail.latency_ms:.0f} ms"),

@@ -227,6 +227,12 @@ def behind_proxies(app: ASGIApp, pages: Pages, proxies: tuple[str, ...]) -> ASGI
     return served
 
 
+def client_of(request: Request) -> str:
+    if request.client is None:
+        return "127.0.0.1"
+    return request.client.host
+
+
 def static(path: str, kind: str) -> Response:
     content = files("nodegate.web.portal").joinpath("static", path.removeprefix("/")).read_bytes()
     return Response(content, media_type=kind, headers={"Cache-Control": "public, max-age=3600"})

@@ -15,11 +15,20 @@ from nodegate.common.systemfile.sqlite import DatabaseSpec, SqliteFile, SqliteSt
 from nodegate.core.views.formats import iso
 from nodegate.core.views.registrations import MailsView, RegistrationBanRow
 from nodegate.monitoring.outbox import MAX_RETRY_DELAY
-from nodegate.web.portal.records import OPEN, Mail, MailKind, Registration, State, owner_address
+from nodegate.web.portal.records import (
+    NOT_ENDED,
+    OPEN,
+    Grant,
+    Mail,
+    MailKind,
+    Registration,
+    State,
+    owner_address,
+)
 
 DB = sqlite3.Connection
 
-_COLUMNS = tuple(field.name for field in fields(Registration))
+_COLUMNS = tuple(field.name for field in fields(Registration) if field.name != "grant")
 MAIL_BATCH_SIZE = 20
 """Mails tried per batch."""
 ENDED_RETENTION = Seconds(180 * 86_400.0)
@@ -29,8 +38,15 @@ MAX_CLOCK_SKEW = Seconds(60.0)
 
 
 def save(db: DB, registration: Registration) -> None:
-    """Create or replace."""
+    """Create or replace. An ended registration loses its secret."""
     values = {**asdict(registration), "mailbox": registration.mailbox}
+    del values["grant"]
+    if (grant := registration.grant) is not None:
+        secret = grant.secret if registration.state in NOT_ENDED else ""
+        db.execute(
+            "INSERT OR REPLACE INTO grants VALUES (?, ?, ?, ?)",
+            (registration.id, grant.name, secret, grant.capacity),
+        )
     marks = ", ".join("?" for _ in values)
     db.execute(
         f"INSERT OR REPLACE INTO registrations ({', '.join(values)}) VALUES ({marks})",  # noqa: S608 -- names of our fields
@@ -46,6 +62,16 @@ def change(db: DB, registration_id: str, states: Collection[State], **changes: A
     changed = replace(current, **changes)
     save(db, changed)
     return changed
+
+
+def delete_unconfirmed(db: DB, registration_id: str) -> bool:
+    """Delete a registration with its grant and unsent mails; False if it is not unconfirmed."""
+    values = (registration_id, State.UNCONFIRMED)
+    if not db.execute("DELETE FROM registrations WHERE id = ? AND state = ?", values).rowcount:
+        return False
+    db.execute("DELETE FROM grants WHERE registration = ?", (registration_id,))
+    db.execute("DELETE FROM mails WHERE registration = ?", (registration_id,))
+    return True
 
 
 def get(db: DB, registration_id: str) -> Registration:
@@ -88,14 +114,23 @@ def of_node(db: DB, node_id: str) -> Registration | None:
     return next(iter(_select(db, "node_id = ? AND state = ?", node_id, State.ACTIVE)), None)
 
 
+def of_key(db: DB, name: str) -> Registration | None:
+    """The first registration with the grant of this name."""
+    return next(iter(_select(db, "key_name = ? ORDER BY created_at", name)), None)
+
+
 def _select(db: DB, where: str, *values: str) -> tuple[Registration, ...]:
-    rows = db.execute(f"SELECT * FROM registrations WHERE {where}", values)  # noqa: S608 -- no values in it
+    tables = "registrations LEFT JOIN grants ON registration = id"
+    rows = db.execute(f"SELECT * FROM {tables} WHERE {where}", values)  # noqa: S608 -- no values in it
     return tuple(map(_registration, rows))
 
 
-def conflicting(db: DB, registration: Registration, *, per_address: int) -> Registration | None:
+def conflicting(
+    db: DB, registration: Registration, *, per_address: int, ignored: Iterable[Registration] = ()
+) -> Registration | None:
     """The registration that this one conflicts with: the same URL, or too many nodes at the same address."""
-    others = [other for other in listed(db, OPEN) if other.id != registration.id]
+    excluded = {each.id for each in (registration, *ignored)}
+    others = [other for other in listed(db, OPEN) if other.id not in excluded]
     same = next((other for other in others if other.url == registration.url), None)
     near = [other for other in others if other.counted_as == registration.counted_as]
     if same:
@@ -249,12 +284,15 @@ def prune(db: DB, now: Instant, *, link_life: Seconds) -> None:
     db.execute(
         "DELETE FROM registrations WHERE ended_at IS NOT NULL AND ended_at <= ?", (now - ENDED_RETENTION,)
     )
+    db.execute("DELETE FROM grants WHERE registration NOT IN (SELECT id FROM registrations)")
     db.execute("DELETE FROM done WHERE registration NOT IN (SELECT id FROM registrations)")
     db.execute("DELETE FROM mails WHERE given_up = 1 AND created_at <= ?", (now - ENDED_RETENTION,))
 
 
 def _registration(row: sqlite3.Row) -> Registration:
     values = {name: row[name] for name in _COLUMNS}
+    if row["key_name"] is not None:
+        values["grant"] = Grant(name=row["key_name"], secret=row["secret"], capacity=row["capacity"])
     return Registration(**{**values, "state": State(values["state"]), "paused": bool(row["paused"])})
 
 
@@ -294,7 +332,12 @@ _HELD_TABLE = """
 _DONE_TABLE = (
     "CREATE TABLE IF NOT EXISTS done (registration TEXT, step TEXT, PRIMARY KEY (registration, step))"
 )
-"""Older releases ignore this one, too."""
+_GRANTS_TABLE = """
+    CREATE TABLE IF NOT EXISTS grants (
+        registration TEXT PRIMARY KEY, key_name TEXT NOT NULL, secret TEXT NOT NULL, capacity INTEGER NOT NULL
+    )
+"""
+"""Older releases ignore these two as well."""
 # FULL: a used link or a ban must survive a power cut. "nodp" distinguishes the file from the registry's.
 _FORM = DatabaseSpec(
     name="the portal's store", application=0x6E6F6470, schema=1, tables=_TABLES, synchronous="FULL", busy=5.0
@@ -307,6 +350,7 @@ class _PortalFile(SqliteFile):
         if db.execute("SELECT 1 FROM sqlite_schema WHERE name = 'held'").fetchone() is None:
             db.executescript(_HELD_TABLE)
         db.execute(_DONE_TABLE)
+        db.execute(_GRANTS_TABLE)
         db.row_factory = sqlite3.Row
         return db
 

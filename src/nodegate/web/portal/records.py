@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from nodegate.common.model import Instant, Seconds
@@ -25,6 +25,15 @@ class State(StrEnum):
 OPEN = (State.WAITING, State.APPROVED, State.ACTIVE)
 """States in which a registration occupies its address."""
 NOT_ENDED = (*OPEN, State.UNCONFIRMED)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grant:
+    """An API key of the owner's gateway, and the calls per second that the pool may send with it."""
+
+    name: str
+    secret: str = field(repr=False)
+    capacity: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +62,8 @@ class Registration:
     weight: int | None = None
     out_since: Instant | None = None
     told_at: Instant | None = None
+    grant: Grant | None = None
+    """With one, the owner has proven control of the address."""
 
     @property
     def mailbox(self) -> str:

@@ -19,11 +19,22 @@ from nodegate.web.portal import queries
 from nodegate.web.portal.address_rules import url_of
 from nodegate.web.portal.advice import sentence
 from nodegate.web.portal.check import CheckResult
+from nodegate.web.portal.claims import displaced
 from nodegate.web.portal.duplicates import Duplicates
+from nodegate.web.portal.gateways import why_unconfirmed
 from nodegate.web.portal.lifecycle import probation_weight, registration_event
 from nodegate.web.portal.pages import FormErrors, LinkExpired, RateLimited
 from nodegate.web.portal.parts import PortalParts
-from nodegate.web.portal.records import NOT_ENDED, OPEN, MailKind, Registration, State, mail_to, owner_address
+from nodegate.web.portal.records import (
+    NOT_ENDED,
+    OPEN,
+    Grant,
+    MailKind,
+    Registration,
+    State,
+    mail_to,
+    owner_address,
+)
 from nodegate.web.portal.tokens import Purpose, Token
 
 log = logging.getLogger("nodegate.portal")
@@ -61,15 +72,30 @@ class Registrar:
         valid = {kind: fields for kind, fields in validated.items() if not isinstance(fields, FormErrors)}
         if not valid:
             raise next(fields for fields in validated.values() if isinstance(fields, FormErrors))
-        checks = self._settings.client_checks
-        await self._limit("You have had many nodes checked", f"client {limit_key_of(client)}", checks)
+        await self._limit_client(client)
         kind, check_result = await self._parts.checker.detect_kind(
             {kind: (url, pool) for kind, (_, url, pool) in valid.items()}, before=self._limit_checks
         )
-        email, url, pool = valid[kind]
+        email, url, _ = valid[kind]
+        await self._start(email, url, kind, check_result)
+        return email, check_result
+
+    async def register_gateway(
+        self, email: str, url: str, kind: str, grant: Grant, client: str
+    ) -> CheckResult:
+        """As `register`, with valid values from `nodegate join`. Raises Refused if the address is taken."""
+        await self._limit_client(client)
+        check_result = await self._parts.checker.check(
+            url, kind, self.kinds[kind], before=self._limit_checks, grant=grant
+        )
+        await self._start(email, url, kind, check_result)
+        return check_result
+
+    async def _start(self, email: str, url: str, kind: str, check_result: CheckResult) -> None:
+        """If the node has passed its check, store the registration and mail its link."""
         if not check_result.passed or check_result.address is None:
-            return email, check_result
-        await self._limit(
+            return
+        await self.limit(
             "There were many registrations from this mail domain",
             f"domain {email.lower().rpartition('@')[2]}",
             self._settings.domain_registrations,
@@ -82,19 +108,23 @@ class Registrar:
             address=check_result.address,
             counted_as=limit_key_of(check_result.address),
             kind=kind,
-            pool=pool,
+            pool=self.kinds[kind],
+            grant=check_result.grant,
             state=State.UNCONFIRMED,
             created_at=self._clock.now(),
         )
         foreign = await self._nodes.is_foreign(registration)
         await self._store.transact(lambda db: self._save_new(db, registration, foreign=foreign))
         self.wake_outbox()
-        return email, check_result
+
+    async def _limit_client(self, client: str) -> None:
+        checks = self._settings.client_checks
+        await self.limit("You have had many nodes checked", f"client {limit_key_of(client)}", checks)
 
     async def _limit_checks(self, addresses: Sequence[str]) -> None:
         """Limit checks by IP address, not by name: one address can have any number of names. Raises RateLimited."""
         for subject in dict.fromkeys(f"node {limit_key_of(address)}" for address in addresses):
-            await self._limit("This node was checked many times", subject, self._settings.client_checks)
+            await self.limit("This node was checked many times", subject, self._settings.client_checks)
 
     async def read_link(self, purpose: Purpose, text: str) -> tuple[Token, Registration]:
         """Look up a link's registration without redeeming the link. Raises Refused for a forged link, and LinkExpired
@@ -115,7 +145,9 @@ class Registrar:
         address in the meantime."""
         token, registration = await self.read_link(Purpose.CONFIRM, text)
         foreign = await self._nodes.is_foreign(registration)
-        objection = await self._objection(registration)
+        if registration.grant is not None and registration.state is State.UNCONFIRMED and not foreign:
+            await self._claim(registration, registration.grant)
+        objection = await self._objection(registration) if registration.state is State.UNCONFIRMED else ""
         now = self._clock.now()
 
         def work(db: sqlite3.Connection) -> tuple[Registration, bool]:
@@ -150,6 +182,42 @@ class Registrar:
             )
             self.wake_outbox()
         return await self.admit(confirmed)
+
+    async def _claim(self, registration: Registration, grant: Grant) -> None:
+        """End the registrations that give way to this one. Raises Refused if its proof no longer holds."""
+        found = await self._parts.checker.read_grant(registration, grant)
+        if not isinstance(found, Grant):
+            raise Refused(f"{why_unconfirmed(found)}. If nodegate join has ended, run it again")
+
+        def work(db: sqlite3.Connection) -> list[Registration]:
+            other, mine = self._obstacles(db, registration)
+            if other or len(mine) >= self._settings.nodes_per_owner or queries.banned(db, registration):
+                return []
+            return self._displaced(db, registration)
+
+        for other in await self._store.transact(work):
+            reason = "somebody else has proven control of its address"
+            if other.mailbox == registration.mailbox:
+                reason = f"its owner replaced it with the gateway {registration.url}"
+            await self.release(other, State.REMOVED, reason)
+
+    def _displaced(self, db: sqlite3.Connection, registration: Registration) -> list[Registration]:
+        return displaced(registration, queries.listed(db, OPEN), per_address=self._settings.nodes_per_address)
+
+    def _obstacles(
+        self, db: sqlite3.Connection, registration: Registration
+    ) -> tuple[Registration | None, list[Registration]]:
+        """The conflicting registration and the owner's other ones, apart from those that would give way."""
+        ignored = self._displaced(db, registration)
+        other = queries.conflicting(
+            db, registration, per_address=self._settings.nodes_per_address, ignored=ignored
+        )
+        return other, [each for each in queries.siblings(db, registration) if each not in ignored]
+
+    async def release(self, registration: Registration, state: State, reason: str) -> Registration | None:
+        """`end` on behalf of whoever controls the node. An operator's decision about it stays in effect."""
+        held = await self._nodes.decided_by_operator(registration)
+        return await self.end(registration, state, reason, held=held)
 
     async def _objection(self, registration: Registration) -> str:
         """Why the node needs an operator's approval, judging by the other nodes; "" if it does not."""
@@ -226,12 +294,12 @@ class Registrar:
         if registration.state not in NOT_ENDED:
             return None
         now = self._clock.now()
-        by_owner = state is State.LEFT
+        by_owner = state in {State.LEFT, State.REMOVED}
         kind = MailKind.REJECTED
         detail = reason
         if by_owner:
             kind = MailKind.REMOVED
-            detail = "You removed it yourself."
+            detail = "You removed it yourself." if state is State.LEFT else sentence(reason)
         await self._nodes.remove(registration.node_id, by_owner=by_owner)
 
         def work(db: sqlite3.Connection) -> Registration | None:
@@ -262,7 +330,7 @@ class Registrar:
             raise FormErrors({"email": sentence(str(error))}) from error
         now = self._clock.now()
         limit = 3 * self._settings.client_checks
-        await self._limit("You have requested too many links", f"links {limit_key_of(client)}", limit)
+        await self.limit("You have requested too many links", f"links {limit_key_of(client)}", limit)
 
         def work(db: sqlite3.Connection) -> None:
             if not self._may_mail(db, email.lower(), now):
@@ -314,10 +382,14 @@ class Registrar:
     def _save_new(self, db: sqlite3.Connection, registration: Registration, *, foreign: bool) -> None:
         """Store a new registration, or mail its owner why that is not possible; banned owners get no mail."""
         now = registration.created_at
+        other, mine = self._obstacles(db, registration)
+        if registration.grant is not None:
+            if queries.of_key(db, registration.grant.name):
+                return  # a repeated request
+            if other or foreign:
+                raise Refused(f"the pool already has a node at {registration.address}; write to its operator")
         if not self._may_mail(db, registration.mailbox, now) or queries.banned(db, registration):
             return
-        other = queries.conflicting(db, registration, per_address=self._settings.nodes_per_address)
-        mine = queries.siblings(db, registration)
         if other is not None and other.mailbox == registration.mailbox:
             queries.add_mail(db, mail_to(other, MailKind.KNOWN, now))
         elif other is not None or foreign:
@@ -338,7 +410,7 @@ class Registrar:
             queries.count_request(db, f"mail {owner_address(mailbox)}", now, limit=limit, window=HOUR) is None
         )
 
-    async def _limit(self, what: str, subject: str, limit: int, window: Seconds = HOUR) -> None:
+    async def limit(self, what: str, subject: str, limit: int, window: Seconds = HOUR) -> None:
         """Count a request of `subject`. Raises RateLimited with the message `what`."""
         now = self._clock.now()
         wait = await self._store.transact(

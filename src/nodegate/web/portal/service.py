@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from nodegate.context import GatewayContext
 from nodegate.web.api.listen import PUBLIC_SERVER, bind_listener, serve
 from nodegate.web.portal.app import Portal
+from nodegate.web.portal.members import Members
 from nodegate.web.portal.operator import Operator
 from nodegate.web.portal.outbox import MailOutbox
 from nodegate.web.portal.owners import Owners
@@ -26,8 +27,9 @@ class PortalService:
         self.registrar = Registrar(parts, self.outbox.wake)
         self.owners = Owners(parts, self.registrar)
         self.operator = Operator(parts, self.registrar)
-        self.watch = Watch(parts, self.registrar)
-        self.app = Portal(parts, self.registrar, self.owners).app()
+        members = Members(parts, self.registrar)
+        self.watch = Watch(parts, self.registrar, members)
+        self.app = Portal(parts, self.registrar, self.owners, members).app()
 
 
 @asynccontextmanager

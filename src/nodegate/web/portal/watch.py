@@ -19,8 +19,9 @@ from nodegate.core.access import operator_override
 from nodegate.web.portal import queries
 from nodegate.web.portal.advice import Advice
 from nodegate.web.portal.lifecycle import NodeState, next_state, probation_weight, registration_event
+from nodegate.web.portal.members import Members
 from nodegate.web.portal.parts import PortalParts
-from nodegate.web.portal.records import Mail, Registration, State
+from nodegate.web.portal.records import NOT_ENDED, Mail, Registration, State
 from nodegate.web.portal.registrations import Registrar
 from nodegate.web.portal.standing import Standing
 
@@ -30,12 +31,14 @@ CHECK_INTERVAL = 2.0
 LOOKUP_INTERVAL = Seconds(60.0)
 """Seconds between DNS lookups of a node that is down, in case it has moved."""
 MAX_LOOKUPS_PER_CHECK = 3
+REFRESH_INTERVAL = Seconds(60.0)
 SAVE_INTERVAL = Seconds(60.0)
 PRUNE_INTERVAL = Seconds(3600.0)
 
 
 class Watch:
-    def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
+    def __init__(self, parts: PortalParts, registrar: Registrar, members: Members) -> None:
+        self._members = members
         self._parts = parts
         self._context = parts.context
         self._store = parts.store
@@ -49,6 +52,7 @@ class Watch:
         self._proven: dict[tuple[str, Instant | None], Seconds] = {}
         self._saved_at = Instant(0.0)
         self._resolved_at: dict[str, Instant] = {}
+        self._refreshed_at: dict[str, Instant] = {}
 
     async def run(self) -> None:
         while True:
@@ -81,6 +85,27 @@ class Watch:
             ]
             await self._standing.update(current, snapshot)
         await self._check_moved(active, snapshot, now)
+        await self._refresh_grants(registrations, snapshot, now)
+
+    async def _refresh_grants(
+        self, registrations: Iterable[Registration], snapshot: Snapshot, now: Instant
+    ) -> None:
+        """Notice the keys that have ended without a word from `nodegate leave`. A healthy node's key works."""
+        healthy = {name for name, health in snapshot.health.nodes.items() if health.status.is_healthy}
+        idle = [
+            one
+            for one in registrations
+            if one.grant and one.state in NOT_ENDED and one.node_id not in healthy
+        ]
+        self._refreshed_at = {one.id: self._refreshed_at.get(one.id, now) for one in idle}
+        oldest = min(idle, key=lambda one: self._refreshed_at[one.id], default=None)
+        if oldest is None or abs(now - self._refreshed_at[oldest.id]) < REFRESH_INTERVAL:
+            return
+        self._refreshed_at[oldest.id] = now
+        try:
+            await self._members.refresh(oldest)
+        except NodegateError as error:
+            log.warning("%s: %s; trying again", oldest.url, error)
 
     async def _prune(self, now: Instant) -> None:
         if self._pruned is None or now - self._pruned > PRUNE_INTERVAL:
@@ -187,7 +212,9 @@ class Watch:
         addresses = await self._parts.checker.addresses(registration.url)
         if isinstance(addresses, Advice) or registration.address in addresses:
             return
-        check_result = await self._parts.checker.check(registration.url, registration.kind, registration.pool)
+        check_result = await self._parts.checker.check(
+            registration.url, registration.kind, registration.pool, grant=registration.grant
+        )
         address = check_result.address
         if not check_result.passed or address is None or registration.node_id is None:
             return

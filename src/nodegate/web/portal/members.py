@@ -1,0 +1,150 @@
+"""The page's JSON API for `nodegate join`, `leave` and `status`.
+
+It needs no login: a request only makes the page ask the owner's gateway, whose response decides."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from functools import partial
+from ipaddress import ip_address
+
+from pydantic import BaseModel
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from nodegate.common.addresses import limit_key_of
+from nodegate.common.errors import Malformed, NodegateError, Refused
+from nodegate.common.model.actor import Actor, ActorType
+from nodegate.common.model.api_keys import KEY_PREFIX
+from nodegate.common.settings.mail import checked_mailbox
+from nodegate.core.joining import DEFAULT_CAPACITY, Member, Offer, key_name_prefix
+from nodegate.core.views.formats import readable
+from nodegate.monitoring.telemetry.audit import acting
+from nodegate.web.api.bodies import read_form
+from nodegate.web.portal import queries
+from nodegate.web.portal.address_rules import gateway_url_of
+from nodegate.web.portal.gateways import refusing_rule, why_unconfirmed
+from nodegate.web.portal.nodes import with_capacity
+from nodegate.web.portal.owners import owned_node
+from nodegate.web.portal.pages import client_of, log
+from nodegate.web.portal.parts import PortalParts
+from nodegate.web.portal.records import NOT_ENDED, Grant, Registration, State
+from nodegate.web.portal.registrations import Registrar
+
+_SECRET = re.compile(rf"{KEY_PREFIX}[A-Za-z0-9]{{20,64}}")
+"""Anything else could be a reference to one of this gateway's files or variables."""
+
+_WITHDRAWN = frozenset({"key-revoked", "key-expired"})
+"""An unknown key is not among these: the owner may be about to restore a backup."""
+
+
+class Members:
+    def __init__(self, parts: PortalParts, registrar: Registrar) -> None:
+        self._parts = parts
+        self._context = parts.context
+        self._store = parts.store
+        self._settings = parts.context.settings.portal
+        self._page = self._settings.public_url or ""
+        self._registrar = registrar
+
+    def routes(self) -> list[Route]:
+        return [
+            Route("/api/offer", partial(_as_json, self._offer)),
+            Route("/api/members", partial(_as_json, self._join), methods=["POST"]),
+            Route("/api/members/{name}", partial(_as_json, self._show)),
+            Route("/api/members/{name}/refresh", partial(_as_json, self._refresh), methods=["POST"]),
+        ]
+
+    async def refresh(self, registration: Registration) -> str:
+        """Follow the key on the owner's gateway: take over its capacity, or end the registration with it. Returns why
+        the key could not be read, or ""."""
+        if registration.grant is None or registration.state not in NOT_ENDED:
+            return ""
+        found = await self._parts.checker.read_grant(registration, registration.grant)
+        if not isinstance(found, Grant):
+            if refusing_rule(found) not in _WITHDRAWN:
+                return why_unconfirmed(found)
+            await self._withdraw(registration)
+        elif found != registration.grant:
+            if registration.node_id is not None:
+                await self._parts.nodes.change(
+                    registration.node_id, partial(with_capacity, capacity=found.capacity)
+                )
+            await self._store.transact(lambda db: queries.change(db, registration.id, NOT_ENDED, grant=found))
+        return ""
+
+    async def _withdraw(self, registration: Registration) -> None:
+        if not await self._store.transact(lambda db: queries.delete_unconfirmed(db, registration.id)):
+            await self._registrar.release(
+                registration, State.LEFT, "its owner's gateway has withdrawn the key"
+            )
+
+    async def _offer(self, request: Request) -> Offer:
+        views = self._context.snapshot().health.pools
+        chains = {
+            kind: readable(views[pool].chain) if pool in views else None
+            for kind, pool in self._registrar.kinds.items()
+        }
+        return Offer(
+            page=self._page, title=self._settings.title, chains=chains, client=ip_address(client_of(request))
+        )
+
+    async def _join(self, request: Request) -> Member:
+        try:
+            form = await read_form(request)
+            email = checked_mailbox(form.get("email", ""))
+            url = gateway_url_of(form.get("url", ""))
+        except (ValueError, Malformed) as error:
+            raise Refused(str(error)) from error
+        kind = form.get("kind", "")
+        if kind not in self._registrar.kinds:
+            raise Refused(f"this pool takes only {', '.join(self._registrar.kinds)} nodes")
+        grant = Grant(name=form.get("name", ""), secret=form.get("secret", ""), capacity=DEFAULT_CAPACITY)
+        if not _SECRET.fullmatch(grant.secret) or not grant.name.startswith(
+            key_name_prefix(self._page, url, email)
+        ):
+            raise Refused("this key was not made for this pool, gateway and e-mail address")
+        result = await self._registrar.register_gateway(email, url, kind, grant, client_of(request))
+        if not result.passed:
+            raise Refused("\n".join(f"{each.text}\n{each.remedy}" for each in result.advice if each.blocking))
+        return Member()
+
+    async def _show(self, request: Request) -> Member:
+        """An unconfirmed registration looks like none, so that bans and owners' limits stay hidden."""
+        registration = await self._find(request)
+        if registration is None or registration.confirmed_at is None:
+            return Member()
+        shown = owned_node(registration, self._context.snapshot(), self._context.clock.now(), self._settings)
+        text = shown["description"]
+        if shown["reasons"]:
+            text += f" Reason: {'; '.join(shown['reasons'])}"
+        return Member(state=registration.state, status=shown["status"], text=text)
+
+    async def _refresh(self, request: Request) -> Member:
+        client = client_of(request)
+        limit = 3 * self._settings.client_checks
+        await self._registrar.limit("You have sent many changes", f"refresh {limit_key_of(client)}", limit)
+        registration = await self._find(request)
+        if registration is None:
+            return Member()
+        with acting(Actor(ActorType.OWNER, via="portal", address=client)):
+            problem = await self.refresh(registration)
+        member = await self._show(request)
+        if not member.is_open:
+            return member
+        return member.model_copy(update={"problem": readable(problem)})
+
+    async def _find(self, request: Request) -> Registration | None:
+        return await self._store.transact(lambda db: queries.of_key(db, request.path_params["name"]))
+
+
+async def _as_json(handle: Callable[[Request], Awaitable[BaseModel]], request: Request) -> Response:
+    try:
+        return JSONResponse((await handle(request)).model_dump(mode="json"))
+    except Refused as error:
+        return JSONResponse({"error": readable(str(error))}, error.code)
+    except NodegateError as error:  # its message is for operators
+        log.warning("the portal cannot serve a gateway's request: %s", error)
+        return JSONResponse({"error": "it has a problem just now; try again in a minute"}, 503)
