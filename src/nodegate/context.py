@@ -23,7 +23,7 @@ from nodegate.core.views.cache import PersistentFigures
 from nodegate.core.views.cluster import GatewaysDocument
 from nodegate.core.views.key_plans import KeyPlanRow
 from nodegate.core.views.key_usage import Dimension, UsageDocument
-from nodegate.core.views.models import OpenCounts, StatusDocument, SubscriptionsView
+from nodegate.core.views.models import MembershipRow, OpenCounts, StatusDocument, SubscriptionsView
 from nodegate.core.views.registrations import (
     RegistrationBanRow,
     RegistrationBansDocument,
@@ -33,7 +33,7 @@ from nodegate.core.views.registrations import (
 )
 from nodegate.core.views.reload import ReloadDocument
 from nodegate.core.views.scaling import ScalingDocument
-from nodegate.core.views.status import status_document
+from nodegate.core.views.status import endpoints_of, status_document
 from nodegate.haproxy.runtime.cache import Cache
 from nodegate.haproxy.runtime.tables import Ban, Tables
 from nodegate.monitoring.alerting.bans import AuditedBans
@@ -108,6 +108,9 @@ class ApiKeys(Protocol):
 
     async def revoke(self, name: str) -> KeyRow:
         """Refuse the key from now on."""
+
+    def memberships(self) -> tuple[MembershipRow, ...]:
+        """The valid keys that `nodegate join` has made. Never raises."""
 
     def enforced_version(self, name: str) -> str:
         """Identifies the version of a stored key that HAProxy has been given; empty if it has none. Never raises."""
@@ -272,7 +275,7 @@ class GatewayContext:
 
     def status(self) -> StatusDocument:
         condition = self.condition()
-        return status_document(
+        document = status_document(
             self.snapshot(),
             now=self.clock.now(),
             version=__version__,
@@ -283,3 +286,6 @@ class GatewayContext:
             panic_threshold=self.settings.safety.panic_threshold,
             notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes()),
         )
+        endpoints = endpoints_of(self.settings, (pool.name for pool in document.pools))
+        memberships = self.api_keys.memberships() if self.api_keys else ()
+        return document.model_copy(update={"endpoints": endpoints, "memberships": memberships})

@@ -69,6 +69,8 @@ COMMAND_GROUPS = {
         "scale": "Show the state of autoscaling.",
         "routes": "List the routes of Consul services, as Fabio does.",
         "registrations": "Approve or reject nodes that their owners register.",
+        "join": "Serve in a community's pool.",
+        "leave": "Leave a community's pool.",
     },
     "Firewall and access": {
         "policy": "Show, test and apply the firewall policy.",
@@ -99,7 +101,7 @@ COMMANDS = {name: summary for group in COMMAND_GROUPS.values() for name, summary
 COMMAND_MODULES = (
     dict.fromkeys(("down", "haproxy", "install"), "up")
     | dict.fromkeys(("gateways", "plan", "routes", "token"), "status")
-    | {"restore": "backup"}
+    | {"restore": "backup", "leave": "join"}
 )
 """The module of each command that is not in a module of its own name."""
 

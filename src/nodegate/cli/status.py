@@ -16,15 +16,20 @@ from nodegate.cli.common.connection import find_daemon, has_daemon, read_state_f
 from nodegate.cli.common.fleet import pools_listing
 from nodegate.cli.common.options import JsonOptions, State
 from nodegate.cli.common.output import Listing
+from nodegate.cli.common.pool_page import PoolPage
+from nodegate.common.errors import NodegateError
 from nodegate.common.systemfile.private import renew_token
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
 from nodegate.core.views.formats import plural, span
-from nodegate.core.views.models import PlanDocument, StatusDocument
+from nodegate.core.views.models import MembershipRow, PlanDocument, StatusDocument
 from nodegate.gateway.daemon.state import StateDir, default_state_dir
 from nodegate.monitoring.telemetry.events import Kind
 
 EXIT_UNHEALTHY = 1
 """Exit code when the gateway is starting or impaired."""
+
+POOL_TIMEOUT = 5.0
+"""Seconds to wait for each pool that the gateway has joined."""
 
 
 def status(*, options: JsonOptions) -> None:
@@ -33,10 +38,31 @@ def status(*, options: JsonOptions) -> None:
     The exit code is 1 if the gateway is starting or has a problem.
     """
     document = options.call(StatusDocument, "GET", "status")
+    document = document.model_copy(update={"memberships": tuple(map(_with_status, document.memberships))})
     if not options.printed(document):
         _show(document)
     if document.state != "ok":
         raise typer.Exit(EXIT_UNHEALTHY)
+
+
+def _with_status(membership: MembershipRow) -> MembershipRow:
+    try:
+        member = PoolPage(membership.page, POOL_TIMEOUT).member(membership.key)
+        text = member.status if member.status == "up" else f"{member.status}: {member.text}"
+    except NodegateError as error:
+        text = f"unknown: {error}"
+    return membership.model_copy(update={"status": text})
+
+
+def _memberships(document: StatusDocument) -> Listing:
+    return Listing(
+        ("MEMBER OF", "POOL", "CAPACITY", "CALLS TODAY", "STATUS"),
+        (
+            (each.page, ", ".join(each.pools), f"{each.capacity:,}/s", f"{each.calls_today:,}", each.status)
+            for each in document.memberships
+        ),
+        below=("STATUS",),
+    )
 
 
 def _show(document: StatusDocument) -> None:
@@ -59,6 +85,9 @@ def _show(document: StatusDocument) -> None:
     if document.pools:
         screen.print()
         output.show(pools_listing(document.pools))
+    if document.memberships:
+        screen.print()
+        output.show(_memberships(document))
     for fault in document.faults:
         screen.print(output.cell(f"! {fault}"), style="bold red")
     for note in document.notes:

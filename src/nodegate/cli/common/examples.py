@@ -124,6 +124,12 @@ $ nodegate registrations list --only waiting
 # Approve one of them
 $ nodegate registrations approve 5f0c1d2e3a4b5c6d
 
+# Serve in a community's pool
+$ nodegate join https://pool.example.org/join --email you@example.org
+
+# Leave it, and revoke its key
+$ nodegate leave
+
 # Check what a move to Consul would copy
 $ nodegate registry move consul://127.0.0.1:8500 --dry-run
 

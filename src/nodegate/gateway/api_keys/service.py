@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 from nodegate.common.errors import BadDocument, Conflict, NodegateError, NotFound, Refused, Unavailable
-from nodegate.common.model.api_keys import KEY_PREFIX, CallTotals, EnforcedKey
+from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX, CallTotals, EnforcedKey
 from nodegate.common.ports import KeyValues, retention_time, system_clock
 from nodegate.common.suggestions import did_you_mean
 from nodegate.context import GatewayContext
@@ -25,9 +25,11 @@ from nodegate.core.api_keys import (
     day_of,
     has_lost_access,
 )
+from nodegate.core.joining import capacity_of
 from nodegate.core.policy.values import ApiKey, key_hash
 from nodegate.core.views.api_keys import IssuedKey, KeyRow, key_row
 from nodegate.core.views.key_usage import Dimension, UsageDocument
+from nodegate.core.views.models import MembershipRow
 from nodegate.core.views.own_usage import OwnUsage, own_usage
 from nodegate.gateway.api_keys.meter import UsageMeter
 from nodegate.gateway.api_keys.notices import KeyNotices
@@ -86,6 +88,7 @@ class ApiKeyService:
         self._publishing = asyncio.Lock()
         self._enforced: tuple[Mapping[str, EnforcedKey], float] | None = None  # and as of when
         self._published: Mapping[str, KeyRecord] = {}
+        self._pool_keys: Sequence[KeyRecord] = ()
         self._cleaned_on: date | None = None
         self._faults: dict[str, str] = {}
 
@@ -163,6 +166,20 @@ class ApiKeyService:
             return _policy_row(name, key, totals)
         record = self._require(name, self._store.records.get(name))
         return key_row(self._store.effective(record), totals, self._clock.now())
+
+    def memberships(self) -> tuple[MembershipRow, ...]:
+        totals = self._recent_totals[1] if self._recent_totals else {}
+        return tuple(
+            MembershipRow(
+                page=record.settings.note,
+                pools=record.settings.pools,
+                key=record.name,
+                capacity=capacity_of(record.settings.per_10s),
+                calls_today=totals.get(record.name, _NO_CALLS).day,
+            )
+            for record in self._pool_keys
+            if record.state(self._clock.now()) == "active"
+        )
 
     def enforced_version(self, name: str) -> str:
         record = self._published.get(name)
@@ -369,6 +386,7 @@ class ApiKeyService:
             plans = dict(self._store.plans.records)
             await self._files.publish([each.enforced for each in records.values()], others, day)
             self._published = records
+            self._pool_keys = [each for name, each in records.items() if name.startswith(POOL_KEY_PREFIX)]
             self._published_plans = plans
 
     async def _close_tunnels(self, now: float) -> None:

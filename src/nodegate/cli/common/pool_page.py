@@ -1,0 +1,83 @@
+"""Client for another gateway's registration page (`web.portal.members`), whose responses are not trusted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from http import HTTPStatus
+from typing import TypeVar
+
+import httpx
+from pydantic import BaseModel, ValidationError
+
+from nodegate.common.errors import Malformed, Refused, Unavailable
+from nodegate.core.joining import Member, Offer
+
+M = TypeVar("M", bound=BaseModel)
+
+MAX_RESPONSE_BYTES = 16_384
+
+
+class _Error(BaseModel):
+    error: str
+
+
+@dataclass(frozen=True)
+class PoolPage:
+    """Methods raise Unavailable, Refused with the pool's reason, or Malformed if another server responds."""
+
+    url: str
+    timeout: float = 60.0
+    local_address: str | None = None
+
+    def offer(self) -> Offer:
+        return self._call(Offer, "GET", "offer")
+
+    def register(self, form: Mapping[str, str]) -> Member:
+        return self._call(Member, "POST", "members", form)
+
+    def member(self, key: str) -> Member:
+        return self._call(Member, "GET", f"members/{key}")
+
+    def refresh(self, key: str) -> Member:
+        """Have the pool read the key's current state from this gateway."""
+        return self._call(Member, "POST", f"members/{key}/refresh")
+
+    def _call(self, model: type[M], verb: str, path: str, form: Mapping[str, str] | None = None) -> M:
+        try:
+            status, body = asyncio.run(self._send(verb, path, form))
+        except TimeoutError as error:
+            raise Unavailable(f"{self.url} did not respond within {self.timeout:g} s") from error
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            raise Unavailable(
+                f"cannot reach {self.url}: {str(error) or 'the connection was lost'}"
+            ) from error
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise Unavailable(f"{self.url} is unavailable (status {status}); try again in a minute")
+        with suppress(ValidationError):
+            if status == HTTPStatus.OK:
+                return model.model_validate_json(body)
+            if status == HTTPStatus.FORBIDDEN and verb == "POST":
+                raise Refused(_Error.model_validate_json(body).error)
+        raise Malformed(
+            f"{self.url} is not a registration page that gateways can join (status {status}); "
+            "give the URL that the pool's page shows, such as https://pool.example.org/join"
+        )
+
+    async def _send(self, verb: str, path: str, form: Mapping[str, str] | None) -> tuple[int, bytes]:
+        """Asynchronous, for one deadline on the whole exchange. No proxy is used: the pool must see our address."""
+        transport = httpx.AsyncHTTPTransport(local_address=self.local_address)
+        headers = {"Accept-Encoding": "identity"}
+        body = b""
+        async with (
+            httpx.AsyncClient(transport=transport, headers=headers, timeout=2 * self.timeout) as client,
+            asyncio.timeout(self.timeout),
+            client.stream(verb, f"{self.url}/api/{path}", data=form) as response,
+        ):
+            async for chunk in response.aiter_raw():
+                body += chunk
+                if len(body) > MAX_RESPONSE_BYTES:
+                    break
+        return response.status_code, body

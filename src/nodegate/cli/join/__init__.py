@@ -1,0 +1,144 @@
+"""`nodegate join` and `leave`: serve in somebody else's pool."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Annotated
+
+from typer import Argument, Option
+
+from nodegate.cli.common.options import DaemonOptions, parse_span, pools
+from nodegate.cli.common.output import note
+from nodegate.cli.common.pool_page import PoolPage
+from nodegate.cli.join.choices import matching_pool, public_url
+from nodegate.cli.join.membership import Application, withdraw
+from nodegate.common.addresses import url_host_port
+from nodegate.common.errors import BadDocument, NotFound, Unavailable
+from nodegate.common.settings import checked_url
+from nodegate.common.settings.mail import checked_mailbox
+from nodegate.core.joining import DEFAULT_CAPACITY, MAX_CAPACITY, MIN_CAPACITY, Offer
+
+LocalPool = Annotated[
+    str | None,
+    Option("--pool", metavar="NAME", autocompletion=pools, help="Pool of this gateway, if it has several."),
+]
+
+
+def join(
+    page: Annotated[str, Argument(metavar="URL", help="The pool's registration page.")],
+    email: Annotated[
+        str,
+        Option(
+            metavar="ADDRESS", help="Your email address, for the confirmation and for notices of outages."
+        ),
+    ],
+    capacity: Annotated[
+        int | None,
+        Option(
+            metavar="CALLS",
+            min=MIN_CAPACITY,
+            max=MAX_CAPACITY,
+            help=f"Calls per second that the pool may send (default: as before, or {DEFAULT_CAPACITY}).",
+        ),
+    ] = None,
+    url: Annotated[
+        str | None,
+        Option("--url", metavar="URL", help="Public URL of this gateway (default: its IP address and port)."),
+    ] = None,
+    pool: LocalPool = None,
+    wait: Annotated[str, Option(metavar="DURATION", help="How long to wait for your confirmation.")] = "30m",
+    *,
+    options: DaemonOptions,
+) -> None:
+    """Let this gateway serve in a community's pool.
+
+    The pool gets an API key for what your policy allows, checks your gateway, and mails you a link. The command waits
+    until you have confirmed it; if it fails before that, the key is revoked. Run it again to change the capacity.
+    """
+    remote = PoolPage(_checked("URL", _page_url, page))
+    email = _checked("--email", checked_mailbox, email)
+    url = url and _checked("--url", checked_url, url)
+    seconds = parse_span(wait, "--wait")
+    with options.client() as daemon:
+        status = daemon.status()
+        offer = remote.offer()
+        if offer.page != remote.url:  # otherwise one pool could pass our proof on to another
+            raise BadDocument.at(
+                "URL", f"this page's address is {offer.page}; use that if it is the pool you mean"
+            )
+        local = matching_pool(offer, status.pools, pool)
+        if not local.up + local.degraded:
+            raise Unavailable(
+                f"the pool {local.name} has no healthy node yet; `nodegate nodes list` says why"
+            )
+        earlier = [
+            each for each in status.memberships if each.page == remote.url and local.name in each.pools
+        ]
+        application = Application(
+            daemon=daemon,
+            page=remote,
+            pool=local,
+            url=url or _own_url(status.endpoints.get(local.name, ""), remote, offer),
+            email=email,
+            capacity=capacity or next((each.capacity for each in earlier), DEFAULT_CAPACITY),
+        )
+        note(
+            f'Offering {application.url} to "{offer.title}", for up to {application.capacity:,} calls per second.'
+        )
+        kept = next((each.key for each in earlier if application.resume(each.key)), None)
+        key = kept or application.submit(seconds)
+        for each in earlier:
+            if each.key != key:
+                withdraw(daemon, remote, each.key)
+        note(f"{'Already a member of' if kept else 'Joined'} {remote.url}.")
+        note(application.first_check(key).text)
+
+
+def leave(
+    page: Annotated[
+        str | None,
+        Argument(metavar="[URL]", help="The pool's registration page, if you have joined several."),
+    ] = None,
+    pool: LocalPool = None,
+    *,
+    options: DaemonOptions,
+) -> None:
+    """Leave a community's pool, and revoke its API key.
+
+    The pool loses its access at once, even if it cannot be reached.
+    """
+    if page is not None:
+        page = _checked("URL", _page_url, page)
+    with options.client() as daemon:
+        memberships = daemon.status().memberships
+        chosen = [each for each in memberships if page in {None, each.page} and pool in {None, *each.pools}]
+        joined = ", ".join(sorted({each.page for each in memberships}))
+        if not chosen:
+            raise NotFound(f"there is no such membership; this gateway has joined {joined or 'no pool'}")
+        if len({each.page for each in chosen}) > 1:
+            raise BadDocument.at("URL", f"name the pool to leave: {joined}")
+        for each in chosen:
+            problem = withdraw(daemon, PoolPage(each.page), each.key)
+            note(f"Left {each.page}. Its key is revoked.")
+            if problem:
+                note(f"The pool lists your node until it notices that: {problem}")
+
+
+def _own_url(endpoint: str, page: PoolPage, offer: Offer) -> str:
+    if offer.client.version == 6 and ":" not in url_host_port(endpoint)[0]:
+        with suppress(Unavailable):  # the pool may have no IPv4 address
+            offer = replace(page, local_address="0.0.0.0").offer()  # noqa: S104 -- a source address
+    return public_url(endpoint, str(offer.client))
+
+
+def _page_url(text: str) -> str:
+    return checked_url(text if "://" in text else f"https://{text}")
+
+
+def _checked(option: str, check: Callable[[str], str], text: str) -> str:
+    try:
+        return check(text.strip())
+    except ValueError as error:
+        raise BadDocument.at(option, str(error)) from error

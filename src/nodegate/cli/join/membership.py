@@ -1,0 +1,128 @@
+"""Starts, changes and ends a membership, so that no failure leaves a working key without a registration."""
+
+from __future__ import annotations
+
+import secrets
+import signal
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+
+from nodegate.cli.common.client import AdminClient
+from nodegate.cli.common.output import note
+from nodegate.cli.common.pool_page import PoolPage
+from nodegate.common.errors import NodegateError, NotFound, Refused, Unavailable
+from nodegate.common.model import Instant
+from nodegate.core.joining import Member, key_name_prefix, rate_limits
+from nodegate.core.views.api_keys import IssuedKey
+from nodegate.core.views.formats import iso, span
+from nodegate.core.views.models import PoolRow
+
+POLL_INTERVAL = 1.0
+FIRST_CHECK_TIMEOUT = 60.0
+EXPIRY_MARGIN = 120.0
+"""Seconds by which an unconfirmed key outlasts the wait. It expires by itself if the command is killed."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Application:
+    """The offer of the local `pool`, at `url`, to the pool behind `page`."""
+
+    daemon: AdminClient
+    page: PoolPage
+    pool: PoolRow
+    url: str
+    email: str
+    capacity: int
+
+    @property
+    def key_prefix(self) -> str:
+        return key_name_prefix(self.page.url, self.url, self.email)
+
+    def resume(self, key: str) -> bool:
+        """Keep an earlier key, with the new capacity. False if its registration differs or has ended."""
+        if not key.startswith(self.key_prefix) or not self.page.member(key).is_open:
+            return False
+        self.daemon.send("PATCH", "keys", key, document={**rate_limits(self.capacity), "expires_at": None})
+        member = self.page.refresh(key)
+        # Only a lost secret needs a new registration, which costs the node its probation.
+        if member.problem and "key-unknown" not in member.problem:
+            raise Unavailable(f"{member.problem}; run this command again to give the pool the capacity")
+        return member.is_open and not member.problem
+
+    def submit(self, wait: float) -> str:
+        """Register with a new key, wait for the owner's confirmation, and return the key's name."""
+        key = self.key_prefix + secrets.token_hex(6)
+        settings = {
+            "name": key,
+            "note": self.page.url,
+            "pools": [self.pool.name],
+            "expires_at": iso(Instant(time.time() + wait + EXPIRY_MARGIN)),
+            **rate_limits(self.capacity),
+        }
+        with self._revoked_on_failure(key):
+            secret = self.daemon.call(IssuedKey, "POST", "keys", document=settings).secret
+            kind = self.pool.kinds[0]
+            self.page.register(
+                {"email": self.email, "url": self.url, "kind": kind, "name": key, "secret": secret}
+            )
+            note(f"The pool has checked your gateway. Open the link in its mail to {self.email}.")
+            note(f"Waiting up to {span(wait)}; Ctrl-C cancels.")
+            member = self._poll(key, lambda member: member.state != "unconfirmed", wait)
+            if member.state == "unconfirmed":
+                raise Unavailable(
+                    "no confirmation arrived; check the address and your spam folder, then try again"
+                )
+            if not member.is_open:
+                raise Refused(member.text)
+            self.daemon.send("PATCH", "keys", key, document={"expires_at": None})
+        return key
+
+    def first_check(self, key: str) -> Member:
+        """The registration, once the pool has judged the node's health or waits for its operator."""
+        pending = {"approved", "joining", "checking"}
+        return self._poll(key, lambda member: member.status not in pending, FIRST_CHECK_TIMEOUT)
+
+    def _poll(self, key: str, is_done: Callable[[Member], bool], seconds: float) -> Member:
+        deadline = time.monotonic() + seconds
+        while time.monotonic() < deadline:
+            with suppress(Unavailable):  # the pool may be restarting
+                if is_done(member := self.page.member(key)):
+                    return member
+            time.sleep(POLL_INTERVAL)
+        return self.page.member(key)
+
+    @contextmanager
+    def _revoked_on_failure(self, key: str) -> Iterator[None]:
+        signals = [
+            each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) is signal.SIG_DFL
+        ]
+        for each in signals:
+            signal.signal(each, signal.default_int_handler)
+        try:
+            yield
+        except BaseException:
+            try:
+                withdraw(self.daemon, self.page, key)
+                note("Not joined. The new key is revoked.")
+            except NotFound:
+                note("Not joined.")
+            except NodegateError as error:
+                note(f"Not joined. The key {key} expires by itself; it could not be revoked: {error}")
+            raise
+        finally:
+            for each in signals:
+                signal.signal(each, signal.SIG_DFL)
+
+
+def withdraw(daemon: AdminClient, page: PoolPage, key: str) -> str:
+    """Revoke the key, and tell the pool. Returns why that still has the registration, or ""."""
+    daemon.send("DELETE", "keys", key)
+    try:
+        member = page.refresh(key)
+    except NodegateError as error:
+        return str(error)
+    if member.is_open:
+        return member.problem or "one of your gateways still accepts the key"
+    return ""
