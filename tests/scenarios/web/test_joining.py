@@ -215,6 +215,10 @@ async def test_all_wallets_are_served_within_each_owners_allowlist_and_capacity(
             await strict.api("DELETE", f"/api/v1/keys/{membership['key']}")
             assert await statuses(BALANCE) == {200}
 
+            # The tip selections have used more than the new limit.
+            email = f"{node_id(large)}@example.org"
+            assert (await large.cli("join", pool.page, "--email", email, "--capacity", "10")).code == 0
+
 
 async def test_a_join_that_fails_leaves_no_key_and_no_registration(mails: MailServer) -> None:
     pool = Pool(Gateway(toml=f'{QUICK}kind = "hornet"\n', start=False), mails)

@@ -37,6 +37,9 @@ TERMS = ":terms"
 QUOTA = ":quota"
 """Key suffixes after `NODE/`: the provider's terms, and the call count at which traffic stops. Not valid header names."""
 
+VOLUNTEER = ":volunteer"
+"""The entry that marks a third party's node with limits."""
+
 GUARDED_POOL = ":pool"
 """Key suffix after `NODE/`: the pool of a provider's node, if it has a policy whose error table applies."""
 

@@ -18,7 +18,7 @@ from nodegate.common.model import (
     quotas_of,
     total_usage,
 )
-from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, TERMS
+from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, TERMS, VOLUNTEER
 from nodegate.core.facts import ReconcileFacts
 
 SHORT_COOLDOWN_SECONDS = 5.0
@@ -113,6 +113,8 @@ def terms_entries(node: Node, policy: str | None, limits: Mapping[str, int]) -> 
             ",".join(provider.methods),
         )
         entries[f"{node.id}/{TERMS}"] = "|".join(map(str, fields))
+        if node.is_third_party:
+            entries[f"{node.id}/{VOLUNTEER}"] = "1"
         if node.id in limits:
             entries[f"{node.id}/{QUOTA}"] = str(limits[node.id])
     if policy and node.is_provider:

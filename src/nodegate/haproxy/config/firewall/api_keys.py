@@ -34,7 +34,7 @@ HEADER = "X-Api-Key"
 MIN_TARGET_WITH_KEY = len("/?apikey=")
 """Bytes, as in `credentials.splitTarget`. Checking the length is cheaper than calling the guard."""
 
-UNLESS_POOL_KEY = ("!", *cond(from_guard("account"), "-m", "sub", f"|key:{POOL_KEY_PREFIX}"))
+IF_POOL_KEY = cond(from_guard("account"), "-m", "sub", f"|key:{POOL_KEY_PREFIX}")
 """A pool stands for many clients, which it limits and bans itself. Only a valid key is named in the account."""
 
 

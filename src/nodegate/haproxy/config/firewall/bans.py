@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.haproxy.config.firewall.api_keys import UNLESS_POOL_KEY
+from nodegate.haproxy.config.firewall.api_keys import IF_POOL_KEY
 from nodegate.haproxy.config.firewall.counters import (
     BANS,
     CLIENTS_1M,
@@ -86,7 +86,7 @@ def strike_lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> Iterator[Words
     many clients."""
     # Requests during a ban do not extend it.
     is_strike = if_equals(Var.RULE, *(rule for rule in policy.suspect if rule != "banned"))
-    is_strike += UNLESS_POOL_KEY
+    is_strike += ("!", *IF_POOL_KEY)
     yield words("http-request", f"sc-inc-gpc(1,{TRACK_LONG})", "if", *is_strike)
     yield set_var(Var.REFUSALS, f"sc_gpc_rate(1,{TRACK_LONG})", *is_strike)
     is_keys_strike = (*if_found(Var.KEY_CLIENT_ID), *is_strike)

@@ -6,8 +6,10 @@ where they cost admitted requests nothing, and they are reached whatever the key
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.firewall.counters import TRACK_SHORT
+from nodegate.haproxy.config.firewall.api_keys import IF_POOL_KEY
+from nodegate.haproxy.config.firewall.counters import RATES, TRACK_RATE, TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.firewall.sharing import own_key
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_outcome, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
@@ -19,6 +21,7 @@ TRUSTED_PATH = "/nodegate/trusted"
 """Tells a registration page, by status 204, that this gateway does not limit it."""
 KEY_NAME_HEADER = "x-nodegate-key-name"
 MAX_CONNECTIONS = 8
+POOL_READS_PER_10S = 10
 
 _AFTER_KEY_CHECK = ("http-method", "path-unknown", "header-required")
 """The rules that refuse this request if nothing is wrong with its client and key."""
@@ -39,6 +42,7 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
     is_trusted = (*cond("path_end", TRUSTED_PATH), "!", *if_guard("account"))
     return (
         words("http-request", "return", "status", 204, "if", *is_trusted),
+        *_pool_lines(gateway),
         words("http-request", f"sc-add-gpc(0,{TRACK_SHORT})", policy.refused_units, "if", *here),
         words("http-request", "set-header", KEY_NAME_HEADER, f"%[{from_guard('api_key')}]", "if", *here),
         words("http-request", "allow", "if", *here),
@@ -46,4 +50,16 @@ def lines(gateway: GatewaySpec, policy: EnforcedPolicy) -> tuple[Words, ...]:
         words("retries", 0),
         # `server-template`, because `server` lines are reserved for nodes.
         words("server-template", "usage", 1, socket, "maxconn", MAX_CONNECTIONS),
+    )
+
+
+def _pool_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
+    """A joined pool has a few reads beyond its rate limit: it must learn of a lower capacity while it exceeds that."""
+    is_over = (*cond("path_end", PATH), *cond(f"var({Var.RULE})", "-m", "beg", "budget-"), *IF_POOL_KEY)
+    entry = own_key(f"{from_guard('account')},concat(|usage)", gateway.guarded.sharing)
+    is_rare = cond(f"sc_gpc0_rate({TRACK_RATE})", "le", POOL_READS_PER_10S)
+    return (
+        words("http-request", f"track-sc{TRACK_RATE}", entry, "table", RATES, "if", *is_over),
+        words("http-request", f"sc-inc-gpc0({TRACK_RATE})", "if", *is_over),
+        words("http-request", f"unset-var({Var.RULE})", "if", *is_over, *is_rare),
     )

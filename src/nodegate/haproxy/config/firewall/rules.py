@@ -211,7 +211,7 @@ def rate_limit_lines(sharing: Sharing) -> tuple[Words, ...]:
         ),
         set_var(Var.METHOD, from_guard("method"), *rated),
         set_var(
-            Var.PAIR, f"{from_guard('account')},concat(|,{Var.METHOD})", *rated, *api_keys.UNLESS_POOL_KEY
+            Var.PAIR, f"{from_guard('account')},concat(|,{Var.METHOD})", *rated, "!", *api_keys.IF_POOL_KEY
         ),
         words("http-request", f"track-sc{TRACK_RATE}", own_key(pair, sharing), "table", RATES, "if", *mine),
         words(

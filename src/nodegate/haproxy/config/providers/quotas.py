@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 
 from nodegate.common.model.node_errors import CodedError
-from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, TERMS
+from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, SECRETS, TERMS, VOLUNTEER
 from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -26,6 +26,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.contract.errors import Style, body, retry_after
+from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
 CALLS = "st_provider_calls"
@@ -52,9 +53,9 @@ PAUSING_PAGE_STATUSES = (200, 401, 404, 503)
 
 _CALL_RULES = (
     "method-", "arg-", "range-", "batch-", "body-", "cost", "head", "url-size", "path-unknown", "query", "upgrade",
-    "user-agent", "json-depth", "json-values", "key-method", "rate-overall", "concurrent", "no-node",
+    "user-agent", "json-depth", "json-values", "key-method", "rate-overall", "concurrent", "budget-", "no-node",
 )  # fmt: skip
-"""Prefixes of the rules by which a node that is itself a nodegate declines one call. A client can provoke them, so they
+"""Prefixes of the rules by which a volunteer's nodegate declines one call. A client can provoke them, so they
 start no cooldown."""
 
 _ACCESS_RULES = ("key-", "network-")
@@ -230,10 +231,13 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
 
 
 def _declined_lines() -> tuple[Words, ...]:
-    """Take a call to another node if the firewall of a nodegate has kept it from this one."""
+    """Take a call to another node if the firewall of a volunteer's nodegate has kept it from this one."""
+    is_volunteer = cond(
+        f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found"
+    )
 
     def has_rule(prefixes: Sequence[str]) -> Words:
-        return (*if_found(Var.TERMS), *cond("res.hdr(x-nodegate-rule)", "-m", "beg", *prefixes))
+        return (*cond("res.hdr(x-nodegate-rule)", "-m", "beg", *prefixes), *is_volunteer)
 
     is_locked_out = (*has_rule(_ACCESS_RULES), "!", *cond("status", REFUSED))
     return (
