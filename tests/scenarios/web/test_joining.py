@@ -215,6 +215,12 @@ async def test_all_wallets_are_served_within_each_owners_allowlist_and_capacity(
             await strict.api("DELETE", f"/api/v1/keys/{membership['key']}")
             assert await statuses(BALANCE) == {200}
 
+            # Without its daemon, the pool keeps sending calls to a volunteer that is gone.
+            await pool.gateway.terminate()
+            assert (await small.cli("down")).code == 0
+            assert await statuses(TIP_SELECTION) == {200}
+            await pool.gateway.start()
+
             # The tip selections have used more than the new limit.
             email = f"{node_id(large)}@example.org"
             assert (await large.cli("join", pool.page, "--email", email, "--capacity", "10")).code == 0

@@ -61,6 +61,8 @@ start no cooldown."""
 _ACCESS_RULES = ("key-", "network-")
 """Prefixes of its other rules that concern this gateway's access, and so all calls."""
 
+IF_VOLUNTEER = cond(f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found")
+
 _DECLINED = "x-nodegate-declined"
 """The response header with the original status of a declined call."""
 
@@ -232,18 +234,25 @@ def response_lines(external: Words, coded: Sequence[CodedError], *, has_lua: boo
 
 def _declined_lines() -> tuple[Words, ...]:
     """Take a call to another node if the firewall of a volunteer's nodegate has kept it from this one."""
-    is_volunteer = cond(
-        f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found"
-    )
 
     def has_rule(prefixes: Sequence[str]) -> Words:
-        return (*cond("res.hdr(x-nodegate-rule)", "-m", "beg", *prefixes), *is_volunteer)
+        return (*cond("res.hdr(x-nodegate-rule)", "-m", "beg", *prefixes), *IF_VOLUNTEER)
 
     is_locked_out = (*has_rule(_ACCESS_RULES), "!", *cond("status", REFUSED))
     return (
         words("http-response", "set-header", _DECLINED, "%[status]", "if", *has_rule(_CALL_RULES)),
         words("http-response", "set-status", REFUSED, "if", *has_rule(_CALL_RULES)),
         words("http-response", f"set-var({Var.REFUSAL})", "str(provider-rests)", "if", *is_locked_out),
+    )
+
+
+def unreachable_lines() -> tuple[Words, ...]:
+    """For the backend of volunteers: a failed connection declines the call, so that even a write goes to another node."""
+    content = ("content-type", "application/json", "string", body(Style.PLAIN, 503, "no node is reachable"))
+    is_own = (*cond("status", 503), *cond(f"res.hdr({_DECLINED})", "-m", "found"))
+    return (
+        words("http-error", "status", 503, *content, "hdr", _DECLINED, 503),
+        words("http-after-response", "set-status", REFUSED, "if", *is_own),
     )
 
 

@@ -47,6 +47,9 @@ _PRIVATE_HEADERS = "^(authorization|cookie|forwarded|traceparent|tracestate|x-ap
 _ADDRESS_HEADERS = "(^cf-.*|ip|ipv[46]|addr|address|forwarded-for)$"
 """Headers in which proxies report the client's address, such as `True-Client-IP`. Cloudflare's also reveal its country."""
 
+_VOLUNTEER = ".volunteer"
+"""The suffix of the backends for the gateways that have joined a pool. They mask keys too."""
+
 _NO_TIMEOUT = "2000000s"
 """Effectively none: the pool's backend has the real timeouts."""
 
@@ -78,6 +81,9 @@ def frontend(gateway: GatewaySpec) -> Frontend:
     name = upstream(Upstream.NAME)
     upgrade = cond("req.hdr(upgrade)", "-m", "found")
     backend = f"{BACKEND}%[{upstream(Upstream.TRANSPORT)}]"
+    to_volunteers = (
+        words("use_backend", backend + _VOLUNTEER, "if", *if_found(Var.KEY_FORMS), *quotas.IF_VOLUNTEER),
+    )
     coded = list(dict.fromkeys(entry for each in traffic.values() for entry in each.coded_errors))
     return Frontend(
         name=FRONTEND,
@@ -115,10 +121,15 @@ def frontend(gateway: GatewaySpec) -> Frontend:
                 *external,
             ),
             *map(_header, headers),
+            *(to_volunteers if _has_volunteers(gateway) else ()),
             words("use_backend", backend + key_mask.MASKED, "if", *if_found(Var.KEY_FORMS)),
             words("use_backend", backend),
         ),
     )
+
+
+def _has_volunteers(gateway: GatewaySpec) -> bool:
+    return any(each.metered and each.third_parties for each in gateway.traffic.values())
 
 
 def _path() -> tuple[Words, ...]:
@@ -160,13 +171,13 @@ def _header(name: str) -> Words:
     return words("http-request", "set-header", name, f"%[{value}]", "if", *cond(value, "-m", "found"))
 
 
-def _no_error_pages() -> Iterable[Words]:
+def _no_error_pages(statuses: Iterable[int] = (502, 503, 504)) -> Iterable[Words]:
     """Send no response for an unreachable node: the pool's backend retries on another one, and knows the error format."""
-    return (words("errorfile", status, "/dev/null") for status in (502, 503, 504))
+    return (words("errorfile", status, "/dev/null") for status in statuses)
 
 
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
-    """Two backends per transport (CA files are set per server): one that masks keys, and one for nodes without a key."""
+    """The backends of each transport (CA files are set per server): for nodes without a key, with one, and for volunteers."""
     settings = gateway.settings
     ways = dict[str, Words]()
     for http2 in sorted({False, *(each.http2 for each in gateway.traffic.values())}):
@@ -194,23 +205,24 @@ def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     slowest = max(
         (pool.connect_timeout for pool in settings.pools.values()), default=settings.pool("").connect_timeout
     )
+    variants = {"": tuple(_no_error_pages()), key_mask.MASKED: (key_mask.FILTER, *_no_error_pages())}
+    if _has_volunteers(gateway):
+        variants[_VOLUNTEER] = (key_mask.FILTER, *_no_error_pages((502, 504)), *quotas.unreachable_lines())
     return tuple(
-        _backend(name, options, slowest, masked=masked)
+        _backend(name + suffix, options, slowest, lines)
         for name, options in ways.items()
-        for masked in (False, True)
+        for suffix, lines in variants.items()
     )
 
 
-def _backend(name: str, options: Words, connect_timeout: float, *, masked: bool) -> Backend:
+def _backend(name: str, options: Words, connect_timeout: float, own_lines: Iterable[Words]) -> Backend:
     lines = (
         words("timeout", "connect", milliseconds(connect_timeout)),
         words("timeout", "server", _NO_TIMEOUT),
         words("timeout", "tunnel", _NO_TIMEOUT),
         words("retries", 0),  # the pool's backend has other nodes to try
-        *_no_error_pages(),
+        *own_lines,
         # `server-template`, because `server` lines are reserved for nodes. `set-dst` supplies the address.
         words("server-template", "node", 1, "0.0.0.0:0", *options),
     )
-    if masked:
-        return Backend(name=BACKEND + name + key_mask.MASKED, lines=(key_mask.FILTER, *lines))
     return Backend(name=BACKEND + name, lines=lines)
