@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from nodegate.haproxy.contract.paths import POOL_KEY
@@ -46,6 +47,12 @@ class Guards:
             return self.for_policy(self._entries[POOL_KEY + pool])
         except (OSError, KeyError):
             return None
+
+    def policy_of(self, pool: str) -> str:
+        """The name of a pool's policy; "" if it has none."""
+        with suppress(OSError):
+            self._refresh()
+        return self._entries.get(POOL_KEY + pool, "")
 
     def _refresh(self) -> None:
         if (modified := self._file.stat().st_mtime_ns) != self._read_at:

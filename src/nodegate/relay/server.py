@@ -120,7 +120,9 @@ class Server:
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
         self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
-        self._admission = Admission(paths, self._connections.values, self._recheck)
+        self._admission = Admission(
+            paths, self._connections.values, self._recheck, self._dispatcher.guards.policy_of
+        )
         self._auditor = Auditor(Nodes(paths.evidence_socket), MembersFile(paths.members).of)
         self.http = HttpServer(self._handle, self._take_over)
         self._streams = web.Server(

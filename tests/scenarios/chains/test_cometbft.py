@@ -116,7 +116,7 @@ async def test_subscribers_share_a_node_and_are_disconnected_before_they_miss_ev
         nodes = await lab.start(4, "cometbft")
         async with Gateway(nodes, toml=WITHOUT_LAG_LIMIT) as gateway, aiohttp.ClientSession() as session:
             await gateway.until_serving(*ids(nodes))
-            for fault in ("fork", "refuse", "reload"):
+            for fault in ("fork", "refuse"):
                 sockets = [await session.ws_connect(f"{gateway.url}/websocket") for _ in range(2)]
                 for number, socket in enumerate(sockets):
                     await socket.send_json(call("subscribe", number, query=NEW_BLOCKS))
@@ -129,13 +129,14 @@ async def test_subscribers_share_a_node_and_are_disconnected_before_they_miss_ev
                 (source,) = [node for node in nodes if node.simulated.subscribers]
                 assert len(source.simulated.subscribers) == 1
 
-                if fault == "reload":
+                if fault == "fork":  # the daemon has to find the WebSocket in the old worker
                     gateway.config.write_text(
                         gateway.config.read_text().replace("max_lag", "connect_timeout = 3\nmax_lag")
                     )
                     assert (await gateway.cli("reload")).code == 0
-                else:
-                    await lab.fault(source.id, fault)
+                    for socket in sockets:
+                        assert "result" in await response_to(socket, call("health", 7))
+                await lab.fault(source.id, fault)
                 for socket in sockets:
                     assert is_gapless(await heights_until_closed(socket))
                 await until(

@@ -393,6 +393,7 @@ class Daemon:
         """Apply changed settings to HAProxy. Raises Refused, with HAProxy unchanged, if it rejects them."""
         self.outliers.inherit(previous.outliers)
         self.driver.outcomes.inherit(previous.driver.outcomes)
+        self.driver.old_workers.inherit(previous.driver.old_workers)
         await self.reconciler.inherit(previous.reconciler)
         if self.settings is previous.settings:  # a rollback, which must not read changed policy files
             self.policies.inherit(previous.policies)
@@ -431,6 +432,7 @@ class Daemon:
             "audit spool": lambda: collect_forever(self.directory.path, self.alerting),
             "alerts": self.alerting.outboxes.run,
             "certificate": lambda: watch_certificate(self.driver, self.alerting, self.clock),
+            "old HAProxy workers": self.driver.old_workers.run,
             "HAProxy watchdog": lambda: watch(
                 self.driver.paths,
                 lambda: self.driver.pid,

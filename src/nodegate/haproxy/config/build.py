@@ -34,8 +34,8 @@ needs; beyond that, buffers move back and forth between threads."""
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """Permissions of the runtime socket, including taking over the listeners."""
 
-HARD_STOP_TIMEOUT = "10m"
-"""How long a worker that a reload replaced may keep serving its connections (long-lived WebSockets)."""
+MAX_RELOADS = 2**31 - 1
+"""Reloads that a worker may outlive. The daemon limits old workers instead (`runtime.old_workers`)."""
 
 KEEP_ALIVE_TIMEOUT = 60.0
 """Seconds that the internal listeners keep an idle connection. Clients have `gateway.keep_alive_timeout`."""
@@ -102,8 +102,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
         words("maxconn", settings.gateway.maxconn + listeners.RESERVED_CONNECTIONS),
-        words("hard-stop-after", HARD_STOP_TIMEOUT),
-        words("mworker-max-reloads", 20),
+        words("mworker-max-reloads", MAX_RELOADS),
         words("tune.bufsize", max(buffers)),
         words("tune.memory.hot-size", HOT_MEMORY_BYTES),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.

@@ -7,6 +7,7 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from nodegate.common.errors import Malformed
 from nodegate.common.model.lanes import EVENTS_LANE, MAIN_LANE, pool_and_lane
 from nodegate.haproxy.config.relay import grpc
 from nodegate.haproxy.config.relay.handover import CALLS
@@ -16,6 +17,10 @@ from nodegate.haproxy.protocol.wire import check_reply
 
 SHOW_STREAMS = "show sess all"
 
+LIST_STREAMS = "show sess"
+"""One line for each stream: a tenth of the size."""
+
+_PATH = re.compile(r" fe=(\S+) be=(\S+) srv=(\S+)")
 _START = re.compile(r"^(?=0x[0-9a-f]+: )", re.MULTILINE)
 _ROUTE = re.compile(
     r"^  frontend=(?P<frontend>\S+)(?:.* listener=(?P<listener>\S+))?.*\n  backend=(?P<backend>\S+) .*\n  server=(?P<server>\S+) ",
@@ -32,6 +37,19 @@ _TX_L7_RETRY = 0x80000
 """HAProxy's TX_L7_RETRY: the request may be retried, and is still fully buffered."""
 _TX_D_L7_RETRY = 0x100000
 """HAProxy's TX_D_L7_RETRY: a rule has forbidden that, because the request is not idempotent."""
+
+
+class StreamPath(NamedTuple):
+    frontend: str
+    backend: str
+    server: str
+
+
+def parse_paths(reply: str) -> list[StreamPath]:
+    """Parse `LIST_STREAMS`. Raises Malformed for another reply: a real one lists at least the command's own stream."""
+    if not reply.startswith("0x"):
+        raise Malformed(f"HAProxy's list of streams cannot be understood: {reply[:200]!r}")
+    return [StreamPath(*each) for each in _PATH.findall(reply)]
 
 
 class Connection(NamedTuple):

@@ -58,10 +58,12 @@ from nodegate.haproxy.runtime.firewall import BanFile, HaproxyFirewall
 from nodegate.haproxy.runtime.lifecycle import Lifecycle, read_info
 from nodegate.haproxy.runtime.logpipe import AccessLog
 from nodegate.haproxy.runtime.node_heights import NodeHeights
+from nodegate.haproxy.runtime.old_workers import OldWorkers
 from nodegate.haproxy.runtime.outcomes import OutcomeCounters
 from nodegate.haproxy.runtime.process import HaproxyProcess
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 from nodegate.haproxy.runtime.release import StreamReleaser
+from nodegate.haproxy.runtime.retention import Access
 from nodegate.haproxy.runtime.store import Store, make_private
 
 log = logging.getLogger("nodegate.dataplane")
@@ -97,6 +99,9 @@ class HaproxyDriver:
         self.cache = Cache(self._process.runtime)
         self.access_log = AccessLog(self.paths, settings.gateway.access_log_bytes)
         self.streams = StreamReleaser(self._process.runtime, settings)
+        self.old_workers = OldWorkers(self._process.master)
+        self._users = users
+        self._access: tuple[StaticConfig, Access] | None = None
         self.outcomes = OutcomeCounters(self._process.runtime, self.paths.directory / "error-counts.json")
         self.provider_counters = ProviderCounters(self._process.runtime, self.paths.quotas)
         self._exporter = Exporter(self.paths.exporter_socket)
@@ -171,6 +176,7 @@ class HaproxyDriver:
         self._known = servers
         self.pid = info.pid
         config_hash = "" if self.force_reload else parse_config_hash(info.description)
+        self.old_workers.observe(info.pid, servers, self._access_of(config_hash))
         routing = Routing(config_hash=config_hash, servers=servers, maps=maps)
         limit = max(0, info.max_connections - RESERVED_CONNECTIONS)
         return Running(
@@ -183,6 +189,15 @@ class HaproxyDriver:
             alias_key=self._store.alias_key(),
             votes=parse_votes(latency),
         )
+
+    def _access_of(self, config_hash: str) -> Access | None:
+        """How a worker with this hash admits clients; None if it has another configuration than the desired one."""
+        static = self._static
+        if config_hash != static.config_hash:
+            return None
+        if self._access is None or self._access[0] is not static:
+            self._access = static, Access.of(self._settings, static, self._users)
+        return self._access[1]
 
     async def apply(self, plan: Plan, wanted: Routing, static: StaticConfig) -> tuple[str, ...]:
         """Apply the changes in order, then persist `wanted` for HAProxy's next start. The plan was made for `static`.

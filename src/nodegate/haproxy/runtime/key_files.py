@@ -21,7 +21,7 @@ from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
 
-from nodegate.common.errors import Unavailable
+from nodegate.common.errors import Malformed, Unavailable
 from nodegate.common.model.api_keys import (
     NOTIFICATIONS,
     POOL_SEPARATOR,
@@ -34,9 +34,9 @@ from nodegate.common.model.api_keys import (
 from nodegate.common.systemfile.private import write_private
 from nodegate.haproxy.config.firewall.counters import TUNNELS
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.haproxy.protocol import wire
+from nodegate.haproxy.protocol import reports, wire
 from nodegate.haproxy.protocol.streams import SHOW_STREAMS
-from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
 from nodegate.haproxy.runtime.store import make_private
 from nodegate.haproxy.runtime.tables import read_counter
 
@@ -119,13 +119,23 @@ class KeyFiles:
 
     async def close_tunnels(self, names: Collection[str]) -> None:
         """Close the WebSockets and event streams of these keys that go directly to a node. The relay closes the others."""
-        (table,) = await self._runtime.send([wire.show_table(TUNNELS)])
-        tracked = {} if wire.is_refusal(table) else read_counter(table, "conn_cur")
-        entries = (entry.partition("|") for entry, count in tracked.items() if count)
-        if numbers := {number for name, _, number in entries if name in names}:
-            (streams,) = await self._runtime.send([SHOW_STREAMS])
-            ids = [stream for stream, number in _STREAM.findall(streams) if number in numbers]
-            await self._runtime.send([f"shutdown session {stream}" for stream in ids])
+        await _close_tunnels(self._runtime, names)
+        master = RuntimeSocket(self._paths.master_socket)
+        try:
+            for pid in reports.parse_processes(await master.ask(wire.SHOW_PROCESSES)).old_workers:
+                await _close_tunnels(WorkerSocket(master, pid), names)
+        except Malformed as error:  # the master is reloading
+            raise Unavailable(str(error)) from error
+
+
+async def _close_tunnels(worker: RuntimeSocket | WorkerSocket, names: Collection[str]) -> None:
+    (table,) = await worker.send([wire.show_table(TUNNELS)])
+    tracked = read_counter(table, "conn_cur") if " key=" in table else {}
+    entries = (entry.partition("|") for entry, count in tracked.items() if count)
+    if numbers := {number for name, _, number in entries if name in names}:
+        (streams,) = await worker.send([SHOW_STREAMS])
+        ids = [stream for stream, number in _STREAM.findall(streams) if number in numbers]
+        await worker.send([f"shutdown session {stream}" for stream in ids])
 
 
 def _line(key: EnforcedKey, others: CallTotals) -> str:

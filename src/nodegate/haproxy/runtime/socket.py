@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from nodegate.common.errors import Malformed, Unavailable
-from nodegate.haproxy.protocol.wire import PROMPT, SESSION_SETUP, split_replies
+from nodegate.haproxy.protocol.wire import PROMPT, SESSION_SETUP, split_replies, worker_command
 
 READ_TIMEOUT = 10.0
 """Seconds without any data. Replies trickle in while HAProxy works through thousands of commands."""
@@ -87,3 +87,15 @@ class RuntimeSocket:
             if len(data) > MAX_BYTES:
                 raise Unavailable(f"HAProxy sent more than {MAX_BYTES} bytes on {self.path}")
         return bytes(data)
+
+
+class WorkerSocket:
+    """Sends commands to the worker `pid` through the `master`'s socket. An old worker has no socket of its own."""
+
+    def __init__(self, master: RuntimeSocket, pid: int) -> None:
+        self._master = master
+        self._pid = pid
+
+    async def send(self, commands: Sequence[str]) -> tuple[str, ...]:
+        """As `RuntimeSocket.send`, but a refusal is not marked as one."""
+        return tuple([await self._master.ask(worker_command(self._pid, each)) for each in commands])

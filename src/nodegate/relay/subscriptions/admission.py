@@ -1,4 +1,4 @@
-"""Rechecks open WebSockets after bans and policy changes, and moves them off old HAProxy workers after a reload."""
+"""Rechecks open WebSockets after bans, policy changes and reloads of HAProxy."""
 
 from __future__ import annotations
 
@@ -16,15 +16,16 @@ from typing import NamedTuple
 import aiohttp
 
 from nodegate.common.model.clients import is_key_client
+from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions.connection import Connection
 
 CHECK_INTERVAL = 1.0
 """Seconds."""
 
-OLD_WORKER_GRACE_SECONDS, OLD_WORKER_SPREAD_SECONDS = 480.0, 60.0
-"""Seconds after a reload until clients are moved to the new worker, and over which they are spread to avoid a
-thundering herd. HAProxy ends the old worker after ten minutes."""
+UNCONFIRMED_GRACE_SECONDS, UNCONFIRMED_SPREAD_SECONDS = 480.0, 60.0
+"""Seconds after a reload until connections are closed that the new worker has not admitted, for example because their pool
+is gone, and over which that is spread to avoid a thundering herd."""
 
 MAX_CONCURRENT_RECHECKS = 20
 
@@ -36,9 +37,10 @@ _PID = re.compile(r"^Pid: (\d+)$", re.MULTILINE)
 
 
 class AdmissionState(NamedTuple):
-    """The inputs to HAProxy's decision on a connection: its policy's version, and whether a ban concerns it.
+    """The inputs to HAProxy's decision on a connection: the worker, the policy's version, and whether a ban concerns it.
     Trusted clients are served even then."""
 
+    worker: str
     version: str
     banned: bool
 
@@ -73,11 +75,13 @@ def count_to_drop(connections: int, seconds_left: float) -> int:
 @dataclass(eq=False)
 class Admission:
     """Watches `connections`. `recheck` repeats a connection's upgrade request to HAProxy and returns the status, 204
-    if it is still allowed; it raises OSError."""
+    if it is still allowed; it raises OSError. `policy_of` names a pool's current policy."""
 
     paths: Paths
     connections: Callable[[], Iterable[Connection]]
     recheck: Callable[[Connection], Awaitable[int]]
+    policy_of: Callable[[str], str]
+    _worker: str = ""  # at the last check
     _versions: dict[str, str] = field(default_factory=dict)  # by policy
     _admitted: dict[Connection, AdmissionState] = field(default_factory=dict)  # as of HAProxy's last approval
     _replaced_at: dict[str, float] = field(default_factory=dict)  # by worker, on the loop's clock
@@ -101,38 +105,39 @@ class Admission:
         commands = ["show info"]
         commands += (f"show table {table} data.gpt0 gt {int(time.time())}" for table in _BAN_TABLES)
         reply = await _run_commands(self.paths.runtime_socket, "; ".join(commands))
-        if worker := _PID.search(reply):
-            self._leave_old_workers([each for each in connections if each.worker != worker[1]])
-        changed = await self._changed(connections, Bans.parse(reply))
+        if (worker := _PID.search(reply)) is None:
+            return
+        is_reloading = self._worker not in {"", worker[1]}
+        self._worker = worker[1]
+        if is_reloading:  # for a moment, the old worker could still take a recheck
+            return
+        changed = await self._changed(connections, worker[1], Bans.parse(reply))
+        self._drop_unconfirmed(worker[1])
         for start in range(0, len(changed), MAX_CONCURRENT_RECHECKS):
             await asyncio.gather(
                 *(self._readmit(*each) for each in changed[start : start + MAX_CONCURRENT_RECHECKS])
             )
 
-    def _leave_old_workers(self, connections: list[Connection]) -> None:
-        for each in connections:
-            if each.queries:  # an old worker would keep delivering the events of a node that is ejected
-                each.drop(RELOADED, code=aiohttp.WSCloseCode.SERVICE_RESTART)
+    def _drop_unconfirmed(self, current: str) -> None:
         now = asyncio.get_running_loop().time()
-        for worker in {each.worker for each in connections}:
-            old = [each for each in connections if each.worker == worker]
-            seconds_left = (
-                self._replaced_at.setdefault(worker, now)
-                + OLD_WORKER_GRACE_SECONDS
-                + OLD_WORKER_SPREAD_SECONDS
-                - now
-            )
-            if seconds_left >= OLD_WORKER_SPREAD_SECONDS:
+        workers = {state.worker for state in self._admitted.values()} - {current}
+        self._replaced_at = {worker: self._replaced_at.get(worker, now) for worker in workers}
+        for worker, replaced_at in self._replaced_at.items():
+            old = [each for each, state in self._admitted.items() if state.worker == worker]
+            seconds_left = replaced_at + UNCONFIRMED_GRACE_SECONDS + UNCONFIRMED_SPREAD_SECONDS - now
+            if seconds_left >= UNCONFIRMED_SPREAD_SECONDS:
                 continue
             for each in old[: count_to_drop(len(old), seconds_left)]:
                 each.drop(RELOADED, code=aiohttp.WSCloseCode.SERVICE_RESTART)
 
     async def _changed(
-        self, connections: list[Connection], bans: Bans
+        self, connections: list[Connection], worker: str, bans: Bans
     ) -> list[tuple[Connection, AdmissionState]]:
         """The connections whose state has changed since HAProxy admitted them."""
         versions = {policy: await self._version(policy) for policy in {each.policy for each in connections}}
-        states = {each: AdmissionState(versions[each.policy], bans.concern(each)) for each in connections}
+        states = {
+            each: AdmissionState(worker, versions[each.policy], bans.concern(each)) for each in connections
+        }
         self._admitted = {
             each: self._admitted.get(each) or self._first_state(each, state) for each, state in states.items()
         }
@@ -142,7 +147,7 @@ class Admission:
     def _first_state(self, connection: Connection, now: AdmissionState) -> AdmissionState:
         """The state of a connection that was admitted since the last check, possibly just before a policy change."""
         version = connection.policy_version or self._versions.get(connection.policy, now.version)
-        return AdmissionState(version, banned=False)
+        return AdmissionState(connection.worker, version, banned=False)
 
     async def _version(self, policy: str) -> str:
         async with self._exporter.get(f"http://haproxy/policy/{policy}") as response:
@@ -152,6 +157,8 @@ class Admission:
 
     async def _readmit(self, connection: Connection, state: AdmissionState) -> None:
         """Drop the connection if HAProxy now refuses it. After an inconclusive response, the next check retries."""
+        if state.worker != self._admitted[connection].worker and not self._follow_pool(connection):
+            return
         try:
             status = await self.recheck(connection)
         except (OSError, aiohttp.ClientError, TimeoutError):
@@ -163,6 +170,21 @@ class Admission:
                 connection.drop("this client is banned")
         elif status < HTTPStatus.INTERNAL_SERVER_ERROR:
             connection.drop("the policy has changed")
+
+    def _follow_pool(self, connection: Connection) -> bool:
+        """Adopt the policy that a reload has given the connection's pool. False if the pool is gone, or has another kind."""
+        policy = self.policy_of(connection.pool)
+        if not is_same_kind(policy, connection.policy):
+            return False
+        if policy != connection.policy:
+            connection.policy = policy
+            connection.headers = {**connection.headers, ROUTE: f"{connection.pool}/0/{policy}"}
+        return True
+
+
+def is_same_kind(policy: str, other: str) -> bool:
+    """A policy's name is `KIND` or `KIND:POOL`."""
+    return policy.partition(":")[0] == other.partition(":")[0]
 
 
 async def _run_commands(path: Path, commands: str) -> str:

@@ -87,7 +87,7 @@ _Key = tuple[str, str, str]
 
 
 def _key(connection: Connection, query: str) -> _Key:
-    """Clients of a new HAProxy worker must not share a WebSocket that an old worker carries."""
+    """Clients of a new HAProxy worker must not depend on an old one, which may be stopped first."""
     return connection.worker, connection.pool, query
 
 

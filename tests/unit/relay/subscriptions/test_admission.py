@@ -10,7 +10,7 @@ from aiohttp import ClientConnectionError, WSCloseCode, web
 
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions import admission
-from nodegate.relay.subscriptions.admission import OLD_WORKER_SPREAD_SECONDS, Admission, count_to_drop
+from nodegate.relay.subscriptions.admission import UNCONFIRMED_SPREAD_SECONDS, Admission, count_to_drop
 from nodegate.relay.subscriptions.connection import Connection
 from support import until
 
@@ -24,6 +24,7 @@ class Haproxy:
         self.banned: tuple[str, ...] = ()
         self.origin = 1
         self.version: str | None = "a"
+        self.policy = "evm"
         self.looks = 0
         self.statuses: dict[str, int | None] = {}
         self.asked: list[str] = []
@@ -41,7 +42,8 @@ class Haproxy:
                 worker="1",
                 policy_version=policy_version,
                 dropped=False,
-                queries=set(),
+                pool="main",
+                headers={},
             )
         )
         return self.connections[-1]
@@ -77,34 +79,51 @@ async def haproxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncItera
     loop = asyncio.get_running_loop()
     exporter = await loop.create_unix_server(web.Server(haproxy.exporter), paths.exporter_socket)
     async with await asyncio.start_unix_server(haproxy.runtime, paths.runtime_socket), exporter:
-        looking = Admission(paths, lambda: haproxy.connections, haproxy.ask_again)
+        looking = Admission(paths, lambda: haproxy.connections, haproxy.ask_again, lambda _: haproxy.policy)
         task = asyncio.create_task(looking.run())
         yield haproxy
         task.cancel()
         await looking.close()
 
 
-async def test_clients_of_an_old_worker_are_closed_with_service_restart(
-    haproxy: Haproxy, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("policy", ["evm", "evm:main"])
+async def test_a_reload_closes_only_the_connections_that_the_new_worker_refuses(
+    haproxy: Haproxy, monkeypatch: pytest.MonkeyPatch, policy: str
+) -> None:
+    kept, refused = map(haproxy.connect, ("kept", "refused"))
+    haproxy.statuses["refused"] = 403
+    haproxy.worker = "2"
+    haproxy.policy = policy
+    await until(lambda: refused.drop.called)
+    monkeypatch.setattr(admission, "UNCONFIRMED_GRACE_SECONDS", -UNCONFIRMED_SPREAD_SECONDS)
+    await haproxy.pass_looks()
+    kept.drop.assert_not_called()
+    assert (kept.policy, haproxy.asked.count("kept")) == (policy, 1)
+
+
+@pytest.mark.parametrize("policy", ["", "beacon"])
+async def test_clients_of_a_pool_that_stays_away_are_closed_with_service_restart(
+    haproxy: Haproxy, monkeypatch: pytest.MonkeyPatch, policy: str
 ) -> None:
     connection = haproxy.connect("a client")
     haproxy.worker = "2"
+    haproxy.policy = policy
     await haproxy.pass_looks()
     connection.drop.assert_not_called()
-    monkeypatch.setattr(admission, "OLD_WORKER_GRACE_SECONDS", -OLD_WORKER_SPREAD_SECONDS)
+    monkeypatch.setattr(admission, "UNCONFIRMED_GRACE_SECONDS", -UNCONFIRMED_SPREAD_SECONDS)
     await until(lambda: connection.drop.called)
     assert connection.drop.call_args.kwargs == {"code": WSCloseCode.SERVICE_RESTART}
 
 
 @pytest.mark.parametrize("connections", [1, 50, 10_000])
-def test_clients_of_an_old_worker_are_closed_gradually(connections: int) -> None:
-    most = count_to_drop(connections, OLD_WORKER_SPREAD_SECONDS)
+def test_unconfirmed_clients_are_closed_gradually(connections: int) -> None:
+    most = count_to_drop(connections, UNCONFIRMED_SPREAD_SECONDS)
     left = connections
-    for seconds in range(int(OLD_WORKER_SPREAD_SECONDS), 0, -1):
+    for seconds in range(int(UNCONFIRMED_SPREAD_SECONDS), 0, -1):
         dropped = count_to_drop(left, seconds)
         assert dropped <= most
         left -= dropped
-    assert (most <= connections / OLD_WORKER_SPREAD_SECONDS + 1, left) == (True, 0)
+    assert (most <= connections / UNCONFIRMED_SPREAD_SECONDS + 1, left) == (True, 0)
 
 
 async def test_connections_are_rechecked_only_under_a_new_policy_and_until_all_are_decided(

@@ -32,6 +32,10 @@ KEEP_ALIVE_SHARE = 0.75
 CLEAR_HTTP2 = words("no", "option", "disable-h2-upgrade")
 """Makes a frontend accept HTTP/2 without TLS (h2c), which HAProxy detects by its preface."""
 
+RETIRED_ACL, RETIRED = 1_000_000, "retired"
+"""The id of an ACL, and the pattern that the daemon adds to it in an old worker that must accept no further request.
+A variable would be simpler, but HAProxy's command to set one is experimental."""
+
 _HOST = re.compile(r"\*|[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]")
 
 
@@ -50,10 +54,17 @@ def clients(gateway: GatewaySpec) -> Frontend:
             *proxy_headers.id_lines(gateway),
             *_request_id(options, proxy_headers.id_format(gateway)),
             *client_address.header_lines(gateway),
+            _reject_when_retired(),
             _close_when_busy(options.maxconn),
             *request_rules(gateway, speaks_grpc=bool(gateway.grpc)),
         ),
     )
+
+
+def _reject_when_retired() -> Words:
+    """An HTTP/2 client can ignore the GOAWAY of a reload, and would keep an old worker's policy for as long as it likes."""
+    is_retired = cond(f"str({RETIRED})", "-u", RETIRED_ACL, "-m", "str", "serving")
+    return words("http-request", "reject", "if", *cond("stopping"), *is_retired)
 
 
 def _close_when_busy(maxconn: int) -> Words:

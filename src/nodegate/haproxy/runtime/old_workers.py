@@ -1,0 +1,199 @@
+"""Supervises the workers that reloads have replaced, and that still carry WebSockets or other streams.
+
+HAProxy cannot pass a connection to another process, and an old worker learns of no further change. So the daemon closes
+those of its streams that a change concerns. The relay rechecks the connections that it terminates itself.
+See docs/decisions/haproxy-process.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import mmap
+import signal
+from collections.abc import Mapping, Set
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+from pathlib import Path
+
+from nodegate.common.errors import NodegateError
+from nodegate.common.model import Server, ServerState
+from nodegate.common.model.lanes import BACKEND_PREFIX, backend_name, pool_and_lane
+from nodegate.haproxy.config.frontend.listeners import RETIRED, RETIRED_ACL
+from nodegate.haproxy.config.relay.subscriptions import FRONTEND
+from nodegate.haproxy.protocol import reports, wire
+from nodegate.haproxy.protocol.streams import (
+    LIST_STREAMS,
+    SHOW_STREAMS,
+    StreamPath,
+    end_stream,
+    parse_paths,
+    parse_streams,
+)
+from nodegate.haproxy.runtime.alive import send_signal
+from nodegate.haproxy.runtime.changes import Key
+from nodegate.haproxy.runtime.retention import Access, WorkerLoad, surplus
+from nodegate.haproxy.runtime.socket import RuntimeSocket, WorkerSocket
+
+log = logging.getLogger("nodegate.dataplane")
+
+CHECK_INTERVAL = 1.0
+"""Seconds."""
+
+GRACE_SECONDS = 600.0
+"""Time for a replaced worker's requests to finish. Then it is *retired*, and accepts no further ones."""
+
+LIST_INTERVAL = 30.0
+"""Seconds between two listings of a worker's streams, which may be thousands and seldom change."""
+
+MAX_TIMEOUTS = 2
+"""In a row, before a worker is killed. Each leaves one of the master's ten connections occupied."""
+
+
+@dataclass(slots=True)
+class _OldWorker:
+    """`paths` are those of its streams that lead to nodes. Times are on the event loop's clock."""
+
+    pid: int
+    replaced_at: float
+    listed_at: float = -inf
+    streams: int = 0
+    paths: Set[StreamPath] = frozenset()
+    drained_at: dict[StreamPath, float] = field(default_factory=dict)
+    is_retired: bool = False
+    timeouts: int = 0
+
+
+class OldWorkers:
+    """Reaches them through the `master`'s socket."""
+
+    def __init__(self, master: RuntimeSocket) -> None:
+        self._master = master
+        self._workers: dict[int, _OldWorker] = {}
+        self._admitted_by: dict[int, Access] = {}  # by worker; unknown if it predates this daemon
+        self._access: Access | None = None
+        self._servers: Mapping[Key, Server] = {}
+        self._pid: int | None = None
+        self._checked_pid: int | None = None
+
+    def inherit(self, previous: OldWorkers) -> None:
+        self._workers = previous._workers
+        self._admitted_by = previous._admitted_by
+        self._access = previous._access
+
+    def observe(self, pid: int, servers: Mapping[Key, Server], access: Access | None) -> None:
+        """Record the current worker's state. `access` is None unless it runs the desired configuration."""
+        self._pid = pid
+        self._servers = servers
+        if access is not None:
+            self._access = access
+            self._admitted_by[pid] = access
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL)
+            if self._pid is not None and (self._workers or self._pid != self._checked_pid):
+                with suppress(NodegateError):  # the master drops its connections at a reload
+                    await self.check(asyncio.get_running_loop().time())
+
+    async def check(self, now: float) -> None:
+        """Close the streams that must end, and enforce the bounds. Raises NodegateError if the master does not respond."""
+        current = self._pid
+        known = {*self._workers, *self._admitted_by}
+        found = reports.parse_processes(await self._master.ask(wire.SHOW_PROCESSES))
+        self._checked_pid = current
+        for pid in known.difference(found.workers, found.old_workers):
+            self._workers.pop(pid, None)
+            self._admitted_by.pop(pid, None)
+        for pid in found.old_workers:
+            await self._supervise(self._workers.setdefault(pid, _OldWorker(pid, now)), now)
+        loads = (
+            WorkerLoad(each.pid, each.is_retired, each.streams, _private_bytes(each.pid))
+            for each in self._workers.values()
+            if now - each.replaced_at >= LIST_INTERVAL  # most workers finish their requests and exit before
+        )
+        for pid in surplus(loads):
+            _stop(self._workers[pid], "the old workers exceed their limit in number or memory")
+
+    async def _supervise(self, worker: _OldWorker, now: float) -> None:
+        socket = WorkerSocket(self._master, worker.pid)
+        try:
+            await self._update(worker, socket, now)
+            await self._release(worker, socket, now)
+        except NodegateError as error:  # usually it has just exited
+            worker.timeouts += isinstance(error.__cause__, TimeoutError)
+            if worker.timeouts >= MAX_TIMEOUTS:
+                _stop(worker, "it does not respond", signal.SIGKILL)
+            return
+        worker.timeouts = 0
+        old = self._admitted_by.get(worker.pid)
+        if worker.is_retired and old and self._access and not self._access.keeps_listeners(old):
+            _stop(worker, "a listen address or a trusted proxy was removed")
+
+    async def _update(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
+        if now - worker.listed_at < LIST_INTERVAL:
+            return
+        if not worker.is_retired and now - worker.replaced_at >= GRACE_SECONDS:
+            # Read back, because a command that a reload interrupts has the same empty reply as one that succeeds.
+            _, patterns = await socket.send([f"add acl #{RETIRED_ACL} {RETIRED}", f"show acl #{RETIRED_ACL}"])
+            worker.is_retired = RETIRED in patterns
+        (reply,) = await socket.send([LIST_STREAMS])
+        paths = parse_paths(reply)
+        worker.streams = len(paths)
+        worker.paths = {each for each in paths if each.backend.startswith(BACKEND_PREFIX)}
+        worker.listed_at = now
+
+    async def _release(self, worker: _OldWorker, socket: WorkerSocket, now: float) -> None:
+        """Close streams as `release` does in the current worker, and those of pools that may no longer admit them."""
+        states = {path: self._state_of(path) for path in worker.paths}
+        drained = (path for path, state in states.items() if state is ServerState.DRAIN)
+        worker.drained_at = {path: worker.drained_at.get(path, now) for path in drained}
+        ending = {
+            (path.backend, path.server, path.frontend == FRONTEND)
+            for path, state in states.items()
+            if state is ServerState.MAINT or self._has_expired(worker, path, now)
+        }
+        if not ending:
+            return
+        (reply,) = await socket.send([SHOW_STREAMS])
+        streams = await asyncio.to_thread(parse_streams, reply, {each[:2] for each in ending})
+        concerned = (each for each in streams if (each.backend, each.server, each.internal) in ending)
+        await socket.send([end_stream(each) for each in concerned if each.long_lived or worker.is_retired])
+        worker.listed_at = -inf
+
+    def _has_expired(self, worker: _OldWorker, path: StreamPath, now: float) -> bool:
+        if path.frontend == FRONTEND:
+            return path in worker.drained_at
+        if self._access is None:
+            return worker.is_retired
+        pool, _ = pool_and_lane(path.backend)
+        if now - worker.drained_at.get(path, inf) >= self._access.settings.pool(pool).drain_timeout:
+            return True
+        old = self._admitted_by.get(worker.pid)
+        return worker.is_retired and (old is None or not self._access.keeps_pool(old, pool))
+
+    def _state_of(self, path: StreamPath) -> ServerState:
+        """The state of the path's node in the current worker, which may have other lanes. A removed node counts as drained."""
+        backends = (path.backend, backend_name(pool_and_lane(path.backend)[0]))
+        for backend in backends:
+            if server := self._servers.get((backend, path.server)):
+                return server.state
+        for server in self._servers.values():
+            if server.host == path.server and server.backend in backends:
+                return server.state
+        return ServerState.DRAIN
+
+
+def _stop(worker: _OldWorker, reason: str, number: signal.Signals = signal.SIGTERM) -> None:
+    log.warning("stopping the old HAProxy worker %d with %d streams: %s", worker.pid, worker.streams, reason)
+    send_signal([worker.pid], number)
+
+
+def _private_bytes(pid: int) -> int:
+    """Resident memory without files and shared segments; 0 if the process is gone."""
+    try:
+        _, resident, shared, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+    except OSError:
+        return 0
+    return (resident - shared) * mmap.PAGESIZE
