@@ -3,9 +3,10 @@
 HAProxy passes such requests to it on a UNIX socket. The relay reaches nodes only through HAProxy, so limits, routing
 and the access log still apply. Like HAProxy, it outlives the daemon.
 
-- `server`: the HTTP server, which routes each request to one of the next three. Start reading here.
+- `server`: the HTTP server, which routes each request to one of the next four. Start reading here.
 - `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`. `executor` repeats failed calls.
 - `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
+- `event_streams`: beacon event streams.
 - `grpc`: gRPC-Web and gRPC streams.
 - `http`: the HTTP server and client on the sockets to HAProxy.
 - `memory`: the budget that everything held for a client counts against.
@@ -27,6 +28,6 @@ Every handler keeps these invariants:
 BACKLOG = 4096
 """The listen backlog for connections from HAProxy."""
 
-REVISION = 10
+REVISION = 11
 """Of the relay's sockets and headers. Raise it when HAProxy or the daemon needs something new from the relay: a running relay
 of another revision is replaced, even if it has the same version."""

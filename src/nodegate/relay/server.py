@@ -23,6 +23,7 @@ from nodegate.haproxy.contract.headers import (
     CLIENT,
     CLIENT_NETWORK,
     CONNECTION,
+    EVENT_STREAM,
     GRPC,
     HEIGHTS,
     LOG_INDEX,
@@ -39,6 +40,7 @@ from nodegate.relay.audits.auditor import Auditor
 from nodegate.relay.billing import Bill
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.compat import CompatibleClient
+from nodegate.relay.event_streams import EventStream
 from nodegate.relay.grpc.server import GrpcProxy
 from nodegate.relay.http.messages import MAX_HEAD_BYTES
 from nodegate.relay.http.server import HttpServer, Request
@@ -70,7 +72,7 @@ from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.requests.sender import Sender, call_headers, policy_of
 from nodegate.relay.revocation import Revocations
-from nodegate.relay.subscriptions.admission import Admission
+from nodegate.relay.subscriptions.admission import Admission, Admitted
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
 from nodegate.relay.subscriptions.follower import Follower, keep_running
@@ -113,6 +115,7 @@ class Server:
         self._paths = paths
         self._followers: dict[str, Follower] = {}
         self._connections: dict[str, Connection] = {}
+        self._event_streams: set[EventStream] = set()
         self._names = count(1)
         self._budget = MemoryBudget()
         self._calls = SubscriptionCalls(self._follower, self._budget, paths.reads_socket)
@@ -120,9 +123,7 @@ class Server:
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
         self._grpc = GrpcProxy(paths, self._budget)
         self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
-        self._admission = Admission(
-            paths, self._connections.values, self._recheck, self._dispatcher.guards.policy_of
-        )
+        self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
         self._auditor = Auditor(Nodes(paths.evidence_socket), MembersFile(paths.members).of)
         self.http = HttpServer(self._handle, self._take_over)
         self._streams = web.Server(
@@ -140,6 +141,8 @@ class Server:
             await self._dispatcher.handle(request)
         elif _is_recheck(request):
             await request.respond(HTTPStatus.NO_CONTENT, {})
+        elif EVENT_STREAM in request.headers:
+            await self._event_stream(request)
         elif LOG_INDEX in request.headers:
             await self._log_index(request)
         elif request.method == "POST":
@@ -157,7 +160,7 @@ class Server:
         """aiohttp serves WebSockets and gRPC, for which HAProxy uses connections of their own."""
         headers = request.headers
         self._gateway.accept(headers)
-        if HEIGHTS in headers or _is_recheck(request):
+        if HEIGHTS in headers or EVENT_STREAM in headers or _is_recheck(request):
             return None
         if GRPC in headers or "upgrade" in headers:
             return self._streams()
@@ -188,8 +191,10 @@ class Server:
         await asyncio.gather(keep_running(self._calls.expire), keep_running(self._admission.run))
 
     async def disconnect(self) -> None:
-        """End gRPC streams and WebSockets, asking their clients to reconnect."""
+        """End gRPC streams, event streams and WebSockets, asking their clients to reconnect."""
         self._grpc.close()
+        for stream in self._event_streams:
+            stream.drop("connect again")
         connections = list(self._connections.values())
         for count_closed, connection in enumerate(connections, 1):
             connection.drop("connect again", code=aiohttp.WSCloseCode.SERVICE_RESTART)
@@ -218,6 +223,9 @@ class Server:
     def _open(self) -> list[Connection]:
         """The connections, except dropped ones whose clients may still be reading the reason."""
         return [each for each in self._connections.values() if not each.dropped]
+
+    def _admitted(self) -> list[Admitted]:
+        return [*self._connections.values(), *self._event_streams]
 
     def _follower(self, pool: str) -> Follower:
         if pool not in self._followers:
@@ -264,9 +272,20 @@ class Server:
                 await socket.close()  # or its ping timer keeps an unfinished message in memory
         return socket
 
-    async def _recheck(self, connection: Connection) -> int:
-        """Repeat the connection's upgrade request, and return HAProxy's status. If allowed, it arrives at `_handle`."""
-        headers = {**connection.headers, **_UPGRADE}
+    async def _event_stream(self, request: Request) -> None:
+        name = f"{os.getpid()}-{next(self._names)}"
+        stream = EventStream(request, name, self._gateway, self._dispatcher.guards.policy_of)
+        self._event_streams.add(stream)
+        try:
+            await stream.serve(self._budget)
+        finally:
+            self._event_streams.remove(stream)
+
+    async def _recheck(self, connection: Admitted) -> int:
+        """Repeat the connection's first request, and return HAProxy's status. If allowed, it arrives at `_handle`."""
+        headers = dict(connection.headers)
+        if isinstance(connection, Connection):
+            headers |= _UPGRADE
         async with asyncio.timeout(RECHECK_TIMEOUT):
             with await self._gateway.request(
                 "GET", connection.target, headers.items(), b"", reuse=False
@@ -409,8 +428,9 @@ async def serve_as_worker(directory: Path, listener: socket.socket, stop: asynci
 
 
 def _is_recheck(request: Request) -> bool:
-    """Whether this is the upgrade request of `Server._recheck`."""
-    return "upgrade" in request.headers and bool(request.headers.get(CONNECTION))
+    """Whether this is the request of `Server._recheck`."""
+    is_long_lived = "upgrade" in request.headers or EVENT_STREAM in request.headers
+    return is_long_lived and bool(request.headers.get(CONNECTION))
 
 
 async def _until_replaced(paths: Paths, stop: asyncio.Event) -> None:

@@ -261,8 +261,8 @@ async def test_blobs_come_from_the_one_node_that_has_them_and_event_streams_leav
             async with session(1) as own, own.get(f"{gateway.url}{EVENTS_PATH}?topics=head") as stream:
                 await stream.content.readuntil(b"\n\n")
                 await lab.fault(stream.headers["X-Nodegate-Node"], "lag", milestones=50)
-                with pytest.raises(aiohttp.ClientError):
-                    await asyncio.wait_for(stream.content.read(), TEST_TIMEOUT)
+                from_next_node = await asyncio.wait_for(stream.content.readuntil(b"\n\n"), TEST_TIMEOUT)
+                assert from_next_node.startswith(b"event: head")
 
 
 async def test_pruned_iota_objects_are_looked_up_at_the_node_that_keeps_them_longest() -> None:

@@ -26,7 +26,7 @@ async def test_validators_get_a_node_that_can_serve_them_and_receive_each_event_
 
     app = web.Application()
     app.router.add_get(EVENTS_PATH, stream)
-    runner = web.AppRunner(app)
+    runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
     await runner.setup()
     port = free_port()
     await web.TCPSite(runner, "127.0.0.1", port).start()
@@ -45,5 +45,4 @@ async def test_validators_get_a_node_that_can_serve_them_and_receive_each_event_
                 for slot in (b"7", b"8"):
                     news.put_nowait(b"event: head\ndata: " + slot + b"\n\n")
                     assert await answer.content.readuntil(b"\n\n") == b"event: head\ndata: " + slot + b"\n\n"
-                news.put_nowait(b"")
     await runner.cleanup()

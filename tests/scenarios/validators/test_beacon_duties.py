@@ -210,6 +210,8 @@ async def test_revoking_a_key_closes_its_event_streams_and_no_others() -> None:
             fleet.session.get(gateway.url + events, headers={"X-Api-Key": "in-the-policy"}) as listed,
             asyncio.timeout(TEST_TIMEOUT),
         ):
+            gateway.config.write_text(gateway.config.read_text() + '[pools.other]\nkind = "evm"\n')
+            assert (await gateway.cli("reload")).code == 0  # the streams are now in an old worker
             await gateway.api("DELETE", "/api/v1/keys/revoked")
             with pytest.raises(aiohttp.ClientError):
                 await revoked.read()

@@ -17,7 +17,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, words
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
-from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes import access, rules
 
@@ -83,6 +83,7 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     yield from registration.backends(gateway.settings)
     yield from acme.backends(gateway.settings.gateway)
     yield from subscriptions.backends(gateway)
+    yield from events.backends(gateway)
     yield from large_bodies.backends(gateway)
     if gateway.policies:
         yield finalized.reports_backend()

@@ -112,7 +112,10 @@ WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
 
 POLICY_VERSION = "x-nodegate-policy-version"
-"""The version of the policy that admitted a WebSocket."""
+"""The version of the policy that admitted a WebSocket or an event stream."""
+
+EVENT_STREAM = "x-nodegate-event-stream"
+"""To the relay: the request opens an event stream, which has to outlive its node."""
 
 GRPC = "x-nodegate-grpc"
 """Why a gRPC call goes through the relay (`nodegate.haproxy.config.relay.grpc`)."""

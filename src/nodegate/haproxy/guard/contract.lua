@@ -210,6 +210,7 @@ local Header = {
   LOGGED = "x-nodegate-logged",
   WORKER = "x-nodegate-worker",
   POLICY_VERSION = "x-nodegate-policy-version",
+  EVENT_STREAM = "x-nodegate-event-stream",
   GRPC = "x-nodegate-grpc",
   HISTORY_RETRY = "x-nodegate-history-retry",
   SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit",

@@ -118,7 +118,7 @@ class KeyFiles:
         self._digests.clear()
 
     async def close_tunnels(self, names: Collection[str]) -> None:
-        """Close the WebSockets and event streams of these keys that go directly to a node. The relay closes the others."""
+        """Close the event streams of these keys, and their WebSockets that go directly to a node. The relay closes the others."""
         await _close_tunnels(self._runtime, names)
         master = RuntimeSocket(self._paths.master_socket)
         try:

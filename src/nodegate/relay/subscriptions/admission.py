@@ -1,24 +1,23 @@
-"""Rechecks open WebSockets after bans, policy changes and reloads of HAProxy."""
+"""Rechecks open WebSockets and event streams after bans, policy changes and reloads of HAProxy."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from math import ceil
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import aiohttp
 
 from nodegate.common.model.clients import is_key_client
 from nodegate.haproxy.contract.headers import ROUTE
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.relay.subscriptions.connection import Connection
 
 CHECK_INTERVAL = 1.0
 """Seconds."""
@@ -34,6 +33,24 @@ RELOADED = "HAProxy was reloaded, connect again"
 _BAN = re.compile(r"key=(?P<client>\S+) .* gpc0=(?P<origin>\d+)")
 _BAN_TABLES = ("st_bans", "st_key_bans")
 _PID = re.compile(r"^Pid: (\d+)$", re.MULTILINE)
+
+
+class Admitted(Protocol):
+    """A client's long-lived connection. `connection.Connection` describes the attributes."""
+
+    client_id: str
+    pool: str
+    policy: str
+    policy_version: str
+    worker: str
+    target: str
+    headers: Mapping[str, str]
+    dropped: bool
+
+    @property
+    def network(self) -> str: ...
+
+    def drop(self, reason: str, code: int = ...) -> None: ...
 
 
 class AdmissionState(NamedTuple):
@@ -57,7 +74,7 @@ class Bans(NamedTuple):
         by_operator = frozenset(client for client, origin in found if origin == "0")
         return cls(frozenset(client for client, _ in found), by_operator)
 
-    def concern(self, connection: Connection) -> bool:
+    def concern(self, connection: Admitted) -> bool:
         if connection.client_id in self.clients:
             return True
         return (
@@ -74,16 +91,16 @@ def count_to_drop(connections: int, seconds_left: float) -> int:
 
 @dataclass(eq=False)
 class Admission:
-    """Watches `connections`. `recheck` repeats a connection's upgrade request to HAProxy and returns the status, 204
+    """Watches `connections`. `recheck` repeats a connection's first request to HAProxy and returns the status, 204
     if it is still allowed; it raises OSError. `policy_of` names a pool's current policy."""
 
     paths: Paths
-    connections: Callable[[], Iterable[Connection]]
-    recheck: Callable[[Connection], Awaitable[int]]
+    connections: Callable[[], Iterable[Admitted]]
+    recheck: Callable[[Admitted], Awaitable[int]]
     policy_of: Callable[[str], str]
     _worker: str = ""  # at the last check
     _versions: dict[str, str] = field(default_factory=dict)  # by policy
-    _admitted: dict[Connection, AdmissionState] = field(default_factory=dict)  # as of HAProxy's last approval
+    _admitted: dict[Admitted, AdmissionState] = field(default_factory=dict)  # as of HAProxy's last approval
     _replaced_at: dict[str, float] = field(default_factory=dict)  # by worker, on the loop's clock
 
     def __post_init__(self) -> None:
@@ -101,7 +118,7 @@ class Admission:
     async def close(self) -> None:
         await self._exporter.close()
 
-    async def _check(self, connections: list[Connection]) -> None:
+    async def _check(self, connections: list[Admitted]) -> None:
         commands = ["show info"]
         commands += (f"show table {table} data.gpt0 gt {int(time.time())}" for table in _BAN_TABLES)
         reply = await _run_commands(self.paths.runtime_socket, "; ".join(commands))
@@ -131,8 +148,8 @@ class Admission:
                 each.drop(RELOADED, code=aiohttp.WSCloseCode.SERVICE_RESTART)
 
     async def _changed(
-        self, connections: list[Connection], worker: str, bans: Bans
-    ) -> list[tuple[Connection, AdmissionState]]:
+        self, connections: list[Admitted], worker: str, bans: Bans
+    ) -> list[tuple[Admitted, AdmissionState]]:
         """The connections whose state has changed since HAProxy admitted them."""
         versions = {policy: await self._version(policy) for policy in {each.policy for each in connections}}
         states = {
@@ -144,7 +161,7 @@ class Admission:
         self._versions |= versions
         return [(each, state) for each, state in states.items() if state != self._admitted[each]]
 
-    def _first_state(self, connection: Connection, now: AdmissionState) -> AdmissionState:
+    def _first_state(self, connection: Admitted, now: AdmissionState) -> AdmissionState:
         """The state of a connection that was admitted since the last check, possibly just before a policy change."""
         version = connection.policy_version or self._versions.get(connection.policy, now.version)
         return AdmissionState(connection.worker, version, banned=False)
@@ -155,7 +172,7 @@ class Admission:
                 return self._versions.get(policy, "")
             return await response.text()
 
-    async def _readmit(self, connection: Connection, state: AdmissionState) -> None:
+    async def _readmit(self, connection: Admitted, state: AdmissionState) -> None:
         """Drop the connection if HAProxy now refuses it. After an inconclusive response, the next check retries."""
         if state.worker != self._admitted[connection].worker and not self._follow_pool(connection):
             return
@@ -171,7 +188,7 @@ class Admission:
         elif status < HTTPStatus.INTERNAL_SERVER_ERROR:
             connection.drop("the policy has changed")
 
-    def _follow_pool(self, connection: Connection) -> bool:
+    def _follow_pool(self, connection: Admitted) -> bool:
         """Adopt the policy that a reload has given the connection's pool. False if the pool is gone, or has another kind."""
         policy = self.policy_of(connection.pool)
         if not is_same_kind(policy, connection.policy):

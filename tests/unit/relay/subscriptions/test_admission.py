@@ -10,7 +10,12 @@ from aiohttp import ClientConnectionError, WSCloseCode, web
 
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.subscriptions import admission
-from nodegate.relay.subscriptions.admission import UNCONFIRMED_SPREAD_SECONDS, Admission, count_to_drop
+from nodegate.relay.subscriptions.admission import (
+    UNCONFIRMED_SPREAD_SECONDS,
+    Admission,
+    Admitted,
+    count_to_drop,
+)
 from nodegate.relay.subscriptions.connection import Connection
 from support import until
 
@@ -58,7 +63,7 @@ class Haproxy:
         self.looks += 1
         return web.Response(status=404) if self.version is None else web.Response(text=self.version)
 
-    async def ask_again(self, connection: Connection) -> int:
+    async def ask_again(self, connection: Admitted) -> int:
         self.asked.append(connection.client_id)
         if (status := self.statuses[connection.client_id]) is None:
             raise ClientConnectionError

@@ -26,7 +26,7 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
 from nodegate.haproxy.contract.decision import DecisionField, Outcome
 from nodegate.haproxy.contract.paths import METHODS, map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -106,6 +106,8 @@ def _to_caches(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
 
 def _to_relay(policy: EnforcedPolicy, here: Words, *, returned: bool) -> Iterator[Words]:
     """Requests that a single node could serve take the backend with a fallback for a relay that is down."""
+    if events.is_enabled(policy):
+        yield _to(events.BACKEND + policy.name, *events.IF_HANDED_OVER, *here)
     with_fallback = finalized.BACKEND + policy.name
     yield _to(with_fallback, *finalized.if_finalized(), *here)
     if policy.is_rest and not returned:

@@ -15,7 +15,7 @@ from nodegate.haproxy.config.frontend.destinations import destination_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_equals, set_var
 from nodegate.haproxy.config.language.syntax import Words, words
-from nodegate.haproxy.config.relay import grpc
+from nodegate.haproxy.config.relay import events, grpc
 from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.config.service_routes.rules import forwarding_lines
 from nodegate.haproxy.contract.variables import Var
@@ -75,6 +75,7 @@ def _admission_lines(gateway: GatewaySpec, *, speaks_grpc: bool, returned: bool)
         yield words("option", "http-buffer-request")
     if gateway.policies:
         yield from rules.validation_lines(gateway, returned=returned)
+        yield from events.handover_lines(gateway, returned=returned)
         if returned:
             yield failover.free_repeat_line()
     if speaks_grpc and not returned:

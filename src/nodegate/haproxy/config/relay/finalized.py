@@ -7,6 +7,8 @@ a request without a body, because HAProxy still has to admit them.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from nodegate.haproxy.config.caching.cache import FILL_BACKEND
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_METHOD, TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
@@ -99,12 +101,15 @@ def reports_backend() -> Backend:
     return Backend(name=REPORTS_BACKEND, lines=lines)
 
 
-def with_fallback(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) -> Backend:
+def with_fallback(
+    gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend, socket: Path | None = None
+) -> Backend:
     """The `relay` backend with a second server. If the relay refuses the connection or dies, the request is retried
     through `calls`, with a decision that leads to a node. That needs no health check, so no request fails.
 
     That retry also covers a connection that the relay closes while it is idle, so connections are reused. A REST
-    policy's are not: its broadcasts come here too, and may be too large for a retry."""
+    policy's are not: its broadcasts come here too, and may be too large for a retry. `socket` replaces the one that the
+    relay shares with its workers."""
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
     replaced = [words("timeout", "connect"), words("server-template", "service")]
     is_direct = cond("srv_name", "-m", "beg", _FALLBACK)
@@ -124,7 +129,7 @@ def with_fallback(gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend) 
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *is_direct),
         unbilled_error_line(*is_direct),
-        words("server-template", "service", 1, f"unix@{gateway.paths.ready_socket}"),
+        words("server-template", "service", 1, f"unix@{socket or gateway.paths.ready_socket}"),
         words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
     )
     return Backend(name=BACKEND + policy.name, lines=lines)

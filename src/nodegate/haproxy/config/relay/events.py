@@ -1,0 +1,105 @@
+"""Beacon event streams: HAProxy hands them to the relay, which reopens them at another node (`nodegate.relay.event_streams`).
+
+The client is charged and counted here, once. The requests to nodes have no account, or a stream would take two of its
+client's concurrent requests for as long as it lasts. While the relay is down, a stream takes the fallback of `finalized`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.lanes import EVENTS_LANE
+from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.firewall import api_keys
+from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
+from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, from_guard, if_guard, if_outcome, set_var
+from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, words
+from nodegate.haproxy.config.relay import finalized, subscriptions
+from nodegate.haproxy.config.relay.handover import relay_backend, unbilled_error_line
+from nodegate.haproxy.contract.decision import Outcome, Part
+from nodegate.haproxy.contract.errors import Style
+from nodegate.haproxy.contract.headers import (
+    ANSWERED,
+    CLIENT_NETWORK,
+    EVENT_STREAM,
+    LOGGED,
+    POLICY_VERSION,
+    POOL,
+    SOURCE,
+    TRIED,
+    WORKER,
+)
+from nodegate.haproxy.contract.variables import Var
+
+BACKEND = subscriptions.BACKEND + "events."
+"""The name prefix of the backends, one per policy."""
+
+_IS_STREAM = cond(from_guard(Part.METHOD), "-m", "str", EVENTS_LANE)
+
+_IS_RECHECK = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
+"""The relay asks whether an open stream would still be admitted."""
+
+IF_HANDED_OVER = (*if_outcome(Outcome.FAN_OUT), *_IS_STREAM)
+
+
+def is_enabled(policy: EnforcedPolicy) -> bool:
+    """Other APIs' streams may begin with a snapshot or have a cursor, so a second one would not continue the first."""
+    return policy.style is Style.BEACON and EVENTS_LANE in policy.lanes
+
+
+def handover_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
+    """Must follow the validation, and precede the rules that remove API keys and forwarding headers."""
+    is_allowed = if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES)
+    is_proxied = cond("req.hdr_names", "-m", "sub", "forwarded", "x-real-ip")
+    for policy in filter(is_enabled, gateway.policies):
+        here = gateway.under(policy)
+        yield set_var(
+            Var.DECISION,
+            f"var({Var.DECISION}),regsub(^..,{Outcome.FAN_OUT})",
+            *is_allowed,
+            *here,
+            *_IS_STREAM,
+            *cond("method", "GET"),
+            *(_IS_RECHECK if returned else finalized.IF_ROOM),
+        )
+        if not returned:  # or a recheck would take a proxy's client for a local one
+            yield words(
+                "http-request", "add-header", "Via", "1.1 nodegate", "if", *IF_HANDED_OVER, *here, *is_proxied
+            )
+
+
+def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
+    return tuple(_backend(gateway, policy) for policy in gateway.policies if is_enabled(policy))
+
+
+def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
+    headers = {
+        EVENT_STREAM: "1",
+        CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
+        POOL: f"%[var({Var.POOL})]",
+        WORKER: "%pid",
+        POLICY_VERSION: f"%[lua.nodegate_policy({policy.name})]",
+    }
+    without_account = f'var({Var.DECISION}),regsub("[[:print:]]+$","")'
+    lines = (
+        words("http-reuse", "never"),
+        words("option", "http-server-close"),
+        NO_DELAY,
+        words("http-request", "set-timeout", "server", from_guard(Part.TIMEOUT)),
+        *(
+            words("http-request", f"sc-add-gpc(0,{tracked})", from_guard(Part.COST), "unless", *_IS_RECHECK)
+            for tracked in (TRACK_SHORT, TRACK_LONG)
+        ),
+        *api_keys.stream_lines(),
+        set_var(Var.DECISION, without_account, *if_guard(Part.ACCOUNT)),
+        words("http-response", "set-log-level", "silent", "if", *cond(f"res.hdr({LOGGED})", "-m", "found")),
+        *(words("http-response", "del-header", name) for name in (LOGGED, ANSWERED, SOURCE, TRIED)),
+        unbilled_error_line(),
+        *error_responses.http_errors(policy.style, policy=policy.name),
+    )
+    relay = relay_backend(BACKEND + policy.name, gateway, headers, *lines)
+    # The main process takes them, because the relay stops its workers when the load falls.
+    with_fallback = finalized.with_fallback(gateway, policy, relay, gateway.paths.subscriptions_socket)
+    return Backend(name=relay.name, lines=with_fallback.lines)

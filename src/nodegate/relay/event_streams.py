@@ -1,0 +1,184 @@
+"""Server-sent events that outlive their node: when a node's stream ends, the client's continues with another node's.
+
+Each client has a stream of its own, and its lane chooses the node as for any of its requests. So a third party's events reach
+only that node's clients. The daemon ends the stream of a node that leaves service (`nodegate.haproxy.runtime.release`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from http import HTTPStatus
+
+from nodegate.common.addresses import limit_key_of
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Attempt, format_attempts
+from nodegate.haproxy.contract.decision import Decision
+from nodegate.haproxy.contract.headers import (
+    ANSWERED,
+    CLIENT,
+    CLIENT_NETWORK,
+    CONNECTION,
+    LOGGED,
+    POLICY_VERSION,
+    POOL,
+    RULE,
+    TRIED,
+    WORKER,
+)
+from nodegate.relay.http.client import Client, Reply
+from nodegate.relay.http.server import Request
+from nodegate.relay.memory.budget import MemoryBudget, Reservation
+from nodegate.relay.requests.bodies import CHUNK_BYTES, REQUEST_BYTES
+from nodegate.relay.requests.executor import decision_header
+from nodegate.relay.requests.sender import call_headers, policy_of
+from nodegate.relay.requests.validation import attached_decision
+from nodegate.relay.subscriptions.admission import is_same_kind
+
+MAX_EVENT_BYTES = 4 * 2**20
+"""A node that sends more without ending an event is left."""
+
+ATTEMPT_INTERVAL, ROUND_INTERVAL = 0.25, 2.0
+"""Seconds between the starts of two requests to nodes, at least: normally, and after all nodes have failed."""
+
+STABLE_SECONDS = 5.0
+"""A node whose stream ends sooner is avoided by the next attempt."""
+
+SEARCH_SECONDS = 30.0
+"""Without a stable stream for this long, the client's ends, so that it can turn to its own fallback."""
+
+_FRAMING_HEADERS = ("connection", "content-length", "keep-alive", "transfer-encoding")
+
+
+def complete_length(text: bytes | bytearray, start: int = 0) -> int:
+    """The length of the whole events in `text`; 0 if none ends after `start`. An empty line ends an event, and a line ends
+    with CR, LF or both."""
+    found = max(text.rfind(pair, max(0, start - 1)) for pair in (b"\n\n", b"\r\r", b"\n\r"))
+    if found < 0:
+        # The rest of a CRLF, or a comment between events, which nodes send to keep the connection alive.
+        return text.find(b"\n") + 1 if text.startswith((b"\n", b":")) else 0
+    return found + (3 if text.startswith(b"\r\n", found + 1) else 2)
+
+
+class EventStream:
+    """Serves one client's `request`, in the task that creates it. `current_policy` names a pool's policy. The attributes
+    are those of `admission.Admitted`."""
+
+    def __init__(
+        self, request: Request, name: str, gateway: Client, current_policy: Callable[[str], str]
+    ) -> None:
+        headers = call_headers(request.headers)
+        del headers["content-type"]
+        self.headers: Mapping[str, str] = {**headers, CONNECTION: name}
+        self.target = request.raw_path
+        self.client_id = request.headers[CLIENT_NETWORK]
+        self.network = limit_key_of(request.headers[CLIENT]).removesuffix("/64")
+        self.pool = request.headers[POOL]
+        self.policy = policy_of(request)
+        self.policy_version = request.headers[POLICY_VERSION]
+        self.worker = request.headers[WORKER]
+        self.dropped = False
+        self._request = request
+        self._gateway = gateway
+        self._current_policy = current_policy
+        self._task = asyncio.current_task()
+
+    def drop(self, reason: str, code: int = 0) -> None:
+        """Cut the connection. The protocol cannot carry a reason."""
+        self.dropped = True
+        if self._task is not None:
+            self._task.cancel()
+
+    async def serve(self, budget: MemoryBudget) -> None:
+        """Without a response from here, HAProxy sends the request to a node itself. Raises OSError."""
+        decision = attached_decision(self._request)
+        with budget.reserve(self.client_id) as reservation:
+            if decision is None or not reservation.try_spare(REQUEST_BYTES):
+                return
+            decision = decision.admitted(rates_counted=True).as_second_trip()
+            with await self._open(decision, []) as reply:
+                self._start_response(reply)
+                if _is_event_stream(reply):
+                    await self._follow(reply, decision.without_cost(), reservation)
+                    return
+                while chunk := await reply.content.read(CHUNK_BYTES):
+                    await self._request.write(chunk)
+                await self._request.end()
+
+    def _start_response(self, reply: Reply) -> None:
+        headers = reply.headers.copy()
+        for name in _FRAMING_HEADERS:
+            headers.popall(name, None)
+        headers[LOGGED] = "1"
+        length = None if _is_event_stream(reply) else reply.headers.get("content-length")
+        self._request.start(reply.status, headers, int(length) if length else None)
+
+    async def _follow(self, reply: Reply | None, decision: Decision, reservation: Reservation) -> None:
+        """Pass on the events of `reply`, and then those of one node after another, until no node has a stream."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + SEARCH_SECONDS
+        attempts: list[Attempt] = []
+        while True:
+            started = clock()
+            if reply is not None:
+                with reply, suppress(ConnectionError):  # a client that leaves cancels this task
+                    await self._copy_events(reply, reservation)
+                reservation.try_resize(REQUEST_BYTES)
+                attempts = _after(attempts, reply)
+            if clock() - started >= STABLE_SECONDS:
+                deadline = clock() + SEARCH_SECONDS
+                attempts = []
+            if clock() > deadline:
+                return
+            interval = ATTEMPT_INTERVAL if attempts else ROUND_INTERVAL
+            await asyncio.sleep(started + interval - clock())
+            reply = await self._reopen(decision, attempts)
+
+    async def _reopen(self, decision: Decision, attempts: list[Attempt]) -> Reply | None:
+        # If the pool is gone, an HAProxy with a single pool would send the request to that one.
+        if is_same_kind(self._current_policy(self.pool), self.policy):
+            with suppress(OSError):
+                return await self._open(decision, attempts)
+        return None
+
+    async def _open(self, decision: Decision, attempts: list[Attempt]) -> Reply:
+        """There is no timeout, because a node may send its headers only with the first event."""
+        headers = {**self.headers, CONNECTION: "", **decision_header(decision)}
+        if attempts:
+            headers[TRIED] = format_attempts(attempts)
+        return await self._gateway.request("GET", self.target, headers.items(), b"", reuse=False)
+
+    async def _copy_events(self, reply: Reply, reservation: Reservation) -> None:
+        """Only whole events are passed on: half of one would corrupt the next node's first."""
+        if not _is_event_stream(reply):
+            return
+        unsent = bytearray()
+        while size := await reply.content.read_into(unsent, CHUNK_BYTES):
+            if len(unsent) > MAX_EVENT_BYTES or not reservation.try_resize(
+                max(REQUEST_BYTES, 2 * len(unsent))
+            ):
+                return
+            length = complete_length(unsent, len(unsent) - size)
+            await self._request.write(bytes(unsent[:length]))
+            del unsent[:length]
+            reservation.try_resize(max(REQUEST_BYTES, len(unsent)))
+
+
+def _is_event_stream(reply: Reply) -> bool:
+    return (
+        reply.status == HTTPStatus.OK
+        and reply.headers.get("content-type", "").lower().startswith("text/event-stream")
+        and reply.headers.get("content-encoding", "identity") == "identity"
+    )
+
+
+def _after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
+    """The attempts including that of `reply`, or none if the lane has no further node, so that the search starts again.
+    After a node's error, the lane chooses only trusted nodes."""
+    number, _, rest = reply.headers.get(ANSWERED, "").partition(" ")
+    server = rest.partition(" ")[0]
+    if not number.isdigit() or not server:
+        return []
+    is_lost = _is_event_stream(reply) or RULE in reply.headers
+    return [*attempts, Attempt(server, RetryReason.FAILED if is_lost else RetryReason.ELSEWHERE)]
