@@ -18,7 +18,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, words
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
-from nodegate.haproxy.config.relay import finalized, grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
 from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes import access, rules
 
@@ -35,8 +35,8 @@ needs; beyond that, buffers move back and forth between threads."""
 _ADMIN = ("mode", "600", "level", "admin", "expose-fd", "listeners")
 """Permissions of the runtime socket, including taking over the listeners."""
 
-HARD_STOP_TIMEOUT = "10m"
-"""How long a worker that a reload replaced may keep serving its connections (long-lived WebSockets)."""
+MAX_RELOADS = 2**31 - 1
+"""Reloads that a worker may outlive. The daemon limits old workers instead (`runtime.old_workers`)."""
 
 KEEP_ALIVE_TIMEOUT = 60.0
 """Seconds that the internal listeners keep an idle connection. Clients have `gateway.keep_alive_timeout`."""
@@ -89,6 +89,7 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     yield from registration.backends(gateway.settings)
     yield from acme.backends(gateway.settings.gateway)
     yield from subscriptions.backends(gateway)
+    yield from events.backends(gateway)
     yield from large_bodies.backends(gateway)
     if gateway.policies:
         yield finalized.reports_backend()
@@ -108,8 +109,7 @@ def _global_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("stats", "socket", gateway.paths.runtime_socket, *_ADMIN),
         words("stats", "timeout", "60s"),
         words("maxconn", settings.gateway.maxconn + listeners.RESERVED_CONNECTIONS),
-        words("hard-stop-after", HARD_STOP_TIMEOUT),
-        words("mworker-max-reloads", 20),
+        words("mworker-max-reloads", MAX_RELOADS),
         words("tune.bufsize", max(buffers)),
         words("tune.memory.hot-size", HOT_MEMORY_BYTES),
         # Disable the cache of pattern matches: a lookup in it is slower than nearly all of the matches.

@@ -112,10 +112,13 @@ WORKER = "x-nodegate-worker"
 """The process id of the HAProxy that carries the request."""
 
 POLICY_VERSION = "x-nodegate-policy-version"
-"""The version of the policy that admitted a WebSocket. To another gateway: its checksum."""
+"""The version of the policy that admitted a WebSocket or an event stream. To another gateway: its checksum."""
 
 HOME_KEY = "x-nodegate-home-key"
 """To another gateway: the client and pool whose home it is."""
+
+EVENT_STREAM = "x-nodegate-event-stream"
+"""To the relay: the request opens an event stream, which has to outlive its node."""
 
 GRPC = "x-nodegate-grpc"
 """Why a gRPC call goes through the relay (`nodegate.haproxy.config.relay.grpc`)."""

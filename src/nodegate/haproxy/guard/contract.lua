@@ -218,6 +218,7 @@ local Header = {
   WORKER = "x-nodegate-worker",
   POLICY_VERSION = "x-nodegate-policy-version",
   HOME_KEY = "x-nodegate-home-key",
+  EVENT_STREAM = "x-nodegate-event-stream",
   GRPC = "x-nodegate-grpc",
   HISTORY_RETRY = "x-nodegate-history-retry",
   SUBSCRIPTION_LIMIT = "x-nodegate-subscription-limit",
