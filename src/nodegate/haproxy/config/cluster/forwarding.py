@@ -192,7 +192,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         words("balance", "roundrobin"),
         words("timeout", "connect", "1s"),
         words("timeout", "server", IDLE_TIMEOUT),
-        words("timeout", "tunnel", IDLE_TIMEOUT),
+        words("timeout", "tunnel", "2m"),  # the home pings every 30 s, and an old worker runs no checks
         words("http-reuse", "always"),
         words("retries", 1),
         words("retry-on", "conn-failure", DECLINED, *(("empty-response",) if is_repeatable else ())),
