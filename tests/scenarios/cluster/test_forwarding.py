@@ -126,6 +126,10 @@ async def test_a_gateway_serves_what_the_home_cannot_and_keeps_its_own_policy(tm
         assert rule(await b.ask(encoded(rpc("eth_gasPrice")), WALLET)) == "method-denied"
         assert [await b.served_by(call) for call in (NONCE, large)] == ["b", "b"]
 
+        for units in range(5000, 5008):  # their versions have both small and large checksums
+            await asyncio.gather(*(each.put(f"{POLICY}[budget]\nper_10s = {units}\n") for each in (a, b)))
+            assert await b.served_by() == "a"
+
 
 async def test_a_client_keeps_its_home_through_reloads(tmp_path: Path) -> None:
     async with cluster(tmp_path) as (a, b), b.client() as kept_alive:

@@ -61,8 +61,10 @@ MAX_CONNECTION_SHARE = 1 / 8
 _PEER_SERVER = "gateway"
 _OWN_SERVER = "self"
 
-_VERSION = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)}),map_str({map_reference(GUARD)}),crc32"
-"""The sample for the checksum of the version of the pool's policy. One map has both the policy's name and its version."""
+_POLICY_NAME = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUARD)})"
+
+_VERSION = f"{_POLICY_NAME},map_str({map_reference(GUARD)}),crc32,div(2)"
+"""The sample for the checksum of the policy's version. It has 31 bits, because HAProxy reads a header as a signed integer."""
 
 _IS_UNBUFFERED = ("!", *cond("internal.htx.has_eom"), "!", *if_outcome(Outcome.UPGRADE))
 
