@@ -88,6 +88,9 @@ def _source(url: str) -> dict[str, object]:
 def _node(text: str) -> NodeSettings:
     kind, equals, url = text.partition("=")
     if not equals or "://" in kind:
+        prefix, _, rest = text.partition(":")
+        if prefix in adapters() and rest.startswith("http"):
+            raise _bad_node(text, f"write KIND=URL, with = after {prefix}")
         try:
             checked_node_url(text)
         except ValueError as error:
