@@ -165,7 +165,8 @@ class Trials:
             await visitor.register(self._url, emails[visitor], self._mails)
         waiting = (await self._gateway.api("GET", "/api/v1/registrations?state=waiting"))["registrations"]
         assert waiting, "who registered it again has to wait"
-        await visitor.api("POST", f"/api/v1/registrations/{waiting[0]['id']}/approve")
+        if await visitor.api("POST", f"/api/v1/registrations/{waiting[0]['id']}/approve"):
+            await until(self._gateway.nodes, what="a reconciliation lists the approved node")
         return bool(await self._gateway.nodes())
 
 
