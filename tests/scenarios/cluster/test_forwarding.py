@@ -64,13 +64,17 @@ class Member(PolicyRig):
         await until(has_status, what=f"the other gateway is {status}")
 
 
+def secured(folder: Path) -> Sharing:
+    pem = folder / "peers.pem"
+    pem.write_bytes(derive_pem(b"secret"))
+    return Sharing(certificate=str(pem), ca_file=str(pem), forwards=True)
+
+
 @asynccontextmanager
 async def cluster(folder: Path, status: str = "UP") -> AsyncIterator[list[Member]]:
     """The gateways `a` and `b`. The first is the home of `WALLET`, and has this `status` at the second."""
-    pem = folder / "peers.pem"
-    pem.write_bytes(derive_pem(b"secret"))
     peers = [PeerGateway(name=name, address=f"127.0.0.1:{free_port()}") for name in "ab"]
-    common = Sharing(certificate=str(pem), ca_file=str(pem), forwards=True)
+    common = secured(folder)
     async with AsyncExitStack() as stack:
         members = []
         for me, other in (peers, peers[::-1]):
@@ -129,6 +133,20 @@ async def test_a_gateway_serves_what_the_home_cannot_and_keeps_its_own_policy(tm
         for units in range(5000, 5008):  # their versions have both small and large checksums
             await asyncio.gather(*(each.put(f"{POLICY}[budget]\nper_10s = {units}\n") for each in (a, b)))
             assert await b.served_by() == "a"
+
+
+async def test_a_new_gateway_does_not_hold_a_request_until_it_has_nodes(tmp_path: Path) -> None:
+    """It has admitted that request without the cluster's policy."""
+    async with Member(replace(secured(tmp_path), me="a", listen=f"127.0.0.1:{free_port()}")) as new:
+        request = asyncio.create_task(new.ask(encoded(NONCE), WALLET))
+
+        async def has_arrived() -> bool:
+            return request.done() or " fe=clients " in await new.command("show sess")
+
+        await until(has_arrived, what="the request is validated")
+        await new.serve()
+        assert rule(await request) == "no-node"
+        assert WALLET not in await new.command(f"show table {HOMES}")
 
 
 async def test_a_client_keeps_its_home_through_reloads(tmp_path: Path) -> None:

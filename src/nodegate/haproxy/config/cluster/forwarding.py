@@ -66,6 +66,8 @@ _POLICY_NAME = f"str({POOL_KEY}),concat(,{Var.POOL}),map_str({map_reference(GUAR
 _VERSION = f"{_POLICY_NAME},map_str({map_reference(GUARD)}),crc32,div(2)"
 """The sample for the checksum of the policy's version. It has 31 bits, because HAProxy reads a header as a signed integer."""
 
+_HAS_NO_NODES = ("!", *cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0))
+
 _IS_UNBUFFERED = ("!", *cond("internal.htx.has_eom"), "!", *if_outcome(Outcome.UPGRADE))
 
 _OWN_ADDRESSES = ("127.0.0.1", "::1")
@@ -134,7 +136,10 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def _lookup_lines() -> Iterator[Words]:
     yield set_var(Var.HOME, f"var({Var.HOME_KEY}),table_gpt(0,{HOMES})")
-    yield words("http-request", "lua.nodegate_await_homes", HOMES, "if", *cond(f"var({Var.HOME})", "eq", 0))
+    is_new = cond(f"var({Var.HOME})", "eq", 0)
+    # A new gateway gets its nodes only after the cluster's policy. A request that it admitted before must not wait for them.
+    yield words("http-request", f"unset-var({Var.HOME_KEY})", "if", *is_new, *_HAS_NO_NODES)
+    yield words("http-request", "lua.nodegate_await_homes", HOMES, "if", *is_new, *if_found(Var.HOME_KEY))
 
 
 def _claim_lines(gateway: GatewaySpec, *when: str) -> Iterator[Words]:
@@ -239,9 +244,8 @@ def arrival_lines(gateway: GatewaySpec) -> Iterator[Words]:
     # The guard never counts such a request as local, whatever address the other gateway reports.
     yield words("http-request", "add-header", "Via", "1.1 nodegate", "if", *from_peer)
     yield set_var(Var.POOL, f"req.hdr({ROUTE}),field(1,/)")
-    has_nodes = cond(f"str({backend_name('', MAIN_LANE)}),concat(,{Var.POOL}),nbsrv", "gt", 0)
     is_full = cond("fe_conn", "gt", int(gateway.settings.gateway.maxconn * MAX_CONNECTION_SHARE))
-    yield from _decline(("!", *has_nodes), is_full)
+    yield from _decline(_HAS_NO_NODES, is_full)
 
 
 def receiver_lines(gateway: GatewaySpec) -> Iterator[Words]:
