@@ -12,8 +12,10 @@ from hypothesis import strategies as st
 
 from guard.engines import Native, Reference
 from guard.policies import shipped
+from guard.reference.guard import guard
 from nodegate.common.documents import parse
 from nodegate.common.errors import Malformed
+from nodegate.common.model import Heights, Retention
 from nodegate.enforcement.dry_run import GuardRequest, validate_request
 from nodegate.enforcement.program import url_arguments
 from nodegate.haproxy.contract.url_calls import to_json_rpc
@@ -42,14 +44,15 @@ def call(method: str, params: object) -> bytes:
         ("block", {"height": "0x5"}, "arg-value"),
         ("block", {"Height": "5"}, "arg-unknown"),
         ("tx_search", {"query": 'a.b="c"', "per_page": "100"}, "ok"),
-        ("tx_search", {"query": "a", "per_page": "101"}, "arg-value"),
-        ("tx_search", ["a", False, "1", "101", "asc"], "arg-value"),
+        ("tx_search", {"query": "a", "per_page": "101", "match_events": True}, "ok"),
+        ("tx_search", ["a", False, "1001", "1", "asc"], "arg-value"),
         ("tx_search", ["a", False, "1", "+101", "asc"], "arg-value"),
         ("tx_search", ["a", False, "1", "9" * 20, "asc"], "arg-value"),
         ("tx_search", {"query": "a" * 1024}, "ok"),
         ("tx_search", {"query": '"' * 512}, "ok"),
         ("tx_search", {"query": '"' * 512 + "a"}, "arg-value"),
         ("tx_search", {"query": 1}, "arg-value"),
+        ("tx_search_by_hash", {"query": f"tx.hash='{'A' * 64}'"}, "method-unknown"),
         ("dial_peers", {"peers": []}, "method-denied"),
         ("dump_consensus_state", {}, "method-denied"),
         ("unsafe_start_cpu_profiler", {}, "method-unknown"),
@@ -60,6 +63,32 @@ def test_a_call_gets_its_verdict(method: str, params: object, expected: str) -> 
 
 
 @pytest.mark.parametrize(
+    ("query", "method", "lane"),
+    [
+        (f"tx.hash='{'A' * 64}'", "tx_search_by_hash", "receipts"),
+        (f"tx.hash = '{'a' * 64}'", "tx_search_by_hash", "receipts"),
+        (f"tx.hash='{'A' * 64}' AND a.b='c'", "tx_search", "receipts"),
+        ("tx.height=990", "tx_search", "tx_search"),
+        ("a.b='c' AND tx.height >= 950", "tx_search", "tx_search"),
+        ("tx.height>=949", "tx_search", "receipts"),  # the nodes may have pruned it since their last probe
+        ("tx.height<=990", "tx_search", "receipts"),
+        ("a.b=' tx.height=990 '", "tx_search", "receipts"),
+        ("my_tx.height=990", "tx_search", "receipts"),
+    ],
+)
+def test_a_search_goes_to_the_least_pruned_nodes_unless_all_have_its_blocks(
+    query: str, method: str, lane: str
+) -> None:
+    kept = Retention(first=1, old=900)
+    heights = Heights(head=1000, blocks=kept, receipts=kept)
+    request = GuardRequest(body=call("tx_search", {"query": query}), heights=heights)
+    for validate in (validate_request, guard):
+        facts = validate(POLICY, request).facts
+        assert facts is not None
+        assert (facts.method, facts.lane) == (method, lane)
+
+
+@pytest.mark.parametrize(
     ("verb", "target", "expected"),
     [
         ("GET", "/status", "large"),
@@ -67,7 +96,8 @@ def test_a_call_gets_its_verdict(method: str, params: object, expected: str) -> 
         ("GET", "/", "path-unknown"),
         ("GET", "/Status", "path-unknown"),
         ("GET", "/status/", "path-unknown"),
-        ("GET", "/v1/status", "path-unknown"),
+        ("GET", "/v1/status", "large"),
+        ("GET", "/v2/status", "path-unknown"),
         ("GET", "/dial_seeds", "path-unknown"),
         ("GET", "/%64ial_seeds", "path-unknown"),
         ("GET", "/subscribe", "path-unknown"),
@@ -97,7 +127,7 @@ def test_a_restricted_method_cannot_be_called_in_a_url() -> None:
     ("target", "rule", "reason"),
     [
         (b'/tx_search?query="tx.height=5"&per_page=100', "", ""),
-        (b'/tx_search?query="a"&per_page=101', "arg-value", "per_page must be a decimal number at most 100"),
+        (b'/tx_search?query="a"&page=1001', "arg-value", "page must be a decimal number at most 1000"),
         (b'/tx_search?query="a"&per_page=1&per_%70age=101', "query", "per_page is given more than once"),
         (b'/tx_search?query="a";per_page=101', "query", "not percent-encoded correctly"),
         (b"/tx_search?query=%zz", "query", "not percent-encoded correctly"),

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from nodegate.common.model.lanes import (
     EVENTS_LANE,
+    HEAVY_LANE,
     HISTORY_FEATURES,
     HISTORY_LANE,
     LONGEST_HISTORY,
@@ -61,8 +62,10 @@ def compile_policy(
         ),
         subscriptions=policy.has_subscriptions,
         basic_auth=policy.head.basic_auth,
+        sized_responses=policy.head.sized_responses,
         monotonic=policy.monotonic is not None,
         logs_method=policy.chain.logs_method,
+        hash_lookups=policy.hash_lookups,
     )
 
 
@@ -88,30 +91,39 @@ def lanes(policy: Policy) -> dict[str, LaneConfig]:
         readers = {name: method for name, method in policy.methods.items() if lane in method.history_lanes}
         if any(lane in method.history_lanes for method in all_methods):
             lane_configs[lane] = replace(heavy, feature=feature, retry_statuses=_retry_statuses(readers))
+    if policy.hash_lookups:
+        lane_configs.setdefault(HEAVY_LANE, heavy)
     for lane, each in methods.items():
-        for name, method in each.items():
-            if old_lane := policy.old_lane(name, method):
-                history = HISTORY_FEATURES[method.history_lanes[0]]
-                lane_configs[old_lane] = replace(lane_configs[lane], history=history)
+        lane_configs |= _old_lanes(policy, each, lane_configs[lane])
     if any(method.history for method in all_methods):
-        main = lane_configs.get(
-            "heavy", lane_configs.get(MAIN_LANE, LaneConfig(concurrency=None, queue_timeout=None))
-        )
-        # IRI nodes do not report their history, so any of them may have the data.
-        reports_history = policy.form != "command"
-        lane_configs[HISTORY_LANE] = replace(
-            main,
-            feature=LONGEST_HISTORY if reports_history else None,
-            stateless=not reports_history,
-            historic=(),
-            methods=(),
-            retry_statuses=(),
-            transactions=(),
-        )
+        lane_configs[HISTORY_LANE] = _history_lane(policy, lane_configs)
     if policy.head.websocket:
         # A WebSocket stays open for hours: it must not occupy a slot that reads need.
         lane_configs[UPGRADE_LANE] = LaneConfig(concurrency=None, queue_timeout=5.0)
     return lane_configs
+
+
+def _old_lanes(policy: Policy, methods: Mapping[str, Method], own: LaneConfig) -> dict[str, LaneConfig]:
+    return {
+        old_lane: replace(own, history=HISTORY_FEATURES[method.history_lanes[0]])
+        for name, method in methods.items()
+        if (old_lane := policy.old_lane(name, method))
+    }
+
+
+def _history_lane(policy: Policy, others: Mapping[str, LaneConfig]) -> LaneConfig:
+    main = others.get(HEAVY_LANE, others.get(MAIN_LANE, LaneConfig(concurrency=None, queue_timeout=None)))
+    # IRI nodes do not report their history, so any of them may have the data.
+    reports_history = policy.form != "command"
+    return replace(
+        main,
+        feature=LONGEST_HISTORY if reports_history else None,
+        stateless=not reports_history,
+        historic=(),
+        methods=(),
+        retry_statuses=(),
+        transactions=(),
+    )
 
 
 def _methods_with_unlisted(policy: Policy) -> Iterator[tuple[str, Method]]:

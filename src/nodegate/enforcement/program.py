@@ -101,6 +101,7 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "named": body.named_params,
         "jsonrpc_1": body.jsonrpc_1,
         "basic_auth": head.basic_auth,
+        "sized": head.sized_responses,
         "batch": body.max_batch,
         "split": int(body.split_batches),
         "cost": body.max_cost,
@@ -112,6 +113,8 @@ def _parts(policy: Policy, keyless_pools: Sequence[str] | None) -> Iterable[dict
         "decimal": policy.chain.is_decimal,
         "block_call": _block_call(policy.chain.block_request),
         "logs_method": policy.chain.logs_method,
+        "pruned_results": [_hex(text) for text in policy.chain.pruned_results] or None,
+        "encoded_slashes": any(method.encoded_slash for method in policy.methods.values()),
         "answers": policy.cache.max_answers,
         "answer_bytes": policy.cache.max_bytes,
     }
@@ -226,6 +229,9 @@ _COPIED_FIELDS = {
     "websocket",
     "token",
     "without_pow",
+    "variant",
+    "search_height",
+    "encoded_slash",
     "transaction_hash",
     "transaction_lookup",
     "null_is_missing",
@@ -247,6 +253,7 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "ms": milliseconds(method.timeout),
         "cache": policy.cached(name, method),
         "height": _block_fields(policy, method.height, method.hash),
+        "bare_hash": None if method.height or not method.hash else _block_fields(policy, "", method.hash),
         "subject": "" if name in policy.chain.id_methods else policy.chain.subject_fields.get(name),
         **{key: argument(getattr(method, key)) for key in ("block", "state", "blocks", "receipts")},
         "persist": argument(policy.persisted(method)),
@@ -261,7 +268,9 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         "rates": [
             limit or 0 for rate in (method.rate, method.rate_overall) for limit in (rate.per_10s, rate.per_1m)
         ],
-        "batch": method.batchable and policy.body.split_batches != 1,
+        "batch": method.batchable and policy.body.split_batches != 1 and name not in policy.variants,
+        "is_variant": name in policy.variants,
+        "hash_lookup": name in policy.hash_lookups,
         "cost": method.cost.base,
         "items": [(argument(path), units) for path, units in method.cost.per_item.items()],
         "prices": [(argument(path), units) for path, units in method.cost.per_value.items()],
@@ -287,6 +296,8 @@ def _method(policy: Policy, name: str, method: Method) -> dict[str, Any]:
         }
     if policy.head.url_calls:
         part["url_arguments"] = url_arguments(method)  # for the relay
+    if method.subscription:
+        part["subscription"] = {"unsubscribe": method.unsubscribe, "once": method.once}  # for the relay
     if method.path is not None:
         part["rest"] = {"http": method.http, "query": method.query, **_path(method.path)}
     return part

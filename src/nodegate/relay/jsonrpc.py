@@ -90,6 +90,11 @@ def parse_batch(body: bytes) -> list[Call]:
         raise Malformed(f"the batch cannot be parsed: {cause}") from cause
 
 
+def call_texts(batch: bytes) -> list[Raw]:
+    """The items of a batch that is valid JSON, as views into it."""
+    return _ITEMS.decode(batch)
+
+
 def batch_ids(body: Buffer) -> list[Raw] | None:
     """The ids of a batch's calls or responses. None unless it is an array of objects that all have one."""
     try:

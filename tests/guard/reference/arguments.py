@@ -145,6 +145,26 @@ def lane_of_past(method: Method, root: Value, heights: Heights) -> str | None:
     return _lane_from_genesis(receipts, heights) if method.range is not None else None
 
 
+def lane_of_search(method: Method, root: Value, heights: Heights) -> str | None:
+    """`lane_of_past` for an event query, which needs all blocks unless a condition gives the lowest."""
+    query = find(root, method.receipts or method.blocks or "")
+    past, lane = (heights.receipts, RECEIPTS_LANE) if method.receipts else (heights.blocks, BLOCKS_LANE)
+    if query is None or past.old <= past.first:
+        return None
+    safe = past.old + max(0, (heights.head or 0) - past.old) // 2
+    unquoted = re.sub(rb"'[^']*'?", b"'", query if isinstance(query, bytes) else b"")
+    condition = rb"(?:^| )%b *(?:>=|>|=) *([0-9]{1,18})(?= |$)" % re.escape(
+        str(method.search_height).encode()
+    )
+    return lane if max(map(int, re.findall(condition, unquoted)), default=0) < safe else None
+
+
+def names_hash(method: Method, root: Value, heights: Heights) -> bool:
+    """Whether the call names its block or transaction by hash, in a pool whose head is known."""
+    blocks = (_block(path, root) for path in (method.state, method.blocks, method.receipts))
+    return heights.head is not None and any(each is not None and len(each) == HASH_LENGTH for each in blocks)
+
+
 def _lane_from_genesis(start: Value, heights: Heights) -> str | None:
     """`lane_of_past` for a log range that starts at the genesis block."""
     if not isinstance(start, bytes) or (len(start) == HASH_LENGTH and start.startswith(HEX_PREFIXES)):

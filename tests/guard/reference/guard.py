@@ -83,7 +83,7 @@ def guard(policy: Policy, request: GuardRequest) -> DryRunResult:
             _check_length(policy, request, kind)
             _refuse_patterns(policy, request.body)
             counted = method_of_block(policy, rest_method, kind, request.body)
-            segments, _ = read_target(request.target)
+            segments, _ = read_target(policy, request.target)
             lane = lane_of_path(counted, policy.methods[counted], segments, request.heights)
             return _verdict(policy, Calls((rest_call(policy, counted)._replace(lane=lane),)), client)
         return _verdict(policy, validate_body(policy, request.body, request.heights), client)

@@ -18,6 +18,8 @@ _PERCENT = re.compile(rb"%([0-9A-Fa-f]{2})?")
 _RAW = re.compile(rb"[!$&-.0-:=@-Z_a-z~/%]*")
 """What may stand in a path as sent: no space, quote, backslash, ';', '?', '#', and nothing beyond ASCII."""
 _DECODED_OUT = re.compile(rb"[\x00-\x1f\x7f/\\%;]")
+_SLASH = b"\x01"
+"""Stands for `%2F` in a segment."""
 
 Headers = Sequence[tuple[str, bytes]]
 
@@ -39,14 +41,14 @@ def check_head(policy: Policy, method: str, target: bytes, headers: Headers) -> 
         and not is_url_call
     ):
         raise Refusal("http-method")
-    segments, query = read_target(target)
+    segments, query = read_target(policy, target)
     _check_headers(policy, verb, fields)
     if verb == "options":
         if policy.cors is None:
             raise Refusal("http-method")
         return Outcome.PREFLIGHT, None
     if is_url_call:
-        return Outcome.LARGE, _url_method(policy, b"/".join(segments).decode())
+        return Outcome.LARGE, _url_method(policy, segments)
     rest = _path_method(policy, verb, segments, query, fields)
     if upgrade:
         own = policy.methods[rest].websocket if rest is not None else None
@@ -65,7 +67,10 @@ def _check_sizes(policy: Policy, target: bytes, headers: Headers) -> None:
         raise Refusal("url-size", str(policy.head.max_url_bytes))
 
 
-def _url_method(policy: Policy, name: str) -> str:
+def _url_method(policy: Policy, segments: tuple[bytes, ...]) -> str:
+    if not any(path_fits(parse_path(path), segments[:-1] or (b"",)) for path in policy.head.paths):
+        raise Refusal("path-unknown")
+    name = segments[-1].decode()
     method = policy.methods.get(name)
     if method is None:
         raise Refusal("path-unknown")
@@ -74,26 +79,46 @@ def _url_method(policy: Policy, name: str) -> str:
     return name
 
 
-def read_target(target: bytes) -> tuple[tuple[bytes, ...], bool]:
+def read_target(policy: Policy, target: bytes) -> tuple[tuple[bytes, ...], bool]:
     """The decoded path, cut at its slashes, and whether a query follows. The path is decoded exactly once,
     and refused where another reader could see another path. Raises Refusal."""
     path, mark, _ = target.partition(b"?")
     if not path.startswith(b"/") or len(path) > MAX_PATH or _RAW.fullmatch(path) is None:
         raise Refusal("path-form")
-    segments = tuple(_decode(part) for part in path[1:].split(b"/"))
+    slashes = any(method.encoded_slash for method in policy.methods.values())
+    segments = tuple(_decode(part, slashes=slashes) for part in path[1:].split(b"/"))
+    _check_segments(segments)
+    return segments, bool(mark)
+
+
+def _check_segments(segments: Sequence[bytes]) -> None:
     for number, segment in enumerate(segments):
         # An empty part is `//`, except as the last one: `/` and `/a/`.
         if segment in {b".", b".."} or (not segment and number < len(segments) - 1):
             raise Refusal("path-form")
-    return segments, bool(mark)
 
 
-def _decode(part: bytes) -> bytes:
+def _check_encoded_slashes(policy: Policy, name: str, segments: tuple[bytes, ...]) -> None:
+    """The path must not mean another method to a node that decodes it before it routes."""
+    decoded = tuple(b"/".join(segments).replace(_SLASH, b"/").split(b"/"))
+    if decoded == segments:
+        return
+    if not policy.methods[name].encoded_slash:
+        raise Refusal("path-encoding")
+    _check_segments(decoded)
+    others = (method for each, method in policy.methods.items() if each != name)
+    if any(path_fits(parse_path(method.path or "/"), decoded) for method in others):
+        raise Refusal("path-encoding")
+
+
+def _decode(part: bytes, *, slashes: bool) -> bytes:
     out = bytearray()
     at = 0
     for escape in _PERCENT.finditer(part):
         code = escape.group(1)
-        if code is None or _DECODED_OUT.match(char := bytes.fromhex(code.decode())):
+        if slashes and code in {b"2f", b"2F"}:
+            char = _SLASH
+        elif code is None or _DECODED_OUT.match(char := bytes.fromhex(code.decode())):
             raise Refusal("path-encoding")
         out += part[at : escape.start()] + char
         at = escape.end()
@@ -140,6 +165,7 @@ def _path_method(
             raise Refusal("query")
         return None
     name = match_rest(policy, verb, segments)
+    _check_encoded_slashes(policy, name, segments)
     method = policy.methods[name]
     admit(method, name)
     if query and not method.query:

@@ -12,6 +12,8 @@ from guard.reference.arguments import (
     in_both_forms,
     is_wide,
     lane_of_past,
+    lane_of_search,
+    names_hash,
     names_other_block,
     price,
     reads_finality,
@@ -22,6 +24,7 @@ from guard.reference.strictjson import ESCAPED, LARGE, JsonFault, Opaque, Value,
 from nodegate.common.model import Heights
 from nodegate.core.policy.values import UNLISTED, Method, Policy
 from nodegate.haproxy.contract.decision import Route
+from nodegate.haproxy.contract.limits import MAX_WHOLE_CALLS
 
 MAX_ID = 1024
 """Bytes of an id that is a string: it is echoed in each response."""
@@ -43,12 +46,12 @@ class Call(NamedTuple):
     uncached: bool = False
     lane: str | None = None
     route: Route = Route.NODE
-    beyond_head: bool = False
+    alone: bool = False
 
     @property
     def stays(self) -> bool:
         """Whether it may go to a node together with others."""
-        return self.method.batchable and self.route is Route.NODE and not self.beyond_head
+        return self.method.batchable and self.route is Route.NODE and not self.alone
 
 
 class Calls(NamedTuple):
@@ -91,13 +94,32 @@ def call_of(policy: Policy, value: Value, heights: Heights) -> Call:
     params = in_both_forms(method, params)
     with asked_for(asked):
         cost = price(name, method, params, own=None, heights=heights)
+        if method.variant is not None and _fits(method.variant, policy, params, heights):
+            name = method.variant
+            method = policy.methods[name]
+            admit(method, asked)
+            cost = price(name, method, params, own=None, heights=heights)
         uncached = notification or method.quorum > 1 or names_other_block(method, params)
-        if policy.chain.is_decimal:
-            params = with_hex_heights(method, params)
-        lane = lane_of_past(method, params, heights)
+        if method.search_height is not None:
+            lane = lane_of_search(method, params, heights)
+        else:
+            params = with_hex_heights(method, params) if policy.chain.is_decimal else params
+            lane = lane_of_past(method, params, heights)
         lane = lane and (policy.old_lane(name, method) or lane)
         route = _route(name, method, params, heights, notification=notification)
-        return Call(name, method, cost, asked, uncached, lane, route, ends_beyond(method, params, heights))
+        may_be_pruned = (
+            lane is not None and name in policy.hash_lookups and names_hash(method, params, heights)
+        )
+        alone = may_be_pruned or name in policy.variants or ends_beyond(method, params, heights)
+        return Call(name, method, cost, asked, uncached, lane, route, alone)
+
+
+def _fits(name: str, policy: Policy, params: Value, heights: Heights) -> bool:
+    try:
+        price(name, policy.methods[name], params, own=None, heights=heights)
+    except Refusal:
+        return False
+    return True
 
 
 def _route(name: str, method: Method, params: Value, heights: Heights, *, notification: bool) -> Route:
@@ -127,7 +149,7 @@ def batch_of(policy: Policy, items: list[Value], heights: Heights) -> Calls:
     validated = tuple(_validate_call(policy, item, heights) for item in items)
     # What is refused, or counted or limited by itself, goes alone.
     stay = all(isinstance(call, Call) and call.stays for call in validated)
-    return Calls(validated, together=stay and (not most or len(items) <= most))
+    return Calls(validated, together=stay and len(items) <= (most or MAX_WHOLE_CALLS))
 
 
 def refuse_large(items: Sequence[Value], large: int) -> None:
@@ -153,6 +175,8 @@ def find_method(policy: Policy, value: Value) -> tuple[str, Method, str | None]:
             raise Refusal("method-unknown", asked or "asked for", method=asked)
         name = UNLISTED
         method = policy.unlisted
+    if name in policy.variants:
+        raise Refusal("method-unknown", name, method=asked)
     admit(method, asked)
     return name, method, asked
 

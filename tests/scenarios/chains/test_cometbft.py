@@ -75,7 +75,7 @@ async def test_the_policy_applies_by_post_in_a_url_and_over_a_websocket() -> Non
                 ]
             repeated = await request("GET", f"{url}/block?height=5&height=6")
             assert (repeated.status, repeated.headers["x-nodegate-rule"]) == (400, "query")
-            search = await request("GET", f'{url}/tx_search?query="tx.height>5"&per_page=101')
+            search = await request("GET", f'{url}/tx_search?query="tx.height>5"&page=1001')
             assert (search.status, search.headers["x-nodegate-rule"]) == (500, "arg-value")
             assert (await request("GET", f"{url}/header?height=5&apikey={KEY}")).status == 200
             assert (await request("GET", f"{url}/{KEY}/block")).headers["x-nodegate-rule"] == "key-method"

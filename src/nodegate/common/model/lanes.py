@@ -10,6 +10,9 @@ from nodegate.common.model.probing import Traffic
 MAIN_LANE = "read"
 """The lane that uses the pool's main backend; without a policy it is the only one."""
 
+HEAVY_LANE = "heavy"
+"""The lane of the policy class for calls that keep a node busy."""
+
 UPGRADE_LANE = "upgrade"
 """The lane of WebSockets, which have no cost."""
 

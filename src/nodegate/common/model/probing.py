@@ -155,6 +155,8 @@ class Traffic:
     api_path: str = ""
     socket_path: str = ""
     native_paths: tuple[tuple[str, str], ...] = ()
+    path_aliases: tuple[str, ...] = ()
+    """Further paths that clients use for the API. Not every node knows them."""
     upstream_path: str = ""
     http2: bool = False
     grpc: bool = False
@@ -186,6 +188,13 @@ class Traffic:
             if socket and (match := _match_end(api, path)):
                 return path[: match.start()] + socket.replace("*", "".join(match.groups()))
         return path
+
+    def aliases(self, path: str) -> tuple[str, ...]:
+        """The request paths that mean the same as `/` in a pool whose nodes serve the API at `path`."""
+        if self.method_key is None:
+            return ()
+        known = (path, self.socket_path_of(path), self.api_path, self.socket_path, *self.path_aliases)
+        return tuple(each + slash for each in dict.fromkeys(known) if each for slash in ("", "/"))
 
     def client_paths(self, path: str) -> tuple[str, ...]:
         """The paths that clients may know for a node at `path`: its own and its WebSocket's, also without a proxy's prefix."""

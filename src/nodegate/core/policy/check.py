@@ -14,10 +14,14 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.core.policy.controls import exposures, needs_named_key
 from nodegate.core.policy.document import LoadedPolicy
 from nodegate.core.policy.patterns import PathRule, parse_path
+from nodegate.core.policy.tunnels import UNCHECKED
 from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES, ArgRule, ItemRule, Method, Policy
 
 KeyPath = tuple[str | int, ...]
 RawFinding = tuple["Level", KeyPath, str]
+
+MAX_WEBSOCKET_BATCH = 1000
+"""The relay matches the responses of a whole message in memory."""
 
 _NUMBERS = frozenset({"integer", "quantity"})
 
@@ -203,8 +207,8 @@ def _open_access(policy: Policy) -> Iterable[RawFinding]:
         yield _warning(("default",), "unlisted methods are allowed")
         if policy.form == "rest":
             yield _error(("default",), "unlisted REST paths cannot be allowed; list /**")
-    if policy.head.websocket and not policy.has_subscriptions:
-        yield _warning(("head", "websocket"), "calls inside a WebSocket bypass the guard")
+    if policy.has_tunnel:
+        yield _warning(("head", "websocket"), UNCHECKED)
     for field, effect in _FOR_EVERYBODY.items():
         for network in getattr(policy.client, field):
             if ipaddress.ip_network(network).prefixlen == 0:
@@ -269,8 +273,8 @@ def _chain(policy: Policy) -> Iterable[RawFinding]:
     is_decimal = policy.chain.is_decimal
     for name, method in _open_methods(policy):
         key: KeyPath = ("methods", name)
-        if method.hash and not (method.height and policy.monotonic and policy.monotonic.hash):
-            yield _warning((*key, "hash"), "has no effect without height and monotonic.hash")
+        if method.hash and not (policy.monotonic and policy.monotonic.hash):
+            yield _warning((*key, "hash"), "has no effect without monotonic.hash")
         if is_decimal and method.range is not None and method.range.split is not None:
             yield _error((*key, "range", "split"), "only ranges of hexadecimal heights can be split")
         names = [each for parameter in method.params for each in parameter.split("|")]
@@ -293,6 +297,35 @@ def _routing(policy: Policy) -> Iterable[RawFinding]:
             yield _error(key, "needs a feature")
         elif method.feature_only and (method.nodes > 1 or method.history):
             yield _error(key, "cannot be combined with nodes or history, which send the call to any node")
+
+
+def _related_methods(policy: Policy) -> Iterable[RawFinding]:
+    for name, method in _open_methods(policy):
+        key: KeyPath = ("methods", name)
+        for field in ("variant", "unsubscribe"):
+            other = getattr(method, field)
+            if other is not None and (other not in policy.methods or policy.form != "jsonrpc"):
+                yield _error((*key, field), f"{other} is not a JSON-RPC method of this policy")
+        if method.unsubscribe and not (
+            method.subscription and policy.method(method.unsubscribe).subscription
+        ):
+            yield _error((*key, "unsubscribe"), f"needs subscription = true here and in {method.unsubscribe}")
+        if method.once and not method.subscription:
+            yield _error((*key, "once"), "needs subscription = true")
+        if method.search_height and not (method.blocks or method.receipts):
+            yield _error((*key, "search_height"), "needs blocks or receipts, which name the query")
+        if method.encoded_slash and policy.form != "rest":
+            yield _error((*key, "encoded_slash"), "only REST methods have paths")
+
+
+def _transports(policy: Policy) -> Iterable[RawFinding]:
+    if policy.head.websocket and policy.body.max_batch > MAX_WEBSOCKET_BATCH:
+        yield _error(("body", "max_batch"), f"can be at most {MAX_WEBSOCKET_BATCH} with head.websocket")
+    if policy.form != "rest":
+        return
+    for name, method in _open_methods(policy):
+        if not set(method.http) & set(policy.head.http):
+            yield _warning(("methods", name, "http"), "never reached: head.http has none of these")
 
 
 def _headers(policy: Policy) -> Iterable[RawFinding]:
@@ -381,6 +414,8 @@ _RULES: tuple[Callable[[Policy], Iterable[RawFinding]], ...] = (
     _cached,
     _chain,
     _routing,
+    _related_methods,
+    _transports,
     _headers,
     _shadows,
 )

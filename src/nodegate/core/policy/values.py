@@ -292,7 +292,8 @@ class Method(Section):
     field within another, and commas separate alternatives. A response from below the pool's head is not cached, and one from above it expires all older entries."""
     hash: HeightFields | None = None
     """Field of the response that holds the hash of the block at `height`, written in the same way. It reveals a reorg
-    that keeps the height. `evm` needs none, because its fields `blockHash` and `hash` are known."""
+    that keeps the height. Without `height`, it shows that the node may be ahead, so that lookups are retried there.
+    `evm` needs none, because its fields `blockHash` and `hash` are known."""
     block: ArgPath | None = None
     """Argument that names a block. Only calls for the `latest` block, or without this argument, are then served from
     the response cache. For REST, it is the number of the path segment, whose latest block is `head`."""
@@ -308,6 +309,12 @@ class Method(Section):
     receipts: ArgPath | None = None
     """Like `blocks`, for the argument that names the transaction or block whose receipts, logs or transactions are
     read."""
+    search_height: Text | None = None
+    """The argument in `blocks` or `receipts` is an event query, and this is its name for the block's height, such as
+    `tx.height`. The call goes to the least-pruned nodes, unless the query is limited to blocks that all nodes have."""
+    variant: MethodName | None = None
+    """The method whose cost, limits and routing apply instead if the call also satisfies its `args`. Clients cannot call
+    that one by its own name, and it is never sent in a batch. JSON-RPC only."""
     persist: ArgPath | Literal[False] = False
     """Argument that names the block, the last block of a range, or the transaction; for REST, the number of the path
     segment, counted from 0. Once that is finalized, the result is stored in the [persistent
@@ -335,6 +342,9 @@ class Method(Section):
     """[Pattern](#patterns) for the decoded path, such as `/api/blocks/{id}`. REST only, and required there."""
     query: bool = False
     """Allow a query string. REST only."""
+    encoded_slash: bool = False
+    """Allow `%2F` within a variable of `path` that has no pattern, as in `ibc%2F…`. The request is still refused if it
+    would match another method once that is decoded. Set it only if the node has no other routes below this one. REST only."""
     types: tuple[ContentType, ...] = ()
     """Allowed content types of the body. If empty, any type is allowed. REST only."""
     without_pow: MethodName | None = None
@@ -367,8 +377,14 @@ class Method(Section):
     """The gateway stores the method's [validator registrations](reference/validator-registrations.md) and sends them
     to all nodes, or to the node that is asked for a block. Beacon API only."""
     subscription: bool = False
-    """The gateway serves the method itself, from its own [subscriptions and filters](concepts/subscriptions.md). Only
-    for the subscription methods of EVM and CometBFT."""
+    """The method starts or ends a [subscription](concepts/subscriptions.md), or uses a filter. The gateway then terminates
+    clients' WebSockets, and validates each message."""
+    unsubscribe: MethodName | None = None
+    """The method that ends this method's subscription, given its id as the first argument. Both need `subscription`.
+    For [kind files](reference/kind-files.md#subscriptions)."""
+    once: bool = False
+    """The node ends the subscription itself after a notification, so it then no longer counts for
+    `client.max_subscriptions`."""
 
     @property
     def history_lanes(self) -> tuple[str, ...]:
@@ -465,12 +481,15 @@ class HeadRules(Section):
     """The nodes require Basic authentication, as Bitcoin's do, so their clients always send a
     password. The gateway then removes the client's `Authorization` header, which would otherwise reach the nodes and
     bypass the caches. It also does not take a node for a provider just because it has a password."""
+    sized_responses: bool = False
+    """Clients parse HTTP by hand, [as Bitcoin's do](guides/bitcoin.md#indexers-and-other-consumers). The gateway then
+    spells `Content-Length` so, does not chunk the responses that it assembles, and ends them with a newline."""
     headers: Mapping[Token, HeaderRule] = Field(default_factory=dict)
     user_agents_denied: tuple[Glob, ...] = ()
     """Denylist of patterns for the whole `User-Agent` header. `*` matches any text, and case is ignored."""
 
 
-MAX_INSPECTED_BODY_BYTES = 4_194_304
+MAX_INSPECTED_BODY_BYTES = 16_777_216
 """The largest body that the guard inspects."""
 
 
@@ -478,12 +497,12 @@ class BodyRules(Section):
     """Limits on the request body as a whole."""
 
     max_bytes: int = Field(65_536, ge=64, le=268_435_456)
-    """Maximum size in bytes. It can exceed 4 MiB only in a REST policy without `denied`, because the guard inspects
+    """Maximum size in bytes. It can exceed 16 MiB only in a REST policy without `denied`, because the guard inspects
     all other bodies. A body without `Content-Length` is always limited to 32 MiB, except that gRPC calls are streamed
     and not counted."""
     max_depth: int = Field(8, ge=1, le=64)
     """Maximum nesting depth of the JSON."""
-    max_values: int = Field(2500, ge=16, le=100_000)
+    max_values: int = Field(2500, ge=16, le=1_000_000)
     """Maximum number of JSON values. It bounds the work of validating a request."""
     denied: tuple[Glob, ...] = ()
     """Denylist of patterns that may not occur anywhere in the raw body. `*` matches any text."""
@@ -491,8 +510,8 @@ class BodyRules(Section):
     """Allow JSON-RPC `params` to be an object instead of a list."""
     jsonrpc_1: bool = False
     """Also allow JSON-RPC 1.0 and 1.1: calls whose field `jsonrpc` has one of these versions, or is missing."""
-    max_batch: int = Field(0, ge=0, le=1000)
-    """Maximum number of calls in a batch; 0 forbids batches."""
+    max_batch: int = Field(0, ge=0, le=100_000)
+    """Maximum number of calls in a batch; 0 forbids batches. One of more than 1,000 is always split."""
     split_batches: bool | Annotated[int, Field(ge=1, le=1000)] = False
     """Maximum number of calls of a batch that are sent to a node together. `true` sends them one by one, for nodes
     that accept no batches. With `false`, a node gets [as many as it
@@ -565,6 +584,9 @@ class ChainRules(Section):
     header_request: HeaderRequest | None = None
     logs_method: MethodName | None = None
     """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/complete-logs.md)."""
+    pruned_results: tuple[Text, ...] = Field((), max_length=8)
+    """Texts near the start of a result which mean that the node has pruned the data, for nodes that report this without a
+    JSON-RPC error. The call is then retried as after an error of the class `pruned`."""
     id_methods: tuple[MethodName, ...] = ()
     """Methods whose result is the numeric chain id. The head cache does not store another one."""
     subject_fields: Mapping[MethodName, FieldName] = Field(default_factory=dict)
@@ -713,6 +735,23 @@ class Policy(Section):
             raise ValueError(f"methods.{lost[0]}.without_pow names no method")
         return self
 
+    @property
+    def variants(self) -> frozenset[str]:
+        """The methods that calls of others count as."""
+        return frozenset(method.variant for method in self.methods.values() if method.variant)
+
+    @property
+    def hash_lookups(self) -> tuple[str, ...]:
+        """The lookups that start at any node if they name a hash, although some nodes are pruned. EVM nodes may omit what
+        they have pruned without a sign, so that kind has none."""
+        if not self.describes_blocks:
+            return ()
+        return tuple(
+            name
+            for name, method in self.methods.items()
+            if method.is_lookup and (method.blocks or method.receipts) and not (method.deny or method.feature)
+        )
+
     def method(self, name: str) -> Method:
         """The settings for a method, listed or not."""
         return self.methods.get(name, self.unlisted)
@@ -780,6 +819,11 @@ class Policy(Section):
     @property
     def has_subscriptions(self) -> bool:
         return any(method.subscription and not method.deny for method in self.methods.values())
+
+    @property
+    def has_tunnel(self) -> bool:
+        """True if WebSockets are passed to a node, and their messages are not validated."""
+        return self.head.websocket and not self.has_subscriptions
 
     def is_read(self, method: Method) -> bool:
         return method.class_ in {"read", "heavy"} and (self.form != "rest" or method.http == ("get",))

@@ -121,6 +121,13 @@ class GatewaySpec:
         return bool(self.policies) and self.guarded.sharing.forwards
 
     @property
+    def spelled_headers(self) -> tuple[str, ...]:
+        """The response headers that some clients find only in this spelling. HAProxy writes all others in lower case."""
+        if any(policy.sized_responses for policy in self.policies):
+            return ("Content-Length", "Content-Type")
+        return ()
+
+    @property
     def has_ipv6(self) -> bool:
         """Whether a listener accepts IPv6. IPv4 clients then appear as `::ffff:192.0.2.1`, which no IPv4 network matches."""
         options = self.settings.gateway

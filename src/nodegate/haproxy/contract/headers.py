@@ -93,6 +93,9 @@ RATED = "x-nodegate-rated"
 HEIGHTS = "x-nodegate-heights"
 """The heights of the pool's nodes, as known to the guard."""
 
+SIZED = "x-nodegate-sized"
+"""The request's policy has `head.sized_responses`."""
+
 METERED = "x-nodegate-metered"
 """The pools with nodes whose providers count or limit calls, separated by commas."""
 

@@ -9,6 +9,9 @@ INSPECTED_BYTES = 12_288
 MAX_PART_CALLS = 100
 """What nearly every node takes in one batch. The relay sends a longer one, and splits it if the node refuses."""
 
+MAX_WHOLE_CALLS = 1000
+"""No node gets a longer batch. The relay validates and serves a longer one in slices of this size."""
+
 HITS_PER_UNIT = 10
 """Cache hits that cost a client one unit."""
 

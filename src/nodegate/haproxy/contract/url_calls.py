@@ -38,7 +38,7 @@ class Encoding(StrEnum):
 
 def method_of(target: str) -> str:
     """The method that a request's path and query call."""
-    return unquote(target.partition("?")[0]).removeprefix("/")
+    return unquote(target.partition("?")[0]).rpartition("/")[2]
 
 
 def to_json_rpc(target: str, arguments: Mapping[str, str]) -> bytes:

@@ -129,6 +129,10 @@ class Var(StrEnum):
     UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
+    # `pruned`.
+    HISTORY_LANE = "txn.history_lane"  # the lane of the least-pruned nodes, which a lookup by hash has left
+    NO_HISTORY = "txn.no_history"  # the error response that replaces a pruned node's "not found"
+
     # `monotonic`.
     FLOOR = "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)
     NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that

@@ -8,7 +8,7 @@ from typing import Protocol
 from nodegate.relay.memory.budget import WAIT_TIMEOUT, Reservation
 
 MAX_BODY_BYTES = 4_194_304
-"""The largest body that a policy may allow, where the guard validates it whole."""
+"""The largest message on a client's WebSocket."""
 
 UPLOAD_TIMEOUT = 10.0
 """Seconds that an upload may fall behind `MIN_UPLOAD_RATE`."""

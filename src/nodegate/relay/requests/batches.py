@@ -14,13 +14,14 @@ from enum import Enum, auto
 from itertools import groupby
 from operator import attrgetter
 
+from nodegate.common.offload import offload
 from nodegate.haproxy.contract.decision import NO_ID, BatchCall, Decision, Route
 from nodegate.haproxy.contract.headers import CACHED_CALLS
-from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES
+from nodegate.haproxy.contract.limits import MAX_BUFFERED_BODY_BYTES, MAX_WHOLE_CALLS
 from nodegate.relay.billing import Bill, billed_only
 from nodegate.relay.http.client import Client
-from nodegate.relay.jsonrpc import OVER_BUDGET, join_batch, parse_call
-from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.jsonrpc import OVER_BUDGET, call_texts, join_batch, parse_call
+from nodegate.relay.memory.budget import OverBudget, Reservation
 from nodegate.relay.requests.block_ranges import BlockRanges, RangeSender
 from nodegate.relay.requests.bodies import HttpResponse, failure
 from nodegate.relay.requests.finality import FinalityTags
@@ -28,12 +29,16 @@ from nodegate.relay.requests.finalized import FinalizedRequests
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.parts import BatchWriter, NodePart, Part
 from nodegate.relay.requests.responses import MISSING_RESPONSE
+from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.requests.sender import Sender
 from nodegate.relay.requests.validation import Validator
 from nodegate.relay.tasks import cancel_all
 
 MAX_CONCURRENT_PARTS = 3
 """Per batch, and only for read-only parts."""
+
+_BYTES_PER_TEXT = 64
+"""Of a call that is only a view into its batch."""
 
 _IN_PLACE = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY})
 """The routes whose handlers serve a part without a further pass through HAProxy. A broadcast, a quorum read or a notification
@@ -81,15 +86,20 @@ class Batches:
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         """Raises like `serve`."""
-        calls = await self._validator.validate_calls(sender, request.body)
-        if request.decision.allowed and (hits := sender.request.headers.get(CACHED_CALLS)):
-            calls = group_by_cache(calls, hits)
-        await self.serve(sender, calls, BatchWriter(sender.request))
+        writer = BatchWriter(sender.request)
+        for body in await _slices(request.body, sender.reservation):
+            reserved = sender.reservation.size
+            calls = await self._validator.validate_calls(sender, body)
+            if request.decision.allowed and (hits := sender.request.headers.get(CACHED_CALLS)):
+                calls = group_by_cache(calls, hits)
+            await self.serve(sender, calls, writer)
+            sender.reservation.try_resize(reserved)
+        await writer.end()
 
     async def serve(
         self, sender: Sender, calls: Sequence[BatchCall], writer: BatchWriter, *, paid: Paid = Paid.NOTHING
     ) -> None:
-        """Stream one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
+        """Write one response for each call with an id, even if its part fails. Raises OSError if the client has left, or
         if a node fails during a response that was too large to buffer; only then is the body cut off."""
         groups: dict[int, list[BatchCall]] = {}
         for call in calls:
@@ -113,7 +123,6 @@ class Batches:
                         resources[index].close()
             finally:
                 await cancel_all(parts.values())
-        await writer.end()
 
     async def _open(
         self, batch: Sender, calls: Sequence[BatchCall], resources: ExitStack, paid: Paid
@@ -173,6 +182,16 @@ class Batches:
         if decision.route is Route.FINALITY:
             return self._finality.respond(sender, decision, call)
         return self._ranges.respond(RangeSender(sender), decision, call)
+
+
+async def _slices(body: bytes, reservation: Reservation) -> Iterable[bytes]:
+    """A validated batch as batches of at most `MAX_WHOLE_CALLS`, whose decisions fit into memory. Raises OverBudget."""
+    if body.count(b",") < MAX_WHOLE_CALLS or not is_array(body):
+        return (body,)
+    texts = await offload(len(body), call_texts, body)
+    await reservation.grow(_BYTES_PER_TEXT * len(texts))
+    starts = range(0, len(texts), MAX_WHOLE_CALLS)
+    return (join_batch(texts[start : start + MAX_WHOLE_CALLS]) for start in starts)
 
 
 def _may_start(parts: Sequence[Sequence[BatchCall]], index: int, current: int) -> bool:

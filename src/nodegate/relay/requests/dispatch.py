@@ -4,6 +4,7 @@ the calls, and runs the handler of the decision's route."""
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from functools import partial
 from http import HTTPStatus
 
@@ -12,12 +13,13 @@ from msgspec.structs import replace
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.haproxy.contract.decision import Decision, Refusal, Route
 from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
-from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK, SIZED
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Client
 from nodegate.relay.http.server import Request
+from nodegate.relay.http.sized import SPOOL_BYTES, SizedRequest
 from nodegate.relay.jsonrpc import parse_batch, parse_call, parsed_size
 from nodegate.relay.members import MembersFile
 from nodegate.relay.memory.budget import MemoryBudget, OverBudget
@@ -47,6 +49,9 @@ RestHandler = Callable[[Sender, Decision, bytes], Awaitable[HttpResponse | None]
 _PARSED_ROUTES = frozenset({Route.FINALIZED, Route.BLOCK_RANGE, Route.FINALITY, Route.QUORUM})
 """Their handlers read the calls' arguments."""
 
+_MAX_REFUSED_VALUES = 100_000
+"""A batch with more gets a single error, because one for each call would stall a thread of HAProxy."""
+
 _SMALL_BODY_BYTES = 512
 """`REQUEST_BYTES` covers such a body, and its parsed form."""
 
@@ -56,6 +61,8 @@ class Dispatcher:
 
     def __init__(self, paths: Paths, gateway: Client, budget: MemoryBudget) -> None:
         self._budget = budget
+        self._spool_budget = MemoryBudget(SPOOL_BYTES)
+        self._directory = paths.directory
         self._gateway = gateway
         self._validator = Validator(paths)
         self.guards = self._validator.guards
@@ -90,11 +97,15 @@ class Dispatcher:
     async def handle(self, request: Request) -> None:
         """Handle one request; HAProxy has already checked its Content-Length, if any. If no response is sent from
         here, HAProxy sends an error in the client's protocol."""
+        client = request.headers[CLIENT_NETWORK]
         with (
-            self._budget.reserve(request.headers[CLIENT_NETWORK]) as reservation,
+            self._budget.reserve(client) as reservation,
             Bill.of(request.headers) as bill,
+            ExitStack() as files,
         ):
             request.before_write = bill.commit
+            if SIZED in request.headers:
+                request = SizedRequest(request, self._directory, self._spool_budget.reserve(client), files)
             sender = Sender(self._gateway, request, reservation, self.guards, bill)
             try:
                 return await self._dispatch(sender)
@@ -153,8 +164,9 @@ def _needs_splitting(request: Request, decision: Decision) -> bool:
 async def _forward(sender: Sender, request: ParsedRequest) -> None:
     """Return a large body, or its refusal, to HAProxy."""
     body = request.body
-    if request.decision.refusal and not request.decision.is_batch:
-        body = b""  # HAProxy needs the body only to refuse each call of a batch
+    # HAProxy needs the body only to refuse each call of a batch.
+    if request.decision.refusal and (not request.decision.is_batch or body.count(b",") > _MAX_REFUSED_VALUES):
+        body = b""
     await sender.forward(request.decision, body)
 
 

@@ -87,7 +87,8 @@ class LargeBatches:
                 calls = await _forward_calls(sender, response, calls, writer)
         if paid is not Paid.EVERYTHING:
             sender.bill.cancel()
-        return await self._batches.serve(sender, calls, writer, paid=paid)
+        await self._batches.serve(sender, calls, writer, paid=paid)
+        return await writer.end()
 
     def _remember(self, client: tuple[str, str]) -> None:
         if len(self._refused_until) >= MAX_REFUSALS:

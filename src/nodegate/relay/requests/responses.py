@@ -33,7 +33,7 @@ MAX_BUFFERED_BYTES = 16 * 2**20
 """A response to one call is held back up to this size, so that an error can replace it if its node fails halfway."""
 
 MAX_CALLS = 10_000
-"""More than any policy allows in a batch."""
+"""More than any policy with WebSockets allows in a batch."""
 
 MISSING_RESPONSE = error_object(INTERNAL_ERROR, "no response to this call")
 

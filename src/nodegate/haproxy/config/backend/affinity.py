@@ -23,7 +23,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Words, stick_table, words
+from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Line, Words, stick_table, words
 from nodegate.haproxy.contract.decision import Part
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -191,5 +191,5 @@ def block_unavailable(error: Var, status: int = 200) -> Words:
         "X-Nodegate-Rule",
         BLOCK_UNAVAILABLE,
         "lf-string",
-        f"%[var({error}),{ESCAPE_DEL}]",
+        Line(f"%[var({error}),{ESCAPE_DEL}]"),
     )

@@ -36,7 +36,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
-from nodegate.haproxy.config.retries import failover, history, monotonic, status_retries, transactions
+from nodegate.haproxy.config.retries import failover, history, monotonic, pruned, status_retries, transactions
 from nodegate.haproxy.config.retries.hedging import hedging_of
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.headers import SERVER
@@ -94,6 +94,7 @@ class _LaneRules:
         self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
 
     def lines(self) -> Iterator[Words]:
+        yield from pruned.request_lines(self.gateway, self.name, self.lane)
         yield from self._failover_and_cache()
         yield from _balance(self.gateway, self.name, self.lane, affinity=self.sticky)
         yield from self._connections()
@@ -132,6 +133,7 @@ class _LaneRules:
         yield from failover.lane_lines(
             self.gateway, self.name, self.lane, hedging.check, by_status, streams=streams
         )
+        yield from pruned.response_lines(self.gateway, self.name, self.lane)
         yield from short_range_lines(self.gateway, self.name)
         yield from hedging.latency
         if self.sticky:
@@ -348,8 +350,7 @@ def _upstream(pool: PoolSettings, traffic: Traffic) -> tuple[Words, ...]:
     lines: list[Words] = []
     path = pool.upstream_path or traffic.upstream_path
     socket = traffic.socket_path_of(path)
-    known = (path, socket, traffic.api_path, traffic.socket_path) if traffic.method_key is not None else ()
-    if aliases := [each + slash for each in dict.fromkeys(known) if each for slash in ("", "/")]:
+    if aliases := traffic.aliases(path):
         lines.append(
             words(
                 "http-request",

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from nodegate.common.model import Traffic
-from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.language.syntax import Line, Words, words
 from nodegate.haproxy.contract.errors import (
     GRPC_CODES,
     MESSAGES,
@@ -122,4 +122,4 @@ def _content(style: Style, status: int, text: str, *, of_pool: bool, by_call: bo
     if style is not Style.JSON_RPC or not by_call:
         return words(*json_type, "string", body(style, status, text))
     error = status_error(status, text).encode().hex()
-    return words(*json_type, "lf-string", f"%[lua.nodegate_error_body({error}),{ESCAPE_DEL}]")
+    return words(*json_type, "lf-string", Line(f"%[lua.nodegate_error_body({error}),{ESCAPE_DEL}]"))

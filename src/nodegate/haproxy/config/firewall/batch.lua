@@ -27,7 +27,7 @@ local function error_response(call, problem)
 end
 
 local function respond(applet, status, responses, retry_after)
-  local text = #responses > 0 and "[" .. concat(responses, ",") .. "]" or ""
+  local text = #responses > 0 and "[" .. concat(responses, ",") .. "]\n" or ""
   applet:set_status(status)
   applet:add_header("content-type", "application/json")
   applet:add_header("content-length", tostring(#text))
@@ -37,11 +37,11 @@ local function respond(applet, status, responses, retry_after)
   applet:send(text)
 end
 
--- The calls of a request whose body is still buffered, and whether it is a batch. Defaults to one call with a null id.
+-- The calls of a request whose body is still buffered or kept, and whether it is a batch. Defaults to one call with a null id.
 local function calls_of(txn, pool)
   local id = guard.cut(txn:get_var(Var.DECISION) or "", "id") or txn:get_var(Var.ID)
   if id and id ~= BATCH_ID and id ~= NO_ID then return { { id = id } }, false end
-  local calls, is_batch = calls_in(pool, txn.f:req_body() or "")
+  local calls, is_batch = calls_in(pool, txn:get_var(Var.RESEND) or txn.f:req_body() or "")
   if #calls > 0 then return calls, is_batch end
   return { { id = "null" } }, false
 end

@@ -72,12 +72,16 @@ class EnforcedPolicy:
     """The lanes that have cached methods."""
     basic_auth: bool = False
     """Clients' Authorization headers are removed."""
+    sized_responses: bool = False
+    """The policy's `head.sized_responses`."""
     subscriptions: bool = False
     """The gateway serves subscriptions and filters itself, and terminates their WebSockets."""
     monotonic: bool = False
     """The policy says how to ask a node for its head, so reads can be kept monotonic in a pool that is not EVM."""
     logs_method: str | None = None
     """The method for EVM logs, if the policy has one."""
+    hash_lookups: tuple[str, ...] = ()
+    """The methods of `retries.pruned`."""
 
     @property
     def kind(self) -> str:

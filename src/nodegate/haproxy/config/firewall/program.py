@@ -35,6 +35,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "routing/monotonic.lua"),
     ("nodegate.haproxy.guard", "routing/log_index.lua"),
     ("nodegate.haproxy.config.retries", "failover.lua"),
+    ("nodegate.haproxy.config.retries", "pruned.lua"),
     ("nodegate.haproxy.config.retries", "transactions.lua"),
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.retries", "history.lua"),
@@ -59,6 +60,7 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
         words("httpclient.retries", 0),
         words("httpclient.resolvers.disabled", "on"),
         localpeer_line(gateway.guarded.sharing),
+        *(words("h1-case-adjust", name.lower(), name) for name in gateway.spelled_headers),
     )
 
 

@@ -19,7 +19,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var_fmt,
     unless_found,
 )
-from nodegate.haproxy.config.language.syntax import Backend, Words, words
+from nodegate.haproxy.config.language.syntax import Backend, Line, Words, words
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import BATCH_ID, NO_ID, Outcome, RefusalField
 from nodegate.haproxy.contract.limits import OVER_LIMIT_RULE
@@ -118,7 +118,7 @@ def _rpc_responses() -> tuple[Words, ...]:
     error = errors.rpc_error(f"%[var({Var.CODE})]", _MESSAGE)
     is_batch = if_equals(Var.ID, BATCH_ID)
     no_id = if_equals(Var.ID, NO_ID)
-    text = f'{{"jsonrpc":"2.0","id":%[var({Var.ID})],"error":%[var({Var.ERROR})]}}'
+    text = Line(f'{{"jsonrpc":"2.0","id":%[var({Var.ID})],"error":%[var({Var.ERROR})]}}')
     return (
         set_var(
             Var.CODE,

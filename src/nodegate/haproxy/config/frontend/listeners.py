@@ -49,6 +49,7 @@ def clients(gateway: GatewaySpec) -> Frontend:
             words("maxconn", options.maxconn),
             words("timeout", "http-keep-alive", milliseconds(options.keep_alive_timeout)),
             CLEAR_HTTP2,
+            *((words("option", "h1-case-adjust-bogus-client"),) if gateway.spelled_headers else ()),
             *client_address.proxy_protocol_lines(options),
             *_client_address(gateway),
             *connection_lines(gateway),

@@ -35,6 +35,12 @@ class Expanded(str):
     __hash__ = str.__hash__
 
 
+class Line(str):
+    """A word after which HAProxy adds a newline. JSON-RPC nodes end their responses with one, and some clients wait for it."""
+
+    __slots__ = ()
+
+
 def _guard_sample(name: str) -> Expanded:
     """A sample that calls the guard, which puts it into HAProxy's environment before the rules are parsed. From 3.1 on, the
     master parses the rules without the guard; the default after the dash avoids a warning."""
@@ -58,7 +64,7 @@ _SERVER_LINE = "    server "
 
 def words(*parts: object) -> Words:
     """One directive of `parts`; numbers are written in decimal."""
-    return tuple(part if isinstance(part, Expanded) else str(part) for part in parts)
+    return tuple(part if isinstance(part, Expanded | Line) else str(part) for part in parts)
 
 
 def stick_table(length: int, size: str, expire: str, store: str, *more: str) -> Words:
@@ -75,6 +81,8 @@ def quote(word: str) -> str:
     """
     if _CONTROL.search(word) or not _is_unicode(word):
         raise Unsafe(f"{word!r} has a character that HAProxy's configuration cannot carry: remove it")
+    if isinstance(word, Line):
+        return quote(str(word)) + r"\n"
     if _PLAIN.fullmatch(word):
         return word
     if isinstance(word, Expanded):

@@ -25,6 +25,7 @@ from nodegate.haproxy.contract.headers import (
     LOGGED,
     METERED,
     RATED,
+    SIZED,
 )
 from nodegate.haproxy.contract.variables import Var
 
@@ -54,6 +55,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
     }
     if metered := sorted(name for name in gateway.pools if gateway.traffic_of(name).metered):
         headers[METERED] = ",".join(metered)
+    if policy.sized_responses:
+        headers[SIZED] = "1"
     logged = cond(f"res.hdr({LOGGED})", "-m", "found")
     lines = (
         words("timeout", "server", _SERVER_TIMEOUT),

@@ -10,6 +10,7 @@
 --   ${NODEGATE_LOOKUPS}           a sample: the value for txn.lookups, if the current request is a lookup or a write
 --   ${NODEGATE_FOUND_ELSEWHERE}   a sample: absent if the native binding knows no better node for the current lookup
 --   lua.nodegate_retry_lookup     an action on a lookup's response: retries "not found" on a node that may have it
+--   lua.nodegate_retry_pruned     the same for a call that has left txn.history_lane: retries on a node of that lane
 --   lua.nodegate_finish_retry     an action on the last response: if HAProxy could not retry, leaves that to the executor
 --   lua.nodegate_conclude         an action on the response that the client gets after a retry: see attempts.lua
 --   lua.nodegate_select           an action, with a SOCKET and RETRIES: chooses the node for a request that the executor repeats
@@ -25,6 +26,7 @@ guard.setenv("NODEGATE_LOOKUPS", native and "var(" .. Var.DECISION .. "),nodegat
 guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
 
 local reachable_servers -- (backend): the servers that take its requests now, each with its `name`
+local least_pruned -- (txn): the least-pruned nodes' servers by name, also those that are down; none while all have the same history
 
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
@@ -40,6 +42,7 @@ do
   local MAX_UNCACHED_PICK = 16 -- servers in a lane
   local MAX_SIDE_CANDIDATES = 16
   local MASK = 0xffffffff
+  local NO_HISTORY = '{"code":-32603,"message":"the nodes with the oldest data are unavailable, try again later"}'
 
   -- How many responses were discarded for their content.
   local function discarded_responses(txn)
@@ -268,6 +271,16 @@ do
     return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "")
   end
 
+  function least_pruned(txn)
+    local lane = core.backends["pool_" .. txn:get_var(Var.POOL) .. ":" .. (txn:get_var(Var.HISTORY_LANE) or "blocks")]
+    return lane and lane.servers or {}
+  end
+
+  local function retry_on_least_pruned(txn, fault)
+    local members = least_pruned(txn)
+    return retry_elsewhere(txn, fault, function(server) return members[server.name] end)
+  end
+
   core.register_action("nodegate_failover", { "tcp-res" }, function(txn)
     local outcome, method, needs_more, _, unmatched = classify(txn)
     if not outcome then return end
@@ -283,6 +296,7 @@ do
     local status = txn.f:status()
     if not MAX_NODES[outcome] or status == 502 or status == 503 then return end -- HAProxy retries on these by itself
     if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
+    if outcome == "pruned" and retry_on_least_pruned(txn, outcome) then return end
     retry_elsewhere(txn, outcome)
   end)
 
@@ -291,15 +305,15 @@ do
     return guard.lookups(f:be_name(), txn:get_var(Var.DECISION) or "", f:pathq() or "", f:req_body() or "")
   end)
 
-  -- The ids of the servers that may have what the current response has not found, separated by spaces; and whether its
-  -- results are usable, such as a pending transaction.
+  -- The ids of the servers that may have what the current response has not found, separated by spaces; whether its
+  -- results are usable, such as a pending transaction; and whether it lacks something that may be old.
   local function alternatives(txn)
     local f = txn.f
     local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
     for poll = 0, BODY_POLLS do
       local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
-      local ids, is_usable = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
-      if ids then return ids, is_usable end
+      local ids, is_usable, _, lacks_old = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
+      if ids then return ids, is_usable, lacks_old end
       core.msleep(BODY_POLL_MS)
     end
   end
@@ -359,6 +373,19 @@ do
     local function is_alive(server) return server.id ~= dead_id end
     if dead_id and retry_elsewhere(txn, "behind", is_alive) then return end
     choose_side_lookup(txn, dead_id and with_other_nodes(txn, ids, dead_id) or ids, false)
+  end)
+
+  core.register_action("nodegate_retry_pruned", { "tcp-res" }, function(txn)
+    txn:unset_var(Var.NO_HISTORY)
+    local members = least_pruned(txn)
+    if txn:get_var(Var.PINNED) or members[txn.f:srv_name()] or not select(3, alternatives(txn)) then return end
+    for server, reason in pairs(select(2, attempts.of(txn))) do
+      if members[server] and reason == "behind" then return end -- it lacks the item too
+    end
+    if retry_on_least_pruned(txn, "behind") then return end
+    local calls, is_batch = calls_of(txn, txn:get_var(Var.POOL))
+    local errors = table.concat(errors_for(calls, NO_HISTORY), ",")
+    txn:set_var(Var.NO_HISTORY, is_batch and "[" .. errors .. "]" or errors)
   end)
 
   core.register_action("nodegate_retry_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)

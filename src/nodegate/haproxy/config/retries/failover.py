@@ -15,6 +15,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.providers.quotas import REFUSED
+from nodegate.haproxy.config.retries import pruned
 from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RESENT, TRIED
@@ -74,7 +75,8 @@ def lane_lines(
     # `slow` has its own delay, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
-        lines = [*_held_back_rules(gateway, pool), *_lookup_rules(), *lines, set_var(Var.LOOKUPS, LOOKUPS)]
+        lookups = _lookup_rules(tuple(pruned.retry_lines(gateway, pool, lane)))
+        lines = [*_held_back_rules(gateway, pool), *lookups, *lines, set_var(Var.LOOKUPS, LOOKUPS)]
         if not streams:
             lines.insert(0, _no_response_rule((502,) if more else (502, 503)))
     finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
@@ -145,15 +147,15 @@ def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     )
 
 
-def _lookup_rules() -> tuple[Words, ...]:
-    """Retry a lookup on a node that may have what this one lacks. They precede the rules that would blame this node."""
+def _lookup_rules(first: Sequence[Words]) -> tuple[Words, ...]:
+    """Retry a lookup on a node that may have what this one lacks, unless the rules in `first` have done so. They precede the
+    rules that would blame this node."""
     missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
     # `act.STOP` in Lua would save this rule, but HAProxy also takes it as the result of the request's later actions.
     retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
-    return (
-        words("tcp-response", "content", "lua.nodegate_retry_lookup", "if", *missed),
-        words("tcp-response", "content", "accept", "if", *retried),
-    )
+    rules = (*first, words("tcp-response", "content", "lua.nodegate_retry_lookup", "if", *missed))
+    accept = words("tcp-response", "content", "accept", "if", *retried)
+    return tuple(line for rule in rules for line in (rule, accept))
 
 
 def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:

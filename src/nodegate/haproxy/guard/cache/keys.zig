@@ -36,7 +36,7 @@ pub const Document = struct {
             .scratch = scratch,
             .reason = &reason,
             .depth = depth,
-            .max_values = max_values,
+            .max_values = @intCast(@min(max_values, scratch.values.len - 1)),
         };
         return .{ .values = scanner.parse() catch return null };
     }

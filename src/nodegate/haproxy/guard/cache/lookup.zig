@@ -377,13 +377,16 @@ pub const Cache = struct {
         }
         if (!self.showEntries(miss, request, buffers.served[0..request.calls.len])) return error.Missing;
         if (request.is_batch) pieces.appendAssumeCapacity(.{ .text = if (request.calls.len > 0) "]" else "[]" });
+        if (self.policy.sized) pieces.appendAssumeCapacity(.{ .text = "\n" });
         var size: usize = 0;
         for (pieces.items) |piece| size += piece.bytes().len;
         try append(out, &.{ action.text(), "|" });
         const compressed = size >= blobs.min_shared_bytes and miss.encoding == .gzip;
-        if (compressed or size > max_inline_bytes) {
+        // A rule would encode the newline.
+        if (compressed or size > max_inline_bytes or self.policy.sized) {
             const id = try store.deliveries.begin(store.allocator, pieces.items, compressed, self.now);
-            return out.print("@{d}|{d}|{s}", .{ id, size, miss.encoding.text() });
+            const encoding: responses.Encoding = if (compressed) .gzip else .identity;
+            return out.print("@{d}|{d}|{s}", .{ id, size, encoding.text() });
         }
         for (pieces.items) |piece| try append(out, &.{piece.bytes()});
     }

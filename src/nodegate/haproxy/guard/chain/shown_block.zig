@@ -76,6 +76,11 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
     return null;
 }
 
+/// The hash of a block that `text` names without its height, if `fields` begin with the semicolon; else 0.
+pub fn bareHash(text: []const u8, fields: []const u8) u64 {
+    return hashAt(text, std.mem.cutPrefix(u8, fields, ";") orelse return 0);
+}
+
 /// What the response to a batch of EVM calls names.
 pub const BatchBlocks = struct {
     /// Which call a result belongs to is unknown, so any number counts.

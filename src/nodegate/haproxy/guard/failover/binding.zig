@@ -42,6 +42,16 @@ const Response = struct {
         const table = if (self.policy) |policy| policy.errors else &.{};
         self.reading = classify.read(table, self.status, self.body.?);
         if (self.reading.is_null and self.isNullMissing()) self.reading.outcome = .missing;
+        if (self.reading.outcome == .ok and self.isPrunedResult()) {
+            self.reading = .{ .outcome = .pruned, .class = .pruned };
+        }
+    }
+
+    fn isPrunedResult(self: *const Response) bool {
+        const texts = (self.policy orelse return false).pruned_results orelse return false;
+        const body = classify.decompressed(self.body.?, .start);
+        for (texts) |text| if (classify.contains(body[0..@min(body.len, enough_bytes)], text)) return true;
+        return false;
     }
 
     /// A null receipt or transaction, like an empty list, is nearly always right; spot checks find the nodes where it

@@ -65,6 +65,8 @@ const ResponseReader = struct {
     needs_more: bool = false,
     /// See `sightings.Response.hasUsableResults`.
     has_usable_results: bool = false,
+    /// See `sightings.Response.lacksOldItem`. It is set only with `grades`.
+    lacks_old_item: bool = false,
     /// Gets the grade of each lookup once the response is read, if the caller needs them.
     grades: ?[]sightings.Grade = null,
 
@@ -91,6 +93,7 @@ const ResponseReader = struct {
         response.record();
         if (self.grades) |grades| {
             for (grades[0..request.count], own_results) |*grade, result| grade.* = response.gradeOf(result);
+            self.lacks_old_item = response.lacksOldItem();
         }
         // Read-your-writes: only the client's own node is sure to count its transactions in a pending nonce.
         const reads_pending = request.shape == .batch and decisions.newestOf(self.context.decision) == blocks.pending;
@@ -209,8 +212,8 @@ fn luaLookups(lua: *Lua) callconv(.c) c_int {
 }
 
 /// alternatives(BACKEND, DECISION, LOOKUPS, SERVER_ID, STATUS, BODY, IS_PARTIAL, IS_DIVERTED): the server ids to retry
-/// on, best first and separated by spaces; `has_usable_results`; and the `Grade` of each lookup. Nil if more of the
-/// body is needed.
+/// on, best first and separated by spaces; `has_usable_results`; the `Grade` of each lookup; and `lacks_old_item`. Nil
+/// if more of the body is needed.
 fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var context = contextOf(toString(lua, 1), toString(lua, 2)) orelse return api.pushString(lua, "");
     context.is_diverted = api.toBoolean(lua, 8);
@@ -230,6 +233,7 @@ fn luaAlternatives(lua: *Lua) callconv(.c) c_int {
     var pushed = api.pushString(lua, words.buffered());
     pushed += api.pushBoolean(lua, reader.has_usable_results);
     pushed += api.pushString(lua, std.mem.sliceAsBytes(grades[0..request.count]));
+    pushed += api.pushBoolean(lua, reader.lacks_old_item);
     return pushed;
 }
 

@@ -14,6 +14,7 @@ const find = @import("../validation/headers.zig").find;
 const rawText = @import("../validation/compare.zig").rawText;
 const Value = json.Value;
 const Wyhash = std.hash.Wyhash;
+const base64 = std.base64.standard;
 const assert = @import("../assertions.zig").assert;
 
 /// As many calls as HAProxy forwards in one batch. Further lookups of a request are ignored.
@@ -106,6 +107,17 @@ pub const Context = struct {
         return if (decisions.newestOf(self.decision) == 0) null else .batch;
     }
 
+    /// The key of an id in an argument. A write returns a hash in hexadecimal, which a lookup may give in base64, or
+    /// quote in a query.
+    fn keyOfId(self: Context, text: []const u8) u64 {
+        if (std.mem.cutScalar(u8, text, '\'')) |around| return self.keyOf("", std.mem.sliceTo(around[1], '\''));
+        var hash: [32]u8 = undefined;
+        const is_base64 = text.len == base64.Encoder.calcSize(hash.len) and text[text.len - 1] == '=';
+        if (!is_base64 or text[text.len - 2] == '=') return self.keyOf("", text);
+        base64.Decoder.decode(&hash, text) catch return self.keyOf("", text);
+        return self.keyOf("", &std.fmt.bytesToHex(hash, .lower));
+    }
+
     /// The key of an id, or of a whole call of `method_name`. Case and whitespace are ignored.
     fn keyOf(self: Context, method_name: []const u8, text: []const u8) u64 {
         var hash: Wyhash = .init(Wyhash.hash(Wyhash.hash(0, self.pool), method_name));
@@ -151,7 +163,11 @@ pub fn readBody(context: Context, scratch: *json.Scratch, body: []const u8, requ
 fn readCall(context: Context, document: Document, call: *const Value, request: *Request) void {
     const is_command = context.policy.form == .command;
     const name = document.field(call, if (is_command) "command" else "method") orelse return;
-    const method = context.policy.by_name.get(name.text) orelse return;
+    var method = context.policy.by_name.get(name.text) orelse return;
+    // A call that counts as a variant is alone in its request, so the decision names that.
+    if (method.variant != null and decisions.numberPart(context.decision, .batch_size) == 1) {
+        method = context.method() orelse return;
+    }
     if (!context.isLookup(method)) return;
     const arguments = if (is_command) call else document.field(call, "params") orelse return;
     const call_hash = if (document.field(call, "id")) |id| Wyhash.hash(0, rawText(id)) else 0;
@@ -159,7 +175,7 @@ fn readCall(context: Context, document: Document, call: *const Value, request: *
     for (method.lookup_ids) |path| {
         const argument = argumentAt(document, arguments, path) orelse continue;
         for (stringsIn(document, argument)) |*id| {
-            request.add(.{ .key = context.keyOf("", id.text), .call = call_hash });
+            request.add(.{ .key = context.keyOfId(id.text), .call = call_hash });
         }
     }
     if (request.count == before) request.add(.{ .key = context.keyOf(method.name, arguments.text), .call = call_hash });

@@ -120,6 +120,14 @@ pub const Response = struct {
         return true;
     }
 
+    /// True if something is missing that may be old: no client has sent it through this gateway lately.
+    pub fn lacksOldItem(self: Response) bool {
+        for (self.request.all(), self.results) |item, result| {
+            if (result == .not_found and self.sightingOf(item).written_to == 0) return true;
+        }
+        return false;
+    }
+
     /// Write the server ids of the nodes to retry on, best first, and return them.
     pub fn alternatives(self: Response, out: *[max_alternatives]u64) []const u64 {
         var ids: std.ArrayList(u64) = .initBuffer(out);

@@ -16,6 +16,8 @@
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
 local known_to_have_floor -- (txn): a set of servers that are, and whether all nodes are. It does not wait
 local await_floor_elsewhere -- (txn, socket): a server that has the floor and has not failed the request, if there is one in time
+local replace_from -- (txn, socket, node, max_bytes): replaces the response with that node's, and returns whether it has responded
+local replace_with_error -- (txn, text): replaces the response with `block-unavailable`
 local has_complete_logs -- (txn, socket, node, text): false if the node's last response may lack logs (log_index.lua)
 
 do
@@ -382,7 +384,7 @@ do
     local pool, body = txn:get_var(Var.POOL), txn:get_var(Var.RESEND)
     local calls, is_batch = calls_in(pool, body or "")
     if not body or #calls == 0 then calls, is_batch = { { id = "null" } }, false end
-    local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, text) })
+    local reply = txn:reply({ status = guard.form(pool) == "jsonrpc" and 200 or 503, body = error_body(pool, calls, is_batch, text) .. "\n" })
     reply:add_header("content-type", "application/json")
     reply:add_header("cache-control", "no-store")
     reply:add_header(Header.RULE, "block-unavailable")
@@ -410,6 +412,14 @@ do
   local function replace_response(txn, reply)
     end_uncached(txn)
     end_with(txn, reply)
+  end
+
+  function replace_with_error(txn, text) replace_response(txn, error_reply(txn, text)) end
+
+  function replace_from(txn, socket, node, max_bytes)
+    local copy = call_again(txn, socket, node)
+    if copy then replace_response(txn, #copy.text > max_bytes and error_reply(txn, TOO_LONG) or node_reply(txn, copy)) end
+    return copy ~= nil
   end
 
   local function resent_reply(txn, socket, max_bytes, finder, own)

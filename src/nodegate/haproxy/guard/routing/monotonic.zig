@@ -214,7 +214,9 @@ const Options = packed struct(OptionBits) {
     follows_open_reads: bool = false,
     /// Its result is null only if the node lacks the block.
     null_lacks_block: bool = false,
-    unused: u15 = 0,
+    /// It is a single call that a pruned node may fail. No node with the floor could replace what another has found.
+    may_be_pruned: bool = false,
+    unused: u14 = 0,
 };
 
 /// The most that `writeState` writes for one node.
@@ -291,7 +293,12 @@ fn optionsByTable(
     const is_rest = policy.form == .rest;
     if (is_rest and method.height == null and method.block == null and !method.lookup) return null;
     if (eql(u8, method.class, "write")) return .{ .is_routed = true, .is_write = true };
-    if (policy.describes_blocks and !is_rest) return optionsOf(policy, method, pool, decision, false, now);
+    if (policy.describes_blocks and !is_rest) {
+        var options = optionsOf(policy, method, pool, decision, false, now) orelse return null;
+        options.may_be_pruned = !options.is_batch;
+        options.is_lookup = options.is_lookup or (method.lookup_ids.len > 0 and !options.is_batch);
+        return options;
+    }
     if (!method.idem or method.final or isHistoryLane(policy, decisions.extract(decision, .lane))) return null;
     const block = if (is_rest) shown_block.blockOfTarget(method, target) else "head";
     const at_latest = eql(u8, block, "head");
@@ -343,8 +350,8 @@ fn route(input: []const u8, now: i64, out: *Writer) !void {
     const is_spread = isRandomNumber(request.affinity);
     options.is_sticky = !is_spread and !is_pinned;
     // In a batch, every call has a result.
-    const fields = method.height orelse "";
     const is_single = decisions.numberPart(decision, .batch_size) == 1;
+    const fields = method.height orelse method.bare_hash orelse "";
     const has_fields = is_single or !eql(u8, std.mem.sliceTo(fields, ';'), "result");
     const newest = decisions.newestOf(decision);
 
@@ -472,12 +479,13 @@ const Detour = struct {
 // ---- The response
 
 /// `is_home`: load balancing has chosen the node. `is_retried_lookup`: another node has not found what this one has.
-/// `body` may be truncated or compressed.
+/// `is_after_pruned`: another node has pruned it. `body` may be truncated or compressed.
 const Response = struct {
     node: []const u8,
     server: []const u8,
     is_home: bool,
     is_retried_lookup: bool,
+    is_after_pruned: bool,
     body: []const u8,
 };
 
@@ -486,10 +494,13 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const options = ticket.options();
     const may_be_null = response.body.len <= max_null_bytes and std.mem.startsWith(u8, response.body, "{");
     const is_null = may_be_null and classify.readSingle(response.body).is_null;
+    const is_error = may_be_null and classify.readSingle(response.body).failure != null;
+    var bare_hash: u64 = 0;
     var shown: ?floors.Shown = null;
     if (ticket.fields.len > 0) {
         const text = classify.decompressed(response.body, .start);
         shown = shown_block.read(text, ticket.fields, if (options.names_head) .head else .claim);
+        bare_hash = shown_block.bareHash(text, ticket.fields);
     }
     const id = std.fmt.parseInt(u64, response.node, 10) catch return true;
     if (shown != null and isOldClaim(ticket.pool, shown.?)) {
@@ -510,6 +521,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const node = pool.findOrAdd(id, response.server) orelse return true;
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
+    // Shared: the block may be newer than the node's known head, so lookups are worth retrying there.
+    if (bare_hash != 0 and bare_hash != node.history.top().hash) node.uncompared_at = pool.stamp(now);
     if (in_batch) |found| {
         const height = found.heightToRetry(&pool.branches);
         pool.learn(node, .{ .block = .{ .height = height }, .evidence = .claim }, ticket.started, now);
@@ -525,7 +538,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const is_pending = options.accepts_pending and !is_null and shown == null;
     const is_found_elsewhere = options.is_lookup and response.is_retried_lookup and !is_null;
     const cannot_be_orphan = is_found_elsewhere and (shown == null or shown.?.block.hash == 0);
-    if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan) {
+    const has_found_hash = options.is_lookup and shown != null and shown.?.block.hash == 0;
+    const is_history = options.may_be_pruned and ((response.is_after_pruned and !is_error) or has_found_hash);
+    if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
         if (node.has_backends) {
             const seen = ticket.floorAtBackends(floor, pool, node);
@@ -613,6 +628,7 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
         .server = server,
         .is_home = fields.detour.len == 0,
         .is_retried_lookup = classify.contains(fields.detour, "=behind"),
+        .is_after_pruned = classify.contains(fields.detour, "=pruned"),
         .body = body,
     };
     if (!check(&ticket, response, now)) try out.writeAll("older");

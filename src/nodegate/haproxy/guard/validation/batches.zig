@@ -1,6 +1,7 @@
 //! Batch validation: as a whole, or call by call with the calls grouped into sub-batches for nodes.
 
 const compare = @import("compare.zig");
+const contract = @import("../contract.zig");
 const json = @import("json.zig");
 const Call = @import("validator.zig").Call;
 const Validator = @import("validator.zig").Validator;
@@ -12,7 +13,7 @@ const Value = json.Value;
 const Error = json.Error;
 
 const group_width = 5;
-const max_part_calls = @import("../contract.zig").max_part_calls;
+const max_part_calls = contract.max_part_calls;
 
 /// Consecutive calls of a batch that are sent to a node together.
 pub const Group = struct {
@@ -47,6 +48,7 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
     if (items.count == 0) return self.refuse("batch-empty", "");
     if (items.count > policy.batch) return self.refuseWithLimit("batch-size", policy.batch);
     if (items.count > max_part_calls and self.is_in_haproxy) return self.writeOutcome(.large);
+    if (items.count > contract.max_whole_calls) return writeSplit(self);
     var totals: Totals = .{};
     var split = policy.split > 0 and (items.count > policy.split or policy.split == 1);
     var at = self.firstChild(items);
@@ -65,9 +67,13 @@ pub fn validateBatch(self: *Validator, items: *const Value) Error!void {
         }
     }
     verify(at == items.next);
-    if (split) return self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split);
+    if (split) return writeSplit(self);
     verify(totals.count == items.count); // no call reaches a node unchecked
     try self.writeAllowed(&totals);
+}
+
+fn writeSplit(self: *Validator) void {
+    self.writeOutcome(if (self.client.hasMethodAllowlist()) .single else .split);
 }
 
 /// For each call, write a line `GROUP|START|LENGTH` of its source, then its own decision. Calls in the same group may

@@ -5,6 +5,7 @@ const compare = @import("compare.zig");
 const contract = @import("../contract.zig");
 const json = @import("json.zig");
 const policies = @import("policy.zig");
+const search = @import("search.zig");
 const Validator = @import("validator.zig").Validator;
 const assert = @import("../assertions.zig").assert;
 const verify = @import("../assertions.zig").verify;
@@ -109,6 +110,7 @@ pub fn hashInsteadOfRange(self: *Validator, method: *const Method, root: ?*const
 }
 
 pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
+    if (method.search_height != null) return blocksOfSearch(self, method, root);
     const state = try blockAt(self, method.state, root);
     const blocks = try blockAt(self, method.blocks, root);
     const by_hash = try hashInsteadOfRange(self, method, root);
@@ -123,10 +125,26 @@ pub fn blocksNeeded(self: *Validator, method: *const Method, root: ?*const Value
         needed.may_be_missing = last > self.heights.head;
     } else {
         needed.newest = newestOf(self, .{ state, blocks, receipts });
-        needed.may_be_missing = needed.newest == any_block and self.heights.is_contested;
+        const may_be_pruned = method.hash_lookup and lane != null;
+        needed.may_be_missing = needed.newest == any_block and (self.heights.is_contested or may_be_pruned);
     }
     verify(needed.newest >= 0 and needed.newest <= required + max_block); // it fits into the decision's field
     return needed;
+}
+
+/// A pruned node would leave out old matches without an error. A search is never refused, since it names no one block.
+noinline fn blocksOfSearch(self: *Validator, method: *const Method, root: ?*const Value) Error!Blocks {
+    const query = try self.lookup(root, method.receipts orelse method.blocks orelse return .{}) orelse return .{};
+    const past = if (method.receipts != null) self.heights.receipts else self.heights.blocks;
+    const bound = search.heightBound(query.text, method.search_height.?);
+    const is_recent = self.heights.head >= 0 and bound.lowest > self.heights.head - recent_blocks;
+    const named = if (bound.is_exact and is_recent) @min(bound.lowest, max_block) else 0;
+    // Nodes go on pruning between two probes, so only the newer half of what they all had is safe.
+    const safe = past.old + @divFloor(@max(0, self.heights.head - past.old), 2);
+    if (past.old <= past.first or bound.lowest >= safe) return .{ .newest = named };
+    const lane = if (method.receipts != null) self.policy.receipts_lane else self.policy.blocks_lane;
+    const reaches_head = self.heights.head >= 0 and !bound.is_exact;
+    return .{ .lane = method.old_lane orelse lane, .newest = if (reaches_head) any_block else named };
 }
 
 /// The same for a REST request, whose block is a segment of its path. Only numbers are routed: "not found" is ambiguous

@@ -63,6 +63,16 @@ pub const Method = struct {
     state: ?Path,
     blocks: ?Path,
     receipts: ?Path,
+    /// The argument in `blocks` or `receipts` is a query with this name for the height; see `search.zig`.
+    search_height: ?[]const u8,
+    /// Instead of `height`, for a result that has only a block's hash; see `shown_block.bareHash`.
+    bare_hash: ?[]const u8,
+    /// With a hash, it may start at a pruned node; see config/retries/pruned.py.
+    hash_lookup: bool,
+    /// The method that a call counts as if it satisfies that one's arguments too.
+    variant: ?[]const u8,
+    is_variant: bool,
+    encoded_slash: bool,
     /// REST: the factor from the number in the segment `blocks` to a block.
     epoch_length: i64,
     /// The lane for old blocks, if the method needs a feature and so cannot use the pool's.
@@ -203,6 +213,8 @@ pub const Policy = struct {
     jsonrpc_1: bool,
     /// HAProxy removes the Authorization header.
     basic_auth: bool,
+    /// Responses end with a newline.
+    sized: bool,
     batch: i64,
     /// Maximum calls sent to a node in one batch; 0 means no limit.
     split: i64,
@@ -217,6 +229,10 @@ pub const Policy = struct {
     monotonic: ?Monotonic,
     block_call: ?BlockCall,
     logs_method: ?[]const u8,
+    /// Texts that mean "pruned" within a result.
+    pruned_results: ?[]const []const u8,
+    /// Some method has `encoded_slash`.
+    encoded_slashes: bool,
     /// Heights in arguments are JSON numbers or decimal strings, and hashes have any encoding.
     decimal: bool,
     /// Its calls name blocks as those of EVM do, although it has the table `monotonic`.
@@ -286,6 +302,7 @@ const Reader = struct {
         .transaction_lookup = null,
         .jsonrpc_1 = false,
         .basic_auth = false,
+        .sized = false,
         .url_calls = false,
         .epoch_length = 1,
         .reserved = &[0][]const u8{},
@@ -311,6 +328,13 @@ const Reader = struct {
         .logs_method = null,
         .decimal = false,
         .describes_blocks = false,
+        .search_height = null,
+        .bare_hash = null,
+        .hash_lookup = false,
+        .variant = null,
+        .is_variant = false,
+        .encoded_slash = false,
+        .encoded_slashes = false,
     };
 
     fn field(self: Reader, comptime T: type, object: *const Value, comptime name: []const u8) Error!T {
@@ -590,6 +614,10 @@ fn readBase(reader: Reader, part: *const Value) Error!Policy {
             if (std.mem.eql(u8, each, name)) break true;
         } else false;
         if (is_derived) continue;
+        if (comptime std.mem.eql(u8, name, "pruned_results")) {
+            out.pruned_results = if (reader.require(part, name)) |texts| try reader.options(texts) else |_| null;
+            continue;
+        }
         const is_globs = comptime std.mem.eql(u8, name, "agents") or std.mem.eql(u8, name, "denied");
         @field(out, name) = if (is_globs)
             try reader.list(Glob, try reader.require(part, name), readGlob)

@@ -12,6 +12,9 @@ const Method = policies.Method;
 const eql = std.mem.eql;
 const verify = @import("../assertions.zig").verify;
 
+/// Stands for `%2F` in a decoded path, which has no other control characters.
+const encoded_slash = 1;
+
 /// The next step: none, parsing the body, or applying the rules of a REST method.
 const Next = union(enum) { decided, body, method: *const Method };
 
@@ -61,9 +64,11 @@ fn checkFixedPath(self: *Validator, target: Target) Error!void {
     if (target.query and !self.policy.query) return self.refuse("query", "");
 }
 
-/// `GET /METHOD`. Restricted methods are excluded, because a web page can send a GET that does not look like a
-/// browser's.
-fn acceptUrlCall(self: *Validator, request: Request, name: []const u8) Error!Next {
+/// `GET /METHOD`, also below one of the policy's paths. Restricted methods are excluded, because a web page can send a
+/// GET that does not look like a browser's.
+fn acceptUrlCall(self: *Validator, request: Request, path: []const u8) Error!Next {
+    const prefix, const name = std.mem.cutScalarLast(u8, path, '/') orelse .{ "", path };
+    try checkFixedPath(self, .{ .path = prefix, .query = false });
     const method = self.policy.by_name.get(name) orelse return self.refuse("path-unknown", "");
     self.method_name = method.name;
     const is_excluded = method.deny or method.restricted or eql(u8, method.lane, "subscriptions");
@@ -114,8 +119,11 @@ fn parseTarget(self: *Validator, text: []const u8, buffer: *[json.max_path_bytes
                 if (part.len - at < 3) return self.refuse("path-encoding", "");
                 const high = json.hex(part[at + 1]) orelse return self.refuse("path-encoding", "");
                 char = high << 4 | (json.hex(part[at + 2]) orelse return self.refuse("path-encoding", ""));
-                const is_ambiguous = std.ascii.isControl(char) or std.mem.indexOfScalar(u8, "/\\%;", char) != null;
-                if (is_ambiguous) return self.refuse("path-encoding", "");
+                if (char == '/' and self.policy.encoded_slashes) {
+                    char = encoded_slash;
+                } else if (std.ascii.isControl(char) or std.mem.indexOfScalar(u8, "/\\%;", char) != null) {
+                    return self.refuse("path-encoding", "");
+                }
                 at += 2;
             }
             buffer[used] = char;
@@ -128,13 +136,30 @@ fn parseTarget(self: *Validator, text: []const u8, buffer: *[json.max_path_bytes
         }
     }
     verify(used < path.len); // decoding never lengthens a path, so it fits into the buffer
-    const decoded = buffer[0..used];
-    parts = std.mem.splitScalar(u8, decoded, '/');
+    try checkSegments(self, buffer[0..used]);
+    return .{ .path = buffer[0..used], .query = query_start != null };
+}
+
+fn checkSegments(self: *Validator, path: []const u8) Error!void {
+    var parts = std.mem.splitScalar(u8, path, '/');
     while (parts.next()) |part| {
         const malformed = eql(u8, part, ".") or eql(u8, part, "..") or (part.len == 0 and parts.peek() != null);
         if (malformed) return self.refuse("path-form", "");
     }
-    return .{ .path = decoded, .query = query_start != null };
+}
+
+/// A node may decode `%2F` before it routes, so the path must not lead to another method that way.
+noinline fn checkEncodedSlashes(self: *Validator, method: *const Method, path: []const u8) Error!void {
+    if (std.mem.findScalar(u8, path, encoded_slash) == null) return;
+    if (!method.encoded_slash) return self.refuse("path-encoding", "");
+    var buffer: [json.max_path_bytes]u8 = undefined;
+    const decoded = buffer[0..path.len];
+    for (decoded, path) |*char, own| char.* = if (own == encoded_slash) '/' else own;
+    try checkSegments(self, decoded);
+    for (self.policy.methods) |*other| {
+        if (other == method) continue;
+        if (compare.matchesPath(other.rest.?.target, decoded)) return self.refuse("path-encoding", "");
+    }
 }
 
 fn checkHeaders(self: *Validator, verb: []const u8) Error!void {
@@ -171,6 +196,7 @@ fn matchRest(self: *Validator, verb: []const u8, target: Target) Error!*const Me
             other_verb = true;
         }
     } else return self.refuse(if (other_verb) "http-method" else "path-unknown", "");
+    if (self.policy.encoded_slashes) try checkEncodedSlashes(self, method, target.path);
     self.method_name = method.name;
     self.path = target.path;
     try self.checkAccess(method, method.name);

@@ -363,8 +363,18 @@ pub const Validator = struct {
             if (is_unknown) return self.refuse("method-unknown", detail);
             break :unlisted &self.policy.unlisted.?;
         };
+        if (method.is_variant) return self.refuse("method-unknown", detail);
         try self.checkAccess(method, detail);
         return method;
+    }
+
+    /// The variant of the called method if the arguments satisfy the rules of both, else that method itself.
+    noinline fn variantOf(self: *Validator, called: *const Method, params: ?*const Value) Error!*const Method {
+        _ = try arguments.price(self, called, params, "");
+        const variant = self.policy.by_name.get(called.variant.?) orelse return called;
+        _ = arguments.price(self, variant, params, "") catch return called;
+        try self.checkAccess(variant, called.name);
+        return variant;
     }
 
     /// Refuse a method that this client may not call. `name` appears in the error message.
@@ -564,7 +574,7 @@ pub const Validator = struct {
         const id = self.idOf(value);
         if (id.len == 0) return self.refuse("rpc-id", "");
         const is_notification = eql(id, contract.no_id);
-        const method = try self.resolveMethod(members.method);
+        var method = try self.resolveMethod(members.method);
         var params = members.params;
         if (params) |found| switch (found.kind) {
             .null => params = null,
@@ -572,6 +582,7 @@ pub const Validator = struct {
             .object => if (!self.policy.named) return self.refuse("rpc-params", ""),
             else => return self.refuse("rpc-params", ""),
         };
+        if (method.variant != null) method = try self.variantOf(method, params);
         const quorum = if (is_notification) 1 else @max(method.quorum, self.quorumOfKey(method));
         return .{
             .method = method,

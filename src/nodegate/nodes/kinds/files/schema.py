@@ -14,6 +14,9 @@ from nodegate.common.errors import BadDocument
 from nodegate.common.placeholders import HEIGHT_PLACEHOLDERS, HEX_HEIGHT, NULL, PREVIOUS, placeholders_in
 from nodegate.common.settings.checks import PathPrefix, Section
 
+_REST_VERBS = ("get", "head", "post", "put", "patch", "delete", "options")
+"""Each route lists its own."""
+
 _KIND_NAME = re.compile(r"[a-z][a-z0-9_-]{0,31}")
 
 
@@ -75,6 +78,8 @@ class NodeTable(Section):
     unit: Annotated[str, _matching(r"[a-z]{1,20}", "a word such as block or checkpoint")] = "block"
     api_path: PathPrefix = ""
     socket_path: PathPrefix = ""
+    socket_port: int | None = Field(None, ge=1, le=65535)
+    path_aliases: tuple[PathPrefix, ...] = ()
 
 
 class ProbeTable(Section):
@@ -163,6 +168,8 @@ def _dependency_faults(file: KindFile) -> Iterator[tuple[KeyPath, str]]:
     for key in ("finalized", "finality_depth"):
         if getattr(probe, key) is not None and probe.hash_at is None:
             yield ("probe", key), "needs probe.hash_at"
+    if file.node.socket_port is not None and file.node.port is None:
+        yield ("node", "socket_port"), "needs node.port"
     for criterion, key in (("min_peers", "peers"), ("max_head_age", "time")):
         if getattr(file.health, criterion) is not None and key not in probe.reads:
             yield ("health", criterion), f"needs probe.{key}"
@@ -172,11 +179,15 @@ def policy_of(kind: str, probe: ProbeTable, document: Document) -> Document:
     """The kind's default policy: the rest of the file, plus the keys that follow from the probe."""
     data = {key: value for key, value in document.data.items() if key not in KindFile.model_fields}
     data = {"form": "jsonrpc", **data, "kind": kind}
+    tables = {}
     if data["form"] == "jsonrpc":
-        for name, derived in (("chain", _chain_rules(probe)), ("monotonic", _monotonic_rules(probe))):
-            own = data.get(name, {})
-            if derived and isinstance(own, dict):
-                data[name] = derived | own
+        tables = {"chain": _chain_rules(probe), "monotonic": _monotonic_rules(probe)}
+    elif data["form"] == "rest":
+        tables = {"head": {"http": list(_REST_VERBS)}}
+    for name, derived in tables.items():
+        own = data.get(name, {})
+        if derived and isinstance(own, dict):
+            data[name] = derived | own
     return replace(document, data=data)
 
 

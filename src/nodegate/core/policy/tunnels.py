@@ -1,0 +1,26 @@
+"""The WebSockets that a policy passes to nodes as they are, so that a client can call anything inside them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from nodegate.core.policy.values import Policy
+
+UNCHECKED = "calls inside a WebSocket bypass the guard"
+
+ADVICE = "declare the subscriptions (docs/reference/kind-files.md), or turn WebSockets off"
+
+
+def tunnel_keys(policy: Policy) -> list[tuple[str, ...]]:
+    """The keys that open such a tunnel."""
+    keys: list[tuple[str, ...]] = []
+    if policy.has_tunnel:
+        keys.append(("head", "websocket"))
+    routes = (name for name, method in policy.methods.items() if method.websocket and not method.deny)
+    return keys + [("methods", name, "websocket") for name in routes]
+
+
+def tunnel_notes(policies: Iterable[Policy]) -> tuple[str, ...]:
+    """For the status. A route's own `websocket` is left out: it exists for protocols without calls, such as MQTT."""
+    kinds = sorted({each.kind for each in policies if each.has_tunnel})
+    return tuple(f"{kind}: head.websocket: {UNCHECKED}; {ADVICE}" for kind in kinds)

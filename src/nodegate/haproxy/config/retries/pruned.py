@@ -1,0 +1,86 @@
+"""Lookups by hash in a pool of unequal nodes, for kinds whose calls name blocks through the policy (kind files).
+
+A hash does not show its age, and most are recent. So such a call starts at the client's own node, and `failover.lua` retries
+it on a least-pruned one. While those are down, the others still serve what they have, but their "not found" proves nothing.
+Nor does that of a least-pruned node which is behind a node that cannot serve the call (`pruned.lua`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
+from nodegate.haproxy.config.backend.affinity import block_unavailable, has_affinity
+from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    guard_flag,
+    if_equals,
+    if_found,
+    if_lane,
+    if_outcome,
+    set_var,
+)
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.decision import ANY_BLOCK, DecisionField, Outcome, Part
+from nodegate.haproxy.contract.variables import Var
+
+_LANES = (BLOCKS_LANE, RECEIPTS_LANE)
+
+_IS_BY_HASH = cond(guard_flag(DecisionField.NEWEST_BLOCK), "-m", "str", f"{ANY_BLOCK:016}")
+
+
+def _methods(gateway: GatewaySpec, pool: str) -> tuple[str, ...]:
+    policy = gateway.guarded.of(pool)
+    return policy.hash_lookups if policy is not None and gateway.guarded.lanes(pool) else ()
+
+
+def destination_lines(gateway: GatewaySpec) -> Iterator[Words]:
+    """Take these calls out of the least-pruned nodes' lanes. A retry can choose its node only with sticky sessions, and must
+    not go to a third party, so other pools do that only while the lane has no node."""
+    for pool in gateway.pools:
+        if not (methods := _methods(gateway, pool)):
+            continue
+        traffic = gateway.traffic_of(pool)
+        can_retry = has_affinity(gateway.settings.pool(pool), traffic) and not traffic.third_parties
+        is_lookup = (
+            *if_outcome(Outcome.OTHER_LANE, Outcome.EXTRA_RULES),
+            *_IS_BY_HASH,
+            *if_equals(Var.POOL, pool),
+            *cond(from_guard(Part.METHOD), "-m", "str", *methods),
+        )
+        for lane in _LANES:
+            if lane in gateway.guarded.lanes(pool):
+                is_down = () if can_retry else cond(f"nbsrv({backend_name(pool, lane)})", "eq", 0)
+                yield words(
+                    "use_backend", backend_name(pool, HEAVY_LANE), "if", *is_lookup, *if_lane(lane), *is_down
+                )
+
+
+def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
+    """A lane's first request rules: note which lane the call has left."""
+    if lane != HEAVY_LANE or not _methods(gateway, pool):
+        return
+    has_left = cond(from_guard(Part.LANE), "-m", "str", *_LANES)
+    yield set_var(Var.HISTORY_LANE, from_guard(Part.LANE), *has_left)
+    in_this_lane = f'regsub("(lane.:.)({"|".join(_LANES)})","\\1{HEAVY_LANE}")'
+    yield set_var(Var.DECISION, f"var({Var.DECISION}),{in_this_lane}", *has_left)
+
+
+def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
+    """Must precede the retry of a lookup on a node that is ahead."""
+    if lane == HEAVY_LANE and _methods(gateway, pool):
+        is_lookup = (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
+        yield words("tcp-response", "content", "lua.nodegate_retry_pruned", "if", *is_lookup)
+
+
+def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
+    """Must precede the rules that replace or cache a response."""
+    if lane == HEAVY_LANE and _methods(gateway, pool):
+        yield words("http-response", *block_unavailable(Var.NO_HISTORY), "if", *if_found(Var.NO_HISTORY))
+    if _methods(gateway, pool) and lane in {MAIN_LANE, HEAVY_LANE}:
+        arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES)
+        is_retried = (*if_found(Var.TRIED), *if_found(Var.LOOKUPS))
+        yield words("http-response", "lua.nodegate_await_history", *arguments, "if", *is_retried)
