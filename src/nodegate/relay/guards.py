@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Any, NamedTuple
 
 from nodegate.haproxy.contract.paths import POOL_KEY
 from nodegate.haproxy.guard.library import Guard
+
+
+class Declaration(NamedTuple):
+    """The keys of a method with `subscription = true`."""
+
+    unsubscribe: str | None
+    once: bool
 
 
 class Guards:
@@ -20,6 +28,7 @@ class Guards:
         self._entries: dict[str, str] = {}
         self._guards: dict[str, tuple[str, Guard]] = {}
         self._url_arguments: dict[str, dict[str, Mapping[str, str]]] = {}  # by policy and method
+        self._subscriptions: dict[str, dict[str, Declaration]] = {}  # likewise
 
     def for_policy(self, policy: str) -> Guard:
         """The guard for the named policy. Raises OSError, InvalidPolicy, and KeyError if there is no such policy."""
@@ -31,14 +40,21 @@ class Guards:
             parts = [self._entries[f"{policy}/{version}/{number}"] for number in range(int(count))]
             guard = Guard(policy, parts)
             self._guards[policy] = pointer, guard
-            methods = (json.loads(part) for part in parts if '"url_arguments"' in part)
-            self._url_arguments[policy] = {each["name"]: each["url_arguments"] for each in methods}
+            self._url_arguments[policy] = _method_values(parts, "url_arguments")
+            declared = _method_values(parts, "subscription")
+            self._subscriptions[policy] = {name: Declaration(**keys) for name, keys in declared.items()}
         return guard
 
     def url_arguments(self, policy: str, method: str) -> Mapping[str, str]:
         """The encodings of a method's arguments. Raises as `for_policy`."""
         self.for_policy(policy)
         return self._url_arguments[policy].get(method, {})
+
+    def subscriptions(self, pool: str) -> Mapping[str, Declaration]:
+        """The methods that start or end a subscription in a pool; none where `for_pool` has no guard."""
+        if self.for_pool(pool) is None:
+            return {}
+        return self._subscriptions[self._entries[POOL_KEY + pool]]
 
     def for_pool(self, pool: str) -> Guard | None:
         """The guard for a pool's policy; None if it has none, or the map is missing or of an earlier release."""
@@ -59,3 +75,9 @@ class Guards:
             lines = self._file.read_text(encoding="utf-8").splitlines()
             self._entries = {key: text for key, _, text in (line.partition(" ") for line in lines)}
             self._read_at = modified
+
+
+def _method_values(parts: Iterable[str], key: str) -> dict[str, Any]:
+    """The value of `key` by method, of those that have it."""
+    methods = (json.loads(part) for part in parts if f'"{key}":' in part)
+    return {each["name"]: each[key] for each in methods if key in each}

@@ -113,6 +113,13 @@ class NodeClient:
         headers = self.headers(node)
         if isinstance(node, str):
             headers[ONCE] = "1"
+        return await self._connect(headers, max_bytes)
+
+    async def connect_as(self, client: str, max_bytes: int) -> aiohttp.ClientWebSocketResponse:
+        """Like `connect`, to the node that the client with this address gets."""
+        return await self._connect({**self.headers(0), CLIENT: client}, max_bytes)
+
+    async def _connect(self, headers: Mapping[str, str], max_bytes: int) -> aiohttp.ClientWebSocketResponse:
         closing = aiohttp.ClientWSTimeout(ws_close=1)
         return await self.session.ws_connect(
             URL, headers=headers, heartbeat=HEARTBEAT_INTERVAL, max_msg_size=max_bytes, timeout=closing

@@ -344,6 +344,7 @@ class Server:
                 connection=self._connections.get(headers.get(CONNECTION, "")),
                 websocket=bool(headers.get(CONNECTION)),
                 call=lambda method, params: self._call_as_client(request, reservation, method, params),
+                declared=self._dispatcher.guards.subscriptions(headers[POOL]),
             )
             chunks = await self._calls.handle(call, caller)
             size = sum(map(len, chunks))

@@ -4,7 +4,7 @@ Each probe is one batch, with single calls as a fallback. The chain id and the l
 client needs them. Anything else is unknown if it is blocked, missing or malformed.
 
 Options: `peers` (default true) calls net_peerCount, disable it where the result is meaningless; `batch` (default true)
-tries a batch first, disable it for nodes that refuse batches; and those of `evm_history` and `evm_websocket`.
+tries a batch first, disable it for nodes that refuse batches; and those of `evm_history` and `websocket`.
 IOTA's wasp is probed for its health instead of its peers."""
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer, Criteria, Instant, Node, Question, Reading, Scalar, Seconds, Traffic
 from nodegate.common.ports import Conventions
-from nodegate.nodes.kinds import evm_history, evm_websocket
+from nodegate.nodes.kinds import evm_history, websocket
 from nodegate.nodes.kinds.adapter import (
     Conversation,
     KindAdapter,
@@ -102,7 +102,7 @@ class Evm(KindAdapter):
     _options: Mapping[str, OptionValidator] = {
         "peers": boolean,
         "batch": boolean,
-        **evm_websocket.OPTIONS,
+        **websocket.OPTIONS,
         **evm_history.OPTIONS,
     }
 
@@ -149,7 +149,7 @@ class Evm(KindAdapter):
         if not evm_history.is_known(options):
             # Providers may not allow a batch larger than the regular probe's.
             learned |= yield from evm_history.probe_history(options, height, batches=batched and not metered)
-        learned |= yield from evm_websocket.probe_websocket(node, chain)
+        learned |= yield from websocket.probe_websocket(node, _websocket_check(chain))
         history = {**learned, **options}
         reading = Reading(
             height=height,
@@ -169,7 +169,7 @@ class Evm(KindAdapter):
             first_block=evm_history.first(history, evm_history.FIRST_BLOCK, height),
             first_receipt=evm_history.first(history, evm_history.FIRST_RECEIPT, height),
             first_indexed=evm_history.first(history, evm_history.FIRST_INDEXED, height),
-            websocket=str(history.get(evm_websocket.ENDPOINT, "")) or None,
+            websocket=str(history.get(websocket.ENDPOINT, "")) or None,
             unsettled=evm_history.count(history, evm_history.UNSETTLED),
         )
         if not learned:
@@ -277,3 +277,13 @@ def _parse_embedded_json(text: str) -> Any:
         return parse(text.encode("utf-8", "replace"))
     except Malformed:
         return None
+
+
+def _websocket_check(chain: int) -> websocket.WebSocketCheck:
+    """The ports are the defaults of geth, Reth and Besu."""
+    return websocket.WebSocketCheck(
+        call=_CHAIN_ID,
+        accepts=lambda reply: optional_quantity(reply.result) == chain,
+        http_port=8545,
+        websocket_port=8546,
+    )

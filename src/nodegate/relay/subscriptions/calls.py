@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
@@ -25,6 +25,7 @@ from nodegate.common.model.refusals import (
     NO_SUCH_METHOD,
     SERVER_ERROR,
 )
+from nodegate.relay.guards import Declaration
 from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Buffer,
@@ -38,9 +39,11 @@ from nodegate.relay.jsonrpc import (
 )
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.declared import DeclaredSubscriptions
 from nodegate.relay.subscriptions.feed import Charge, Filter, Subscriber, Subscription
 from nodegate.relay.subscriptions.follower import Follower
 from nodegate.relay.subscriptions.queries import QuerySubscriptions
+from nodegate.relay.subscriptions.relayed import Limits
 from nodegate.relay.subscriptions.topics import (
     HEADS,
     LOGS,
@@ -72,7 +75,7 @@ _FILTER_TOPICS = {
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
     """The origin of a call. `client_id` is what the client's limits apply to, `client` its sessions. `connection` is its WebSocket, if that
-    is still open in this process. `call` calls another method on its behalf."""
+    is still open in this process. `call` calls another method on its behalf. `declared` has its policy's subscription methods."""
 
     client_id: str
     client: str
@@ -81,6 +84,10 @@ class Caller:
     websocket: bool
     connection: Connection | None
     call: Callable[[str, list[Any]], Any]
+    declared: Mapping[str, Declaration] = field(default_factory=dict)
+
+
+_Handler = Callable[[Call, Caller], Awaitable[object]]
 
 
 class SubscriptionCalls:
@@ -92,8 +99,10 @@ class SubscriptionCalls:
         self._filters: dict[str, Filter] = {}
         self._count: Counter[str] = Counter()  # subscriptions and filters by client
         self._budgets = (MemoryBudget(int(budget.total * BUDGET_FRACTION)), budget)
-        self._queries = QuerySubscriptions(reads, self._new_charge)
-        self._methods = {
+        limits = Limits()
+        self._queries = QuerySubscriptions(reads, self._new_charge, limits)
+        self._declared = DeclaredSubscriptions(reads, self._new_charge, limits)
+        self._methods: dict[str, _Handler] = {
             "subscribe": self._subscribe_query,
             "unsubscribe": self._unsubscribe_query,
             "unsubscribe_all": self._unsubscribe_queries,
@@ -111,11 +120,8 @@ class SubscriptionCalls:
 
     async def handle(self, call: Call, caller: Caller) -> Sequence[Buffer]:
         """The response, in chunks."""
-        method = self._methods.get(call.method)
-        if method is None:
-            return error(call, error_object(NO_SUCH_METHOD, f"the method {call.method} is not available"))
         try:
-            return result(call, await method(call, caller))
+            return result(call, await self._handler(call.method, caller.declared)(call, caller))
         except CallFailed as failure:
             return error(call, failure.error)
         except Malformed as cause:
@@ -126,14 +132,27 @@ class SubscriptionCalls:
             log.exception("%s failed", call.method)
             return error(call, error_object(INTERNAL_ERROR, "internal error"))
 
+    def _handler(self, method: str, declared: Mapping[str, Declaration]) -> _Handler:
+        """A policy that pairs two methods overrides the meaning that their names have on EVM or CometBFT. Raises CallFailed."""
+        is_paired = any(
+            each.unsubscribe and method in {name, each.unsubscribe} for name, each in declared.items()
+        )
+        if method in self._methods and not is_paired:
+            return self._methods[method]
+        if method in declared:
+            return self._call_declared
+        raise CallFailed(error_object(NO_SUCH_METHOD, f"the method {method} is not available"))
+
     def forget(self, connection: Connection) -> None:
         connection.dropped = True
         self._queries.forget(connection)
+        self._declared.forget(connection)
         for name in list(connection.subscriptions):
             self._remove(connection, name)
 
     async def close(self) -> None:
         await self._queries.close()
+        await self._declared.close()
 
     async def expire(self) -> None:
         """Periodically remove filters that are no longer polled, or have overflowed."""
@@ -190,6 +209,12 @@ class SubscriptionCalls:
     async def _unsubscribe_queries(self, call: Call, caller: Caller) -> object:
         self._queries.unsubscribe_all(await _connection(caller))
         return {}
+
+    # Subscriptions of kind files
+
+    async def _call_declared(self, call: Call, caller: Caller) -> object:
+        connection = await _connection(caller)
+        return await self._declared.call(connection, call, caller.declared, caller.max_subscriptions)
 
     # Filters
 
@@ -324,7 +349,7 @@ def count_open(
         counts = groups[key(connection)]
         counts["websockets"] += 1
         counts["subscriptions"].update(each.topic.name for each in connection.subscriptions.values())
-        counts["subscriptions"].update("events" for _ in connection.queries)
+        counts["subscriptions"].update("events" for _ in (*connection.queries, *connection.declared))
     for each in filters:
         groups[key(each)]["filters"] += 1
     return dict(groups)

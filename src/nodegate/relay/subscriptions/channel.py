@@ -27,6 +27,9 @@ MAX_READ_AHEAD_BYTES = 2**20
 MAX_BACKLOG_BYTES = 2**20
 """Limit for queued notifications. A client beyond it is dropped as a slow consumer."""
 
+MAX_BURST_BYTES = 32 * 2**20
+"""The same for subscriptions that a node serves: it sends all events of a block at once."""
+
 SEND_TIMEOUT = 60.0
 """Seconds for which a client's write buffer may stay full."""
 
@@ -133,11 +136,11 @@ class Channel(asyncio.Protocol):
         while not self._writable.is_set():
             await self._writable.wait()
 
-    def notify(self, frame: bytes) -> None:
+    def notify(self, frame: bytes, max_backlog: int = MAX_BACKLOG_BYTES) -> None:
         """Send a frame now, or queue it."""
         if not self._backlog and self._is_idle:
             self._write(frame)
-        elif self._outbound.size > MAX_BACKLOG_BYTES:
+        elif self._outbound.size > max_backlog:
             self._drop(SLOW_CONSUMER, WSCloseCode.POLICY_VIOLATION)
         elif not self._outbound.try_grow(len(frame)):
             self._drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)

@@ -22,7 +22,7 @@ from nodegate.relay.requests.bodies import REQUEST_BYTES, HttpResponse, failure
 from nodegate.relay.requests.executor import Executor, Job
 from nodegate.relay.requests.responses import BrokenResponse, Responses, ids_in
 from nodegate.relay.requests.scanner import is_array
-from nodegate.relay.subscriptions.channel import NO_MEMORY, Channel
+from nodegate.relay.subscriptions.channel import MAX_BURST_BYTES, NO_MEMORY, Channel
 from nodegate.relay.subscriptions.feed import Subscription
 
 MAX_CALLS_IN_FLIGHT = 100
@@ -54,7 +54,8 @@ _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
 class Connection:
     """`client_id` is what the client's limits apply to, `worker` the HAProxy process that carries the connection.
     Its calls have the path `target`, and `headers`: the client's identity, and its upgrade request's headers. `subscriptions` are keyed by
-    id; `queries` are those of `queries.py`. `held` has the notifications that wait until a response with their key has been
+    id; `queries` are those of `queries.py`. `declared` has the method of each of `declared.py`, by the response that confirms it.
+    `held` has the notifications that wait until a response with their key has been
     sent. `socket` must have `autoping` off. `policy_version` admitted it; an HAProxy of an earlier release names none."""
 
     socket: web.WebSocketResponse
@@ -70,6 +71,7 @@ class Connection:
     policy_version: str = ""
     subscriptions: dict[str, Subscription] = field(default_factory=dict)
     queries: set[str] = field(default_factory=set)
+    declared: dict[str, str] = field(default_factory=dict)
     held: dict[str, list[bytes]] = field(default_factory=dict)
     dropped: bool = False
     _api_key: str = ""  # its name, from the receipt of the first call
@@ -99,11 +101,17 @@ class Connection:
                 self.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
         elif self._api_key and not self._count_notification(subscription):
             self.drop(EXHAUSTED)
+        elif self.queries or self.declared:
+            self._channel.notify(frame, MAX_BURST_BYTES)
         else:
             self._channel.notify(frame)
 
     def _count_notification(self, subscription: str) -> bool:
-        method = "eth_subscribe" if subscription in self.subscriptions else "subscribe"
+        method = (
+            "eth_subscribe"
+            if subscription in self.subscriptions
+            else self.declared.get(subscription, "subscribe")
+        )
         return count_notification(self._api_key, self.pool, method)
 
     def release_held(self, subscription: str) -> None:
@@ -147,7 +155,7 @@ class Connection:
                         if message.type is WSMsgType.PING:
                             await self.socket.pong(message.data)
             except TimeoutError:
-                if self.subscriptions or self.queries:
+                if self.subscriptions or self.queries or self.declared:
                     continue
                 await self.socket.close(code=WSCloseCode.GOING_AWAY, message=b"idle for ten minutes")
                 return None

@@ -1,13 +1,11 @@
 """Subscriptions to an event query, as CometBFT has them: each event is another response to the call `subscribe`.
 
-The subscribers of one query share one WebSocket to one node. Missed events cannot be fetched later, so when that WebSocket
-ends, theirs are closed too. The daemon ends it when the node leaves service (`nodegate.haproxy.runtime.release`).
+The subscribers of one query share one WebSocket to one node.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -19,7 +17,7 @@ import aiohttp
 from aiohttp import WSCloseCode
 
 from nodegate.common.errors import Malformed
-from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED, SERVER_ERROR
+from nodegate.common.model.refusals import INTERNAL_ERROR
 from nodegate.relay.jsonrpc import (
     OVER_BUDGET,
     Call,
@@ -31,44 +29,36 @@ from nodegate.relay.jsonrpc import (
     result_response,
     text_frame,
 )
+from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.reads import MAX_ATTEMPTS
-from nodegate.relay.subscriptions.channel import NO_MEMORY
 from nodegate.relay.subscriptions.connection import Connection
 from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.subscriptions.relayed import (
+    INTERRUPTED,
+    MAX_EVENT_BYTES,
+    NO_NODE,
+    SOCKET_BYTES,
+    SUBSCRIBE_TIMEOUT,
+    SUBSCRIPTION_BYTES,
+    Limits,
+    reserve_event,
+)
 from nodegate.relay.subscriptions.sources import PANEL_OWNERS, Sources
 from nodegate.relay.tasks import BackgroundTasks
-
-MAX_QUERIES = 500
-"""Distinct queries of all pools. Each takes one of the 1,000 connections that HAProxy allows for the relay's own calls.
-One that needs a panel counts for each of its nodes."""
-
-MAX_EVENT_BYTES = 32 * 2**20
-"""A larger event ends its subscriptions."""
-
-SUBSCRIPTION_BYTES = 2048
-"""Reserved for a subscription, with its query."""
-
-SOCKET_BYTES = 32_768
-"""Reserved for a WebSocket to a node, besides its latest event."""
-
-SUBSCRIBE_TIMEOUT = 4.0
-"""Seconds for one node to confirm a subscription."""
-
-INTERRUPTED = "events may have been missed: reconnect, and search for them"
 
 _CONFIRMED = b"{}"
 """The result of `subscribe`."""
 
-_NO_NODE = error_object(INTERNAL_ERROR, "no node of this pool accepts subscriptions now")
-
 
 @dataclass(eq=False, slots=True)
 class _Subscription:
-    """`call_id` is JSON. `confirmation` is the response to `subscribe`, for which `Connection` holds events back."""
+    """`call_id` is JSON. `confirmation` is the response to `subscribe`, for which `Connection` holds events back.
+    `event_memory` is for the latest event, which may exceed the share of the budget that `charge` is limited to."""
 
     call_id: str
     confirmation: str
     charge: Charge
+    event_memory: Reservation
 
 
 @dataclass(eq=False, slots=True)
@@ -79,7 +69,7 @@ class _Upstream:
     sockets: int = 1
     subscriptions: dict[Connection, _Subscription] = field(default_factory=dict)
     decided: asyncio.Event = field(default_factory=asyncio.Event)
-    error: object = field(default_factory=_NO_NODE.copy)
+    error: object = field(default_factory=NO_NODE.copy)
     task: asyncio.Task[None] = field(init=False)
 
 
@@ -95,18 +85,21 @@ class QuerySubscriptions:
     """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
     for a client. The methods that serve a call raise CallFailed and Malformed."""
 
-    def __init__(self, reads: Path, new_charge: Callable[[str], Charge]) -> None:
+    def __init__(self, reads: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
         self._reads = reads
         self._new_charge = new_charge
         self._upstreams: dict[_Key, _Upstream] = {}
-        self._count: Counter[str] = Counter()  # subscriptions by client
+        self._limits = limits
         self._node_numbers = count()
         self._tasks = BackgroundTasks()
 
     async def subscribe(self, connection: Connection, call: Call, max_subscriptions: int) -> None:
         """Returns once a node has confirmed the query."""
         query = _query_of(call)
-        self._check_admission(connection, query, max_subscriptions)
+        if query in connection.queries:
+            raise _node_error("already subscribed")
+        is_new = _key(connection, query) not in self._upstreams
+        self._limits.check(connection, max_subscriptions, needs_socket=is_new)
         upstream = self._add(connection, query, call.id)
         try:
             await upstream.decided.wait()
@@ -134,23 +127,6 @@ class QuerySubscriptions:
     async def close(self) -> None:
         await self._tasks.close()
 
-    def _check_admission(self, connection: Connection, query: str, max_subscriptions: int) -> None:
-        if connection.dropped:
-            raise CallFailed(error_object(SERVER_ERROR, "the connection is closed"))
-        if query in connection.queries:
-            raise _node_error("already subscribed")
-        if self._count[connection.client_id] >= max_subscriptions:
-            text = (
-                f"too many subscriptions: one client may have {max_subscriptions} (client.max_subscriptions)"
-            )
-            raise CallFailed(error_object(LIMIT_EXCEEDED, text))
-        if _key(connection, query) not in self._upstreams and self._sockets() >= MAX_QUERIES:
-            text = f"too many subscriptions: the gateway serves {len(self._upstreams)} different queries"
-            raise CallFailed(error_object(LIMIT_EXCEEDED, text))
-
-    def _sockets(self) -> int:
-        return sum(each.sockets for each in self._upstreams.values())
-
     def _add(self, connection: Connection, query: str, call_id: str) -> _Upstream:
         upstream = self._upstreams.get(_key(connection, query))
         charge = self._new_charge(connection.client_id)
@@ -159,10 +135,11 @@ class QuerySubscriptions:
         if upstream is None:
             upstream = self._open(connection, query)
         confirmation = result_response(call_id, _CONFIRMED).decode()
-        upstream.subscriptions[connection] = _Subscription(call_id, confirmation, charge)
+        event_memory = connection.budget.reserve(connection.client_id)
+        upstream.subscriptions[connection] = _Subscription(call_id, confirmation, charge, event_memory)
         connection.held.setdefault(confirmation, [])
         connection.queries.add(query)
-        self._count[connection.client_id] += 1
+        self._limits.count(connection, 1)
         return upstream
 
     def _withdraw(self, connection: Connection, upstream: _Upstream) -> None:
@@ -173,13 +150,14 @@ class QuerySubscriptions:
 
     def _remove(self, connection: Connection, query: str) -> None:
         upstream = self._upstreams[_key(connection, query)]
-        upstream.subscriptions.pop(connection).charge.try_resize(0)
+        subscription = upstream.subscriptions.pop(connection)
+        subscription.charge.try_resize(0)
+        subscription.event_memory.release()
         connection.queries.remove(query)
-        self._count[connection.client_id] -= 1
-        if not self._count[connection.client_id]:
-            del self._count[connection.client_id]
+        self._limits.count(connection, -1)
         if not upstream.subscriptions:
             del self._upstreams[_key(connection, query)]
+            self._limits.sockets -= upstream.sockets
             upstream.task.cancel()
 
     def _open(self, connection: Connection, query: str) -> _Upstream:
@@ -187,6 +165,7 @@ class QuerySubscriptions:
         upstream.task = self._tasks.start(self._follow(connection.pool, upstream))
         upstream.task.add_done_callback(lambda _: self._end(upstream))
         self._upstreams[_key(connection, query)] = upstream
+        self._limits.sockets += upstream.sockets
         return upstream
 
     def _end(self, upstream: _Upstream) -> None:
@@ -200,7 +179,9 @@ class QuerySubscriptions:
     async def _follow(self, pool: str, upstream: _Upstream) -> None:
         """Try nodes in turn, since each limits its subscribers, and publish the events of the first that accepts."""
         nodes = Sources(pool, self._reads)
-        upstream.sockets = PANEL_OWNERS if nodes.needs_panel else 1
+        if nodes.needs_panel:
+            self._limits.sockets += PANEL_OWNERS - upstream.sockets
+            upstream.sockets = PANEL_OWNERS
         async with nodes.session:
             for _ in range(MAX_ATTEMPTS):
                 with suppress(aiohttp.ClientError, OSError, TimeoutError):
@@ -229,7 +210,7 @@ def _handle(message: bytes, upstream: _Upstream) -> bool:
     result = result_of(message, "1")
     if result is None:
         if not upstream.decided.is_set():
-            upstream.error = json_field(message, "error") or _NO_NODE
+            upstream.error = json_field(message, "error") or NO_NODE
         return False
     # The first event may overtake the confirmation.
     upstream.error = None
@@ -243,13 +224,10 @@ def _publish(event: memoryview, upstream: _Upstream) -> None:
     """Subscriptions with the same id share a frame. The first of them is charged for it until the next event."""
     frames: dict[str, bytes] = {}
     for connection, subscription in upstream.subscriptions.items():
-        size = SUBSCRIPTION_BYTES
-        if not frames:
-            size += SOCKET_BYTES + len(event)
+        size = 0 if frames else len(event)
         if subscription.call_id not in frames:
             size += len(event)
-        if not subscription.charge.try_resize(size):
-            connection.drop(NO_MEMORY, WSCloseCode.TRY_AGAIN_LATER)
+        if not reserve_event(connection, subscription.event_memory, size):
             continue
         if subscription.call_id not in frames:
             frames[subscription.call_id] = text_frame(result_response(subscription.call_id, event))

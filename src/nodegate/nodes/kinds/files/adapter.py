@@ -12,9 +12,11 @@ from nodegate.common.documents import Document
 from nodegate.common.errors import Fault, Malformed
 from nodegate.common.model import BlockRef, BlockReport, Criteria, Node, Reading, Traffic
 from nodegate.common.ports import Conventions
+from nodegate.nodes.kinds import websocket
 from nodegate.nodes.kinds.adapter import Conversation, KindAdapter, ProbeResult
 from nodegate.nodes.kinds.files.reader import Outcome, Reader, Wanted
 from nodegate.nodes.kinds.files.schema import parse_kind_file, policy_of
+from nodegate.nodes.kinds.jsonrpc import Call
 
 _HEIGHT = Wanted("height")
 _FORK_DETECTION_KEYS = ("finalized", "hash_at")
@@ -51,7 +53,18 @@ class FileKind(KindAdapter):
             method_key="method" if is_jsonrpc else None,
             api_path=file.node.api_path,
             socket_path=file.node.socket_path,
+            path_aliases=file.node.path_aliases,
         )
+        self._websocket_check = None
+        if is_jsonrpc:
+            self._options = websocket.OPTIONS
+            # An error counts too, because a separate port may serve only subscriptions.
+            self._websocket_check = websocket.WebSocketCheck(
+                call=Call(method=file.probe.height.call or "ping"),
+                accepts=lambda _: True,
+                http_port=file.node.port,
+                websocket_port=file.node.socket_port,
+            )
         self.criteria = Criteria(unit=file.node.unit, chain_names=file.probe.chains, **dict(file.health))
         self.conventions = Conventions(
             port=file.node.port,
@@ -70,7 +83,12 @@ class FileKind(KindAdapter):
             [Wanted(key) for key in self.probe.reads if key not in _FORK_DETECTION_KEYS]
         )
         self._require(outcomes)
-        return ProbeResult(_reading({each.key: outcome.value for each, outcome in outcomes.items()}))
+        reading = _reading({each.key: outcome.value for each, outcome in outcomes.items()})
+        if self._websocket_check is None:
+            return ProbeResult(reading)
+        learned = yield from websocket.probe_websocket(node, self._websocket_check)
+        endpoint = str({**learned, **node.options}.get(websocket.ENDPOINT, ""))
+        return ProbeResult(replace(reading, websocket=endpoint or None), learned)
 
     def _require(self, outcomes: Mapping[Wanted, Outcome]) -> None:
         """Raise Malformed for the first required read that has failed."""

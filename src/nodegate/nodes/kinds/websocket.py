@@ -1,12 +1,12 @@
-"""Finds an EVM node's WebSocket endpoint if it differs from the HTTP one.
+"""Finds a node's WebSocket endpoint if it differs from the HTTP one.
 
 Options: `websocket_url` is a complete URL, in which `{key}` stands for the node's key; `websocket_port` changes only
-the port. Without either, geth's default port is tried for a node that serves HTTP on geth's default port."""
+the port. Without either, the kind's usual port is tried for a node that serves HTTP on the usual port."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
 from nodegate.common.addresses import host_port, url_host_port
@@ -14,17 +14,10 @@ from nodegate.common.errors import Malformed
 from nodegate.common.model import Node, Ownership, Scalar
 from nodegate.common.settings.nodes import WEBSOCKET_URL, checked_websocket_url
 from nodegate.nodes.kinds.adapter import Conversation, OptionValidator, must_be
-from nodegate.nodes.kinds.fields import optional_quantity
-from nodegate.nodes.kinds.jsonrpc import Call, parse_single, single
-
-HTTP_PORT = 8545
-WEBSOCKET_PORT = 8546
-"""The defaults of geth, Reth and Besu."""
+from nodegate.nodes.kinds.jsonrpc import Call, Reply, parse_single, single
 
 ENDPOINT = "websocket_endpoint"
 """Learned option: the verified `IP:PORT`, or "" if there is no separate one. Not allowed in a node's record."""
-
-_CHAIN_ID = Call(method="eth_chainId")
 
 
 def _url_error(value: Scalar) -> str | None:
@@ -41,12 +34,22 @@ OPTIONS: Mapping[str, OptionValidator] = {
 }
 
 
-def probe_websocket(node: Node, chain: int) -> Conversation[dict[str, Scalar]]:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WebSocketCheck:
+    """An endpoint is the node's if its reply to `call` satisfies `accepts`. The ports are the kind's usual ones."""
+
+    call: Call
+    accepts: Callable[[Reply], bool]
+    http_port: int | None
+    websocket_port: int | None
+
+
+def probe_websocket(node: Node, check: WebSocketCheck) -> Conversation[dict[str, Scalar]]:
     """Learn the endpoint unless it is known. A configured URL that fails is tried again in the next probe."""
     if ENDPOINT in node.options:
         return {}
     if WEBSOCKET_URL in node.options:
-        found = yield from _endpoint(checked_websocket_url(str(node.options[WEBSOCKET_URL])), chain)
+        found = yield from _endpoint(checked_websocket_url(str(node.options[WEBSOCKET_URL])), check)
         if not found:
             return {}
         return {ENDPOINT: found}
@@ -54,7 +57,8 @@ def probe_websocket(node: Node, chain: int) -> Conversation[dict[str, Scalar]]:
     # Others have offered only their one port, and a key is meant only for its URL.
     is_own = node.effective_ownership is Ownership.OWN
     if (
-        port != HTTP_PORT
+        port != check.http_port
+        or check.websocket_port is None
         or "websocket_port" in node.options
         or node.address
         or node.provider
@@ -62,19 +66,17 @@ def probe_websocket(node: Node, chain: int) -> Conversation[dict[str, Scalar]]:
         or not is_own
     ):
         return {}
-    if (yield from _endpoint(node.url, chain)):
+    if (yield from _endpoint(node.url, check)):
         return {ENDPOINT: ""}
-    usual = urlsplit(node.url)._replace(netloc=host_port(host, WEBSOCKET_PORT)).geturl()
-    return {ENDPOINT: (yield from _endpoint(usual, chain))}
+    usual = urlsplit(node.url)._replace(netloc=host_port(host, check.websocket_port)).geturl()
+    return {ENDPOINT: (yield from _endpoint(usual, check))}
 
 
-def _endpoint(url: str, chain: int) -> Conversation[str]:
-    """The `IP:PORT` behind `url` if it serves `chain` over a WebSocket, else ""."""
-    (response,) = yield (replace(single(_CHAIN_ID), websocket=url, optional=True),)
+def _endpoint(url: str, check: WebSocketCheck) -> Conversation[str]:
+    """The `IP:PORT` behind `url` if it passes the check over a WebSocket, else ""."""
+    (response,) = yield (replace(single(check.call), websocket=url, optional=True),)
     try:
-        served = optional_quantity(parse_single(_CHAIN_ID, response).result)
+        is_accepted = check.accepts(parse_single(check.call, response))
     except Malformed:
         return ""
-    if served != chain:
-        return ""
-    return response.peer
+    return response.peer if is_accepted else ""

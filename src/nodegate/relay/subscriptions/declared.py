@@ -1,0 +1,257 @@
+"""The subscriptions that a kind file declares: a call's result is an id, which its notifications repeat.
+
+A node may send the current value first, or execute a transaction for the subscriber, so these cannot be shared. Each client's
+connection gets one WebSocket to a node, which carries only its validated calls for subscriptions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import msgspec
+from aiohttp import WSCloseCode
+from msgspec import Raw
+
+from nodegate.haproxy.contract.headers import CLIENT
+from nodegate.relay.guards import Declaration
+from nodegate.relay.jsonrpc import OVER_BUDGET, Call, CallFailed, RawJson, result_response, text_frame
+from nodegate.relay.reads import MAX_ATTEMPTS
+from nodegate.relay.subscriptions.connection import Connection
+from nodegate.relay.subscriptions.feed import Charge
+from nodegate.relay.subscriptions.relayed import (
+    INTERRUPTED,
+    MAX_EVENT_BYTES,
+    NO_NODE,
+    SOCKET_BYTES,
+    SUBSCRIBE_TIMEOUT,
+    SUBSCRIPTION_BYTES,
+    Limits,
+    reserve_event,
+)
+from nodegate.relay.subscriptions.sources import Socket, Sources
+from nodegate.relay.tasks import BackgroundTasks
+
+CALL_TIMEOUT = 20.0
+"""Seconds for the node's response. After that it is unknown what the client has subscribed to, so its connection is closed."""
+
+_ABSENT = Raw(b"")
+
+_Id = int | str
+
+
+class _Params(msgspec.Struct):
+    subscription: _Id | None = None
+    subscription_id: _Id | None = None
+
+    @property
+    def name(self) -> _Id | None:
+        return self.subscription_id if self.subscription is None else self.subscription
+
+
+class _Message(msgspec.Struct):
+    id: int | None = None
+    result: Raw = _ABSENT
+    error: Any = None
+    params: _Params | None = None
+
+
+_MESSAGE = msgspec.json.Decoder(_Message)
+
+
+@dataclass(frozen=True, slots=True)
+class _Subscription:
+    """`confirmation` is the response with its id, for which `Connection` holds notifications back."""
+
+    declaration: Declaration
+    confirmation: str
+
+
+@dataclass(frozen=True, slots=True)
+class _PendingCall:
+    """`declaration` is None for a call that ends a subscription."""
+
+    call: Call
+    declaration: Declaration | None
+    response: asyncio.Future[_Message]
+
+
+@dataclass(eq=False, slots=True)
+class _Upstream:
+    """A connection's WebSocket to a node. `socket` is None if no node has accepted it."""
+
+    connection: Connection
+    charge: Charge
+    socket: asyncio.Future[Socket | None]
+    counted: int = 0  # the subscriptions and pending calls that `Limits` knows of
+    numbers: count[int] = field(default_factory=count)
+    pending: dict[int, _PendingCall] = field(default_factory=dict)
+    subscriptions: dict[_Id, _Subscription] = field(default_factory=dict)
+    task: asyncio.Task[None] = field(init=False)
+
+
+class DeclaredSubscriptions:
+    """All such subscriptions. They reach nodes through HAProxy's socket at `reads`. `new_charge` gives an empty charge
+    for a client."""
+
+    def __init__(self, reads: Path, new_charge: Callable[[str], Charge], limits: Limits) -> None:
+        self._reads = reads
+        self._new_charge = new_charge
+        self._limits = limits
+        self._upstreams: dict[Connection, _Upstream] = {}
+        self._tasks = BackgroundTasks()
+
+    async def call(
+        self, connection: Connection, call: Call, declared: Mapping[str, Declaration], max_subscriptions: int
+    ) -> object:
+        """The node's result of a call that starts or ends a subscription. Raises CallFailed."""
+        upstream = self._upstreams.get(connection)
+        is_unsubscribe = any(each.unsubscribe == call.method for each in declared.values())
+        if is_unsubscribe and (upstream is None or not self._remove(upstream, call)):
+            return False
+        if not is_unsubscribe:
+            self._limits.check(connection, max_subscriptions, needs_socket=upstream is None)
+        upstream = upstream or self._open(connection)
+        response = await self._exchange(upstream, call, None if is_unsubscribe else declared[call.method])
+        if response.error is not None or response.result == _ABSENT:
+            raise CallFailed(response.error or NO_NODE)
+        return RawJson([bytes(response.result)])
+
+    def forget(self, connection: Connection) -> None:
+        if upstream := self._upstreams.get(connection):
+            upstream.task.cancel()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    def _open(self, connection: Connection) -> _Upstream:
+        charge = self._new_charge(connection.client_id)
+        upstream = _Upstream(connection, charge, asyncio.get_running_loop().create_future())
+        upstream.task = self._tasks.start(self._follow(upstream))
+        upstream.task.add_done_callback(lambda _: self._end(upstream))
+        self._upstreams[connection] = upstream
+        self._limits.sockets += 1
+        return upstream
+
+    def _end(self, upstream: _Upstream) -> None:
+        """The node's WebSocket has ended, or was never opened."""
+        del self._upstreams[upstream.connection]
+        self._limits.sockets -= 1
+        if upstream.socket.done():
+            upstream.connection.drop(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
+        else:
+            upstream.socket.set_result(None)
+        for each in upstream.pending.values():
+            each.response.set_result(_Message())
+        upstream.pending.clear()
+        upstream.subscriptions.clear()
+        self._recount(upstream)
+        upstream.charge.try_resize(0)
+
+    def _recount(self, upstream: _Upstream) -> bool:
+        """Update the client's count and charge. False if the memory budget does not cover them."""
+        total = len(upstream.subscriptions) + len(upstream.pending)
+        self._limits.count(upstream.connection, total - upstream.counted)
+        upstream.counted = total
+        return upstream.charge.try_resize(SOCKET_BYTES + SUBSCRIPTION_BYTES * total)
+
+    async def _exchange(self, upstream: _Upstream, call: Call, declaration: Declaration | None) -> _Message:
+        """Send a call under an id of the relay's, because a client may repeat its own."""
+        number = next(upstream.numbers)
+        pending = _PendingCall(call, declaration, asyncio.get_running_loop().create_future())
+        upstream.pending[number] = pending
+        if not self._recount(upstream):
+            del upstream.pending[number]
+            self._recount(upstream)
+            raise CallFailed(OVER_BUDGET)
+        text = {"jsonrpc": "2.0", "id": number, "method": call.method, "params": call.params or []}
+        try:
+            if (socket := await asyncio.shield(upstream.socket)) is not None:
+                await socket.send_str(msgspec.json.encode(text).decode())
+            return await asyncio.wait_for(asyncio.shield(pending.response), CALL_TIMEOUT)
+        except (aiohttp.ClientError, OSError):
+            upstream.task.cancel()
+            return _Message()
+
+    def _remove(self, upstream: _Upstream, call: Call) -> bool:
+        """Forget the subscription that `call` ends. False if the connection has no such subscription."""
+        arguments = call.params.values() if isinstance(call.params, dict) else call.params or ()
+        name = next(iter(arguments), None)
+        if not isinstance(name, _Id) or name not in upstream.subscriptions:
+            return False
+        if upstream.subscriptions[name].declaration.unsubscribe != call.method:
+            return False
+        self._delete(upstream, name)
+        return True
+
+    def _delete(self, upstream: _Upstream, name: _Id) -> None:
+        upstream.connection.declared.pop(upstream.subscriptions.pop(name).confirmation, None)
+        self._recount(upstream)
+
+    async def _follow(self, upstream: _Upstream) -> None:
+        connection = upstream.connection
+        nodes = Sources(connection.pool, self._reads)
+        with (
+            connection.budget.reserve(connection.client_id) as memory,
+            suppress(aiohttp.ClientError, OSError),
+        ):
+            async with nodes.session, await _connect(nodes, connection) as socket:
+                upstream.socket.set_result(socket)
+                while (message := await socket.receive()).type is aiohttp.WSMsgType.TEXT:
+                    if not reserve_event(connection, memory, 2 * len(message.data)):
+                        return
+                    with suppress(msgspec.DecodeError):
+                        self._handle(upstream, message.data.encode())
+                    del message  # it may be megabytes, and the next one may take long
+                    await asyncio.sleep(0)  # buffered messages are received without yielding
+
+    def _handle(self, upstream: _Upstream, text: bytes) -> None:
+        message = _MESSAGE.decode(text)
+        if message.id is not None and (pending := upstream.pending.pop(message.id, None)):
+            _add(upstream, pending, message.result)
+            self._recount(upstream)
+            pending.response.set_result(message)
+        elif message.params is not None:
+            self._notify(upstream, message.params.name, text)
+
+    def _notify(self, upstream: _Upstream, name: _Id | None, text: bytes) -> None:
+        if name is None or (subscription := upstream.subscriptions.get(name)) is None:
+            return
+        upstream.connection.notify(subscription.confirmation, text_frame(text))
+        if subscription.declaration.once:
+            self._delete(upstream, name)
+
+
+def _add(upstream: _Upstream, pending: _PendingCall, result: Raw) -> None:
+    """Record a subscription if the result is an id. Its first notification may be the node's next message."""
+    if pending.declaration is None:
+        return
+    try:
+        name = msgspec.json.decode(result, type=_Id)
+    except msgspec.DecodeError:
+        return
+    confirmation = result_response(pending.call.id, bytes(result)).decode()
+    upstream.subscriptions[name] = _Subscription(pending.declaration, confirmation)
+    upstream.connection.declared[confirmation] = pending.call.method
+    upstream.connection.held.setdefault(confirmation, [])
+
+
+async def _connect(nodes: Sources, connection: Connection) -> Socket:
+    """A WebSocket to the client's own node, which its other calls go to as well; else to a trusted one. Raises
+    aiohttp.ClientError and OSError."""
+    attempts: list[Callable[[], Awaitable[Socket]]] = [
+        partial(nodes.connect_as, connection.headers[CLIENT], MAX_EVENT_BYTES)
+    ]
+    if not nodes.needs_panel:
+        attempts += (partial(nodes.open_socket, number, MAX_EVENT_BYTES) for number in range(MAX_ATTEMPTS))
+    for attempt in attempts:
+        with suppress(aiohttp.ClientError, OSError):
+            return await asyncio.wait_for(attempt(), SUBSCRIBE_TIMEOUT)
+    raise ConnectionError(f"no node of pool {nodes.pool} accepts a WebSocket")
