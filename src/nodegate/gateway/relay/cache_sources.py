@@ -14,6 +14,8 @@ from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.values import Policy
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
+from nodegate.nodes.kinds import adapters
+from nodegate.nodes.kinds.files.adapter import FileKind
 from nodegate.relay.cache.calls import MethodRules, canonical
 from nodegate.relay.cache.state import BlockRequest, HeaderRequest, PoolState, Source
 
@@ -36,9 +38,11 @@ def cacheable_methods(policy: Policy) -> dict[str, str]:
 def method_rules(policy: Policy) -> dict[str, MethodRules]:
     """`PoolState.rules`."""
     is_decimal = policy.chain.is_decimal
+    has_own_fields = not is_decimal and (policy.describes_blocks or policy.chain.header_request is not None)
     return {
         name: MethodRules(
             is_decimal=is_decimal,
+            has_own_fields=has_own_fields,
             params=tuple(tuple(names.split("|")) for names in method.params),
             conditions={
                 method.by_position(path): frozenset(map(canonical, values))
@@ -48,7 +52,8 @@ def method_rules(policy: Policy) -> dict[str, MethodRules]:
             height=method.height,
         )
         for name, method in policy.methods.items()
-        if method.persist and (is_decimal or method.params or method.persist_if or method.persist_depth)
+        if method.persist
+        and (is_decimal or has_own_fields or method.params or method.persist_if or method.persist_depth)
     }
 
 
@@ -110,7 +115,16 @@ def pool_state(
         header_request=msgspec.convert(chain["header_request"], HeaderRequest | None),
         jsonrpc_1=policy.body.jsonrpc_1,
         has_third_parties=any(node.is_third_party for node in nodes),
+        usual_paths=_usual_paths(policy.kind, facts.settings.pool(pool).upstream_path or ""),
     )
+
+
+def _usual_paths(kind: str, upstream_path: str) -> frozenset[str] | None:
+    """None for the kinds in Python, which have one version of their API."""
+    adapter = adapters().get(kind)
+    if not isinstance(adapter, FileKind):
+        return None
+    return frozenset({"/", *adapter.traffic.aliases(upstream_path)})
 
 
 def _is_failing(node: Node, consensus: Consensus, facts: ReconcileFacts) -> bool:

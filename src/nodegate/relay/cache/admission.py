@@ -25,8 +25,8 @@ from nodegate.relay.cache.calls import (
     CacheableCall,
     Finding,
     canonical,
-    decimal_height_of,
     entry_key,
+    height_in_fields,
     height_of,
     is_empty,
 )
@@ -71,10 +71,10 @@ MAX_REPORTED_CHARS = 65_536
 _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 """The endings of methods whose hash names a transaction and whose result lacks its block."""
 
-_METHOD_AND_SPAN = attrgetter("query.method", "span")
+_RUN = attrgetter("query.method", "query.path", "span")
 
-_GroupKey = tuple[int, str, str, frozenset[str]]
-"""The identity of the pool's state, a group's node and method, and the sources that have its data."""
+_GroupKey = tuple[int, str, str, str, frozenset[str]]
+"""The identity of the pool's state, a group's node, method and path, and the sources that have its data."""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -162,10 +162,10 @@ class Admission:
 
     def submit(self, cache: PoolCache, node: str, candidates: Iterable[Candidate]) -> None:
         """Store `node`'s results later, if there is evidence for them."""
-        for (method, span), run in groupby(candidates, _METHOD_AND_SPAN):
+        for (method, path, span), run in groupby(candidates, _RUN):
             sources = cache.coverage.sources(method, span)
             if node in sources:
-                self._add(cache, (id(cache.state), node, method, sources), run)
+                self._add(cache, (id(cache.state), node, method, path, sources), run)
 
     def _add(self, cache: PoolCache, key: _GroupKey, candidates: Iterable[Candidate]) -> None:
         pending = self._pending
@@ -188,7 +188,7 @@ class Admission:
                 self._start(group)
 
     def _new_group(self, cache: PoolCache, key: _GroupKey, query: Query) -> _Group:
-        _, node, method, sources = key
+        _, node, method, _, sources = key
         # REST has no batches, and one call for logs may keep a node busy for seconds.
         goes_alone = query.target or method == logs.METHOD
         group = _Group(
@@ -301,7 +301,7 @@ class Admission:
         header = cache.state.header_request
         if header is not None:
             query = Query(method=header.method, params=[call.block, *header.further_params])
-        elif _is_decimal(cache, call):
+        elif _has_own_fields(cache, call):
             return Finding.UNUSABLE
         elif call.method.endswith(_BY_TRANSACTION):
             query = Query(method="eth_getTransactionReceipt", params=[call.block])
@@ -316,7 +316,7 @@ class Admission:
         if header is None:
             height = height_of(Raw(result), call.block)
         else:
-            height = decimal_height_of(result, call.block, header.height)
+            height = height_in_fields(result, call.block, header.height)
         if isinstance(height, int) and height <= cache.finalized:
             self._heights[name] = height
             if len(self._heights) > MAX_KNOWN_HEIGHTS:
@@ -362,14 +362,14 @@ def _is_range(call: CacheableCall) -> bool:
     return call.method == logs.METHOD and isinstance(call.block, int)
 
 
-def _is_decimal(cache: PoolCache, call: CacheableCall) -> bool:
+def _has_own_fields(cache: PoolCache, call: CacheableCall) -> bool:
     rules = cache.state.rules.get(call.method)
-    return rules is not None and rules.is_decimal
+    return rules is not None and (rules.is_decimal or rules.has_own_fields)
 
 
 def _height_of(cache: PoolCache, call: CacheableCall, result: Raw) -> int | Finding:
-    if _is_decimal(cache, call):
-        return decimal_height_of(result, call.block, cache.state.rules[call.method].height)
+    if _has_own_fields(cache, call):
+        return height_in_fields(result, call.block, cache.state.rules[call.method].height)
     if call.method == logs.METHOD and isinstance(call.block, int):
         return call.block
     return height_of(result, call.block)
@@ -380,7 +380,7 @@ def _is_storable(cache: PoolCache, call: CacheableCall, result: Raw) -> bool:
     block's transactions or the probes of old logs, and for a read of state, by the probes of old state."""
     if call.method in cache.state.state_methods or not is_empty(result):
         return True
-    return bytes(result).startswith(b"[") and not _is_decimal(cache, call)
+    return bytes(result).startswith(b"[") and not _has_own_fields(cache, call)
 
 
 def _claims_empty_block(candidate: Candidate) -> bool:
@@ -391,7 +391,7 @@ def _claims_empty_block(candidate: Candidate) -> bool:
 def _candidate(call: CacheableCall, height: int, result: bytes) -> Candidate | None:
     """None for logs with an unusual filter, or that are not in the requested range and in order."""
     candidate = Candidate(
-        query=Query(method=call.method, params=call.params),
+        query=Query(method=call.method, params=call.params, path=call.path),
         span=Span(height, height),
         entry=Entry(call.key, call.method, call.request, result),
     )
@@ -410,7 +410,7 @@ def _block_candidate(cache: PoolCache, call: CacheableCall, response: bytes | by
     does not apply."""
     if len(response) < MIN_LARGE_BYTES or not isinstance(call.block, int):
         return None
-    if call.method == logs.METHOD or _is_decimal(cache, call):
+    if call.method == logs.METHOD or _has_own_fields(cache, call):
         return None
     result = unparsed_result(response, call.id)
     # `height_of` validates only objects and arrays.

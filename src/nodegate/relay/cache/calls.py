@@ -60,18 +60,22 @@ _RESULT: msgspec.json.Decoder[Item | list[Item | str] | int | bool] = msgspec.js
 
 
 class CacheableCall(Call, frozen=True):
-    """A call that names a final `block` by number, or any by hash. `request` is the canonical form of its arguments."""
+    """A call that names a final `block` by number, or any by hash. `request` is the canonical form of its arguments.
+    `path` is as in `Query`."""
 
     block: int | str
     request: str
     key: str
+    path: str = ""
 
 
 class MethodRules(msgspec.Struct, frozen=True, kw_only=True):
     """What a method's policy says beyond `persist`. `params` has the names of each positional argument. `conditions` is
-    `persist_if`, by position and with the values as JSON. `depth` is `persist_depth`."""
+    `persist_if`, by position and with the values as JSON. `depth` is `persist_depth`. `has_own_fields`: although
+    heights are hexadecimal, results are not EVM's."""
 
     is_decimal: bool = False
+    has_own_fields: bool = False
     params: tuple[tuple[str, ...], ...] = ()
     conditions: dict[str, frozenset[str]] = {}
     depth: int = 0
@@ -110,21 +114,21 @@ def final_block(argument: object, finalized: int) -> int | str | None:
 
 
 def as_cacheable(
-    call: Call, methods: Mapping[str, str], finalized: int, rules: MethodRules | None = None
+    call: Call, methods: Mapping[str, str], finalized: int, rules: MethodRules | None = None, path: str = ""
 ) -> CacheableCall | None:
-    """None if the call's result cannot be in the cache. `methods` is `PoolState.methods`."""
-    path = methods.get(call.method)
-    if path is None:
+    """None if the call's result cannot be in the cache. `methods` is `PoolState.methods`, and `path` as in `Query`."""
+    argument = methods.get(call.method)
+    if argument is None:
         return None
     if rules is None:
-        block = final_block(_block_argument(call.params, path), finalized)
+        block = final_block(_block_argument(call.params, argument), finalized)
     else:
-        block = _final_block_under(rules, call.params, path, finalized)
+        block = _final_block_under(rules, call.params, argument, finalized)
     if block is None:
         return None
     request = canonical(call.params)
-    key = entry_key(block, call.method, request)
-    return CacheableCall(call.text, call.id, call.method, call.params, block, request, key)
+    key = entry_key(block, call.method, path + request)
+    return CacheableCall(call.text, call.id, call.method, call.params, block, request, key, path)
 
 
 def _block_argument(params: Any, path: str) -> Any:
@@ -209,14 +213,14 @@ def height_of(result: Raw, block: int | str) -> int | Finding:
     return height
 
 
-def decimal_height_of(result: Buffer | Raw, block: int | str, fields: str | None) -> int | Finding:
-    """`height_of` for a chain with decimal heights. `fields` is the method's `height`."""
+def height_in_fields(result: Buffer | Raw, block: int | str, fields: str | None) -> int | Finding:
+    """`height_of` for a chain whose results are not EVM's. `fields` is the method's `height`."""
     if fields is None or memoryview(result)[0] not in b"{[":
         return block if isinstance(block, int) else Finding.NO_HEIGHT
     found = _height_pattern(fields).match(memoryview(result))
     if found is None:
         return Finding.UNUSABLE
-    height = int(found[1])
+    height = int(found[1], 16) if found[1].startswith(b"0x") else int(found[1])
     if isinstance(block, str) or height == block:
         return height
     return Finding.UNUSABLE
@@ -226,7 +230,9 @@ def decimal_height_of(result: Buffer | Raw, block: int | str, fields: str | None
 def _height_pattern(fields: str) -> re.Pattern[bytes]:
     """Finds a height as the guard does: `PARENT.NAME` is the first `NAME` after `PARENT`, and commas separate alternatives."""
     paths = ("".join(rf'(?>.*?"{name}"\s*:\s*)' for name in path.split(".")) for path in fields.split(","))
-    return re.compile(rf'(?:{"|".join(paths)})"?([0-9]{{1,18}})[",}}\s]'.encode(), re.DOTALL)
+    return re.compile(
+        rf'(?:{"|".join(paths)})"?(0x[0-9a-fA-F]{{1,15}}|[0-9]{{1,18}})[",}}\s]'.encode(), re.DOTALL
+    )
 
 
 class _RestBody(msgspec.Struct):

@@ -58,12 +58,14 @@ _NOT_COMPARED = frozenset({"size", "totalDifficulty", "validatorSignature"})
 
 
 class Query(msgspec.Struct, frozen=True, kw_only=True):
-    """A request that can be repeated at any node: a JSON-RPC call, or a REST request for `target`."""
+    """A request that can be repeated at any node: a JSON-RPC call, or a REST request for `target`. `path` is where
+    the call goes, unless that is the usual place: a node may serve each version of its API at another one."""
 
     method: str
     params: Any = None
     target: str = ""
     accept: str = ""
+    path: str = ""
 
     def for_span(self, span: Span) -> Query:
         """The same call for logs, in another range."""

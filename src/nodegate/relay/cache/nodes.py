@@ -55,7 +55,7 @@ class Nodes:
                 return None
             return pack_document(*document)
         body = encode_call(query.method, query.params)
-        response = await self.post(pool, state, node, body, max_bytes)
+        response = await self.post(pool, state, node, body, max_bytes, query.path)
         if response is None:
             return None
         if expected and unparsed_result(response, "1") == Raw(expected):
@@ -64,10 +64,12 @@ class Nodes:
             return None
         return bytes(result)
 
-    async def post(self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int) -> bytes | None:
+    async def post(
+        self, pool: str, state: PoolState, node: str, body: bytes, max_bytes: int, path: str = ""
+    ) -> bytes | None:
         """The source's response to a JSON-RPC request. None after any error, and if it has over `max_bytes`."""
         headers = server_headers(pool, state.sources[node].server)
-        response = await self.request(node, "/", headers, body, max_bytes)
+        response = await self.request(node, path or "/", headers, body, max_bytes)
         if response is None:
             return None
         return response[1]

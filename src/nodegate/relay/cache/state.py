@@ -72,7 +72,8 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     `methods` maps each cacheable method to the argument that names its block, and `state_methods` are those that read
     state. `sources` are by node id. `inactive` has the labels of the nodes that are drained, down or in doubt. Nodes take
     batches of `max_batch` calls. `rules` has the methods for which `methods` does not say everything. `jsonrpc_1`: the
-    envelope of a response depends on the node and on the request."""
+    envelope of a response depends on the node and on the request. Results at all but the `usual_paths` are kept apart,
+    unless that is None."""
 
     kind: str
     identity: str
@@ -87,6 +88,13 @@ class PoolState(msgspec.Struct, frozen=True, kw_only=True):
     header_request: HeaderRequest | None = None
     jsonrpc_1: bool = False
     has_third_parties: bool = False
+    usual_paths: frozenset[str] | None = None
+
+    def path_of(self, target: str) -> str:
+        """`Query.path` for a call to this path and query."""
+        if self.usual_paths is None or target in self.usual_paths:
+            return ""
+        return target
 
     def depth_of(self, method: str) -> int:
         """The number of later blocks on which a result of `method` depends."""

@@ -96,7 +96,9 @@ class Witnesses:
         values = [each.entry.value for each in candidates]
         max_bytes = 3 * sum(map(len, values)) + SPARE_BYTES
         async with self._slots[node]:
-            content = await self._nodes.post(cache.name, cache.state, node, body, max_bytes)
+            content = await self._nodes.post(
+                cache.name, cache.state, node, body, max_bytes, candidates[0].query.path
+            )
         ids = list(map(str, range(len(candidates))))
         if content and content.rstrip() == join_batch(map(result_response, ids, values)):
             return [Testimony.CONFIRMS] * len(candidates)  # the usual case needs no parsing

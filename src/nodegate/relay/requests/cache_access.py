@@ -31,17 +31,21 @@ MAX_REPORTED_HASHES = 32
 
 
 class CacheAccess(Struct):
-    """A pool's cache as one request sees it, with the ways in and out. `finalized` is the highest cacheable block."""
+    """A pool's cache as one request sees it, with the ways in and out. `finalized` is the highest cacheable block.
+    `path` is as in `Query`."""
 
     cache: PoolCache
     finalized: int
     admission: Admission
     rechecks: Rechecks
     envelopes: Envelopes
+    path: str = ""
 
     def as_cacheable(self, call: Call) -> CacheableCall | None:
+        if self.path and call.method == logs.METHOD:  # the keys of log segments have no path
+            return None
         state = self.cache.state
-        return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method))
+        return as_cacheable(call, state.methods, self.finalized, state.rules.get(call.method), self.path)
 
     def can_hit(self, call: Call) -> bool:
         """False while it is unknown which envelope a node would give the call's result."""
@@ -101,7 +105,8 @@ class CacheAccess(Struct):
     def _recheck(self, call: CacheableCall, entry: Compressed, value: Buffer) -> None:
         log_query = logs.parse_query(call)
         span = log_query.span if log_query else span_of(call.block)
-        self.rechecks.start(self.cache, Query(method=call.method, params=call.params), span, entry, value)
+        query = Query(method=call.method, params=call.params, path=call.path)
+        self.rechecks.start(self.cache, query, span, entry, value)
 
     async def take_miss(self, sender: Sender, call: CacheableCall | None, response: HttpResponse) -> None:
         """Read a node's response, `offer` it, and mark it as a miss. After an error, it is closed."""

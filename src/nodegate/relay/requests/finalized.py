@@ -83,7 +83,8 @@ class FinalizedRequests:
             return None
         # The guard may have seen a rewind before the cache.
         finalized = min(cache.finalized, heights_of(sender.request).cacheable or 0)
-        return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes)
+        path = cache.state.path_of(sender.request.raw_path)
+        return CacheAccess(cache, finalized, self._admission, self._rechecks, self._envelopes, path)
 
     # Single calls
 

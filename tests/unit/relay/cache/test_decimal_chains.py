@@ -9,7 +9,7 @@ import pytest
 
 from nodegate.common.model import BlockRef
 from nodegate.relay.cache import anchors
-from nodegate.relay.cache.calls import Finding, MethodRules, decimal_height_of
+from nodegate.relay.cache.calls import Finding, MethodRules, height_in_fields
 from nodegate.relay.cache.envelopes import Envelopes
 from nodegate.relay.cache.evidence import Query
 from nodegate.relay.cache.logs import Span
@@ -27,7 +27,7 @@ HASH = "0" * 63 + "1"
         ({"block": None}, HASH, "header.height", Finding.UNUSABLE),
         ({"text": '"height":4,', "height": 7}, HASH, "height", 7),
         ({"height": 7}, HASH, "number,height", 7),
-        ({"height": "0x7"}, HASH, "height", Finding.UNUSABLE),
+        ({"height": "0x7"}, HASH, "height", 7),
         ("00ff", HASH, "height", Finding.NO_HEIGHT),
         ({"height": 7}, HASH, None, Finding.NO_HEIGHT),
         ("00ff", 5, None, 5),
@@ -36,7 +36,7 @@ HASH = "0" * 63 + "1"
 def test_a_result_must_be_about_the_requested_height(
     result: object, block: int | str, fields: str | None, expected: int | Finding
 ) -> None:
-    assert decimal_height_of(json.dumps(result, indent=1).encode(), block, fields) == expected
+    assert height_in_fields(json.dumps(result, indent=1).encode(), block, fields) == expected
 
 
 def test_a_node_is_not_a_source_for_a_result_that_depends_on_a_block_which_it_lacks() -> None:
