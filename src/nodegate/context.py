@@ -18,9 +18,10 @@ from nodegate.core.access import Role
 from nodegate.core.api_keys import KeySettings, PlanSettings
 from nodegate.core.policy.active import Policies
 from nodegate.core.policy.key_requirement import key_notes
+from nodegate.core.policy.tunnels import tunnel_notes
 from nodegate.core.views.api_keys import IssuedKey, KeyRow
 from nodegate.core.views.cache import PersistentFigures
-from nodegate.core.views.cluster import GatewaysDocument
+from nodegate.core.views.cluster import GatewaysDocument, kind_file_notes
 from nodegate.core.views.guarantees import guarantee_notes
 from nodegate.core.views.key_plans import KeyPlanRow
 from nodegate.core.views.key_usage import Dimension, UsageDocument
@@ -269,12 +270,14 @@ class GatewayContext:
             ),
         )
 
-    def key_notes(self) -> tuple[str, ...]:
-        """Notes on pools that need no API key while others do, or that cannot check a required one."""
+    def access_notes(self) -> tuple[str, ...]:
+        """Notes on pools whose API keys or WebSockets are probably not checked as the operator intends."""
         pools = {node.pool for node in self.snapshot().nodes}
         # After a reload, the snapshot may still lack these.
         pools |= {node.pool for node in self.settings.nodes}
-        return key_notes(self.settings.gateway, self.policies.in_use(), pools)
+        in_use = self.policies.in_use()
+        tunnels = tunnel_notes(each.loaded.policy for each in in_use)
+        return (*key_notes(self.settings.gateway, in_use, pools), *tunnels)
 
     def status(self) -> StatusDocument:
         condition = self.condition()
@@ -289,7 +292,13 @@ class GatewayContext:
             missing_guarantees=tuple(guarantee_notes(self.snapshot(), self.settings, cluster)),
             subscriptions=self.subscriptions.view(),
             panic_threshold=self.settings.safety.panic_threshold,
-            notes=(*self.reloader.notes(), *self.client_notes(), *self.key_notes(), *self.haproxy_notes()),
+            notes=(
+                *self.reloader.notes(),
+                *self.client_notes(),
+                *self.access_notes(),
+                *self.haproxy_notes(),
+                *kind_file_notes(cluster),
+            ),
         )
         endpoints = endpoints_of(self.settings, (pool.name for pool in document.pools))
         memberships = self.api_keys.memberships() if self.api_keys else ()

@@ -30,7 +30,9 @@ from nodegate.core.health import assess, format_reasons
 from nodegate.gateway.daemon.clock import SteadyClock
 from nodegate.nodes.kinds import PACKAGE, adapter_of, adapters, conventions_of, option_faults
 from nodegate.nodes.kinds.detect import candidates, is_node, typed_node
+from nodegate.nodes.kinds.files.abilities import Ability, abilities_of
 from nodegate.nodes.kinds.files.adapter import FileKind, InspectedValue
+from nodegate.nodes.kinds.policies import load_policy
 from nodegate.nodes.probe.detect import detect
 from nodegate.nodes.probe.inspection import inspect_node
 from nodegate.nodes.probe.once import probe_once
@@ -56,6 +58,7 @@ class CheckReport:
     reasons: tuple[str, ...]
     observation: Observation
     values: tuple[InspectedValue, ...] = ()
+    abilities: tuple[Ability, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +108,8 @@ def check(
         Option(metavar="FILE", help="Kind file to validate and try, instead of --kind. Implies --verbose."),
     ] = None,
     verbose: Annotated[
-        bool, Option("--verbose", "-v", help="Try every read of the node's kind file, and show its value.")
+        bool,
+        Option("--verbose", "-v", help="Try every read of the node's kind file, and list its abilities."),
     ] = False,
     timeout: Annotated[
         float, Option("-t", "--timeout", min=0.05, max=300, help="Timeout for the whole probe.")
@@ -160,9 +164,7 @@ def check(
     if as_json:
         typer.echo(json.dumps(_document(report)))
     else:
-        typer.echo(_line(_format_report(report) + found))
-    for value in () if as_json else report.values:
-        typer.echo(_line(_format_value(value)))
+        typer.echo("\n".join(map(_line, [_format_report(report) + found, *_details(report)])))
     raise typer.Exit(report.result)
 
 
@@ -209,7 +211,8 @@ async def _with_values(report: CheckReport, timeout: float) -> CheckReport:
     faults = tuple(str(each.fault) for each in values if each.fault is not None and not each.optional)
     if faults and report.result is not Result.CRITICAL:
         report = replace(report, result=Result.CRITICAL, reasons=(*faults, *report.reasons))
-    return replace(report, values=values)
+    abilities = abilities_of(adapter.probe, load_policy(adapter.kind).policy)
+    return replace(report, values=values, abilities=abilities)
 
 
 def _candidate_nodes(
@@ -288,6 +291,12 @@ def _format_report(report: CheckReport) -> str:
     return f"{label} - {report.node.url}: {reasons}"
 
 
+def _details(report: CheckReport) -> list[str]:
+    if not report.abilities:
+        return []
+    return [*map(_format_value, report.values), "Abilities:", *map(_format_ability, report.abilities)]
+
+
 def _format_value(read: InspectedValue) -> str:
     if read.fault is not None:
         if read.optional:
@@ -301,6 +310,11 @@ def _format_value(read: InspectedValue) -> str:
     if read.warning:
         text += f" ({read.warning})"
     return f"  {read.key:<15} {text}"
+
+
+def _format_ability(ability: Ability) -> str:
+    state = f"no, needs {ability.needs}" if ability.needs else "yes"
+    return f"  {ability.name:<25} {state}"
 
 
 def _facts(reading: Reading, latency: Seconds | None) -> list[str]:
@@ -360,4 +374,5 @@ def _document(report: CheckReport) -> dict[str, Any]:
         ],  # as in other node documents, where `version` is the record's
         "lag": None if height is None or tip is None else tip - height,
         **({"reads": list(map(asdict, report.values))} if report.values else {}),
+        **({"abilities": list(map(asdict, report.abilities))} if report.abilities else {}),
     }

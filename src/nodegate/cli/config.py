@@ -11,6 +11,7 @@ import typer
 from typer import Argument
 
 from nodegate.cli.common import output
+from nodegate.cli.common.kinds import tunnel_warnings
 from nodegate.cli.common.options import AsJson
 from nodegate.cli.common.settings import checked_settings
 from nodegate.common.errors import BadDocument
@@ -37,8 +38,12 @@ def check(
         findings = [{"level": "error", **fault} for fault in faults]  # same format as `policy check`
         output.print_json({"file": str(file), "ok": False, "faults": faults, "findings": findings})
         raise typer.Exit(error.exit_code) from None
+    warnings = tunnel_warnings()
     if as_json:
-        output.print_json({"file": str(file), "ok": True, "faults": [], "findings": []})
+        findings = [{"level": "warning", **asdict(each)} for each in warnings]
+        output.print_json({"file": str(file), "ok": True, "faults": [], "findings": findings})
     else:
+        for each in warnings:
+            print(f"warning: {each}")
         pools = {*settings.pools, *(node.pool for node in nodes)}
         print(f"{file}: good, {plural(len(nodes), 'node')} in {plural(len(pools), 'pool')}")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, cached_property
+from hashlib import sha256
 from pathlib import Path
 
 from nodegate.common.documents import Document, load
@@ -25,12 +27,21 @@ _CONFIG_TABLES = frozenset({"gateway", "nodes", "pools", "registry", "sources"})
 """They identify a nodegate.toml, which may have a table `probe` too."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class KindFiles:
     """The operator's kind files as they were read from `folder`: by kind, the document or why it is unreadable."""
 
     folder: Path | None = None
     documents: Mapping[str, Document | BadDocument] = field(default_factory=dict)
+
+    @cached_property
+    def digests(self) -> Mapping[str, str]:
+        """Of each readable file's content, without its comments and layout."""
+        return {
+            kind: sha256(json.dumps(each.data, sort_keys=True, default=str).encode()).hexdigest()[:8]
+            for kind, each in self.documents.items()
+            if isinstance(each, Document)
+        }
 
 
 def kind_folder(config: Path | None, environ: Mapping[str, str]) -> Path | None:

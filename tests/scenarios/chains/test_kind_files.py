@@ -12,6 +12,7 @@ from aiohttp import ClientSession
 
 from support import until
 from support.gateway import ROUND_ROBIN, Gateway, run
+from support.manual import Page
 from support.nodes.near import KIND_FILE, NearNode
 
 pytestmark = pytest.mark.scenario
@@ -50,7 +51,9 @@ async def test_check_shows_what_a_kind_file_reads_and_where_a_path_is_wrong(tmp_
         good = await run("check", node.url, *options, str(write_kind_file(tmp_path, KIND_FILE)))
         bad = await run("check", node.url, *options, str(write_kind_file(tmp_path, WRONG_PATH)))
     assert good.code == 0, good
-    values = dict(line.split() for line in good.out.splitlines()[1:])
+    reads, abilities = good.out.split("Abilities:\n")
+    values = dict(line.split() for line in reads.splitlines()[1:])
+    assert abilities in Page.read("guides/add-a-chain.md").text
     assert (values["height"], values["finalized"], values["hash_at"]) == ("1000", "998", node.hash_of(1000))
     assert bad.code == 2
     assert WRONG_PATH_ERROR in bad.out

@@ -10,6 +10,7 @@ from nodegate.common.errors import BadDocument, Fault
 from nodegate.common.kind_files import (
     FOLDER_VARIABLE,
     KindFiles,
+    active_kind_files,
     kind_folder,
     read_kind_files,
     use_kind_files,
@@ -52,3 +53,16 @@ def use_checked_kinds(files: KindFiles) -> None:
             faults += error.faults
     if faults:
         raise BadDocument(faults)
+
+
+def tunnel_warnings() -> list[Fault]:
+    """The keys of the active kind files, which must be valid, that let a WebSocket pass unchecked."""
+    from nodegate.core.policy.tunnels import ADVICE, UNCHECKED, tunnel_keys
+    from nodegate.nodes.kinds.policies import load_policy
+
+    policies = map(load_policy, active_kind_files().documents)
+    return [
+        each.document.fault(key, f"{UNCHECKED}; {ADVICE}")
+        for each in policies
+        for key in tunnel_keys(each.policy)
+    ]

@@ -30,6 +30,10 @@ class GatewayRow(View):
     started_at: str | None
     policies: Mapping[str, str] = Field(description="active policy version by kind")
     differs: tuple[str, ...] = Field(description="kinds whose policy differs from this gateway's")
+    kind_files_differ: tuple[str, ...] = Field(
+        (),
+        description="kinds whose file differs from this gateway's, or that only one has; *: too many to tell",
+    )
     fault: str | None = Field(description="what it could not adopt from the cluster")
     disagrees: Mapping[str, str] | None = Field(
         None, description="nodes with a different status there, by id, at most 100; null: probes not shared"
@@ -45,4 +49,13 @@ class GatewaysDocument(View):
     warning: str | None = Field(None, description="why a change made now could be lost")
     probes_left_to_others: int | None = Field(
         None, description="probes saved by sharing results, since startup; null: probes not shared"
+    )
+
+
+def kind_file_notes(cluster: GatewaysDocument) -> tuple[str, ...]:
+    return tuple(
+        f"gateway {row.name} has other kind files than this one: {', '.join(row.kind_files_differ)}; "
+        "copy the same files to all gateways, and reload them"
+        for row in cluster.gateways
+        if row.alive and row.kind_files_differ
     )

@@ -14,6 +14,7 @@ from nodegate import __version__
 from nodegate.common.addresses import split_host_port
 from nodegate.common.documents import Document
 from nodegate.common.errors import NotFound, Unavailable
+from nodegate.common.kind_files import active_kind_files
 from nodegate.common.model import Instant, Observation, Seconds, SharedUsage, Usage
 from nodegate.common.ports import KeyValues, system_clock
 from nodegate.common.systemfile.private import read_token
@@ -37,6 +38,8 @@ from nodegate.gateway.cluster.members import (
     advertised,
     check_targets,
     default_name,
+    differing_kind_files,
+    format_kind_files,
     is_ip_and_port,
 )
 from nodegate.gateway.cluster.membership import MEMBERS_FILE, KnownGateways, Membership
@@ -469,6 +472,7 @@ class Cluster:
             differs=tuple(
                 sorted(kind for kind, version in member.policies.items() if own.get(kind, version) != version)
             ),
+            kind_files_differ=differing_kind_files(_kind_files(), member.kind_files),
             fault=member.fault or None,
             disagrees=disagrees,
         )
@@ -488,6 +492,7 @@ class Cluster:
             exchange=advertised(cluster.exchange),
             started_at=Instant(round(self._started_at, 3)),
             policies=self._policy_versions(),
+            kind_files=_kind_files(),
             fault="; ".join(self.policies.shared_faults),
         )
 
@@ -500,3 +505,7 @@ class Cluster:
         if not snapshot.ready:
             return "the first reconciliation has not finished"
         return snapshot.haproxy_error or ""
+
+
+def _kind_files() -> str:
+    return format_kind_files(active_kind_files().digests)

@@ -41,7 +41,7 @@ class Member:
     """One gateway. `id` is its cluster-wide name, `address` and `port` its client endpoint, `admin` its admin API's
     URL. `peers` and `exchange` are `HOST:PORT`, or empty if disabled. `peers_tls` is the fingerprint of
     the peers port's default certificate or a placeholder, and empty in releases without one. `policies` has the active version by kind, and
-    `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
+    `kind_files` is `format_kind_files`, or empty in earlier releases. `fault` describes what it could not apply. `alive` is Consul's health result, `why` the reason if it is dead, and `since`
     when this gateway saw that change."""
 
     id: str
@@ -54,6 +54,7 @@ class Member:
     exchange: str = ""
     started_at: Instant | None = None
     policies: Mapping[str, str] = field(default_factory=dict)
+    kind_files: str = ""
     fault: str = ""
     alive: bool = True
     why: str = ""
@@ -103,6 +104,7 @@ def meta_of(member: Member) -> dict[str, str]:
         "peers-tls": member.peers_tls,
         "exchange": member.exchange,
         "started": "" if member.started_at is None else f"{member.started_at:.3f}",
+        "kind-files": member.kind_files,
         _FAULT: member.fault.encode()[:MAX_META_BYTES].decode(errors="ignore"),
         **{f"{_POLICY}{kind}": version for kind, version in member.policies.items()},
     }
@@ -144,10 +146,28 @@ def member_of(meta: Mapping[str, str], *, address: str, port: int, why: str) -> 
         exchange=expand_endpoint(meta.get("exchange", ""), address),
         started_at=Instant(float(meta["started"])) if meta.get("started") else None,
         policies={key[len(_POLICY) :]: value for key, value in meta.items() if key.startswith(_POLICY)},
+        kind_files=meta.get("kind-files", ""),
         fault=meta.get(_FAULT, ""),
         alive=not why,
         why=why,
     )
+
+
+def format_kind_files(digests: Mapping[str, str]) -> str:
+    """The digests of a gateway's kind files as one Meta value, because Consul allows only 64. If they are too many,
+    one digest stands for all."""
+    text = " ".join(f"{kind}={digest}" for kind, digest in sorted(digests.items()))
+    if len(text) > MAX_META_BYTES:
+        return f"*={sha256(text.encode()).hexdigest()[:8]}"
+    return text or "="
+
+
+def differing_kind_files(own: str, other: str) -> tuple[str, ...]:
+    """The kinds whose files differ between two `Member.kind_files`, or that only one of them has."""
+    if not other:
+        return ()
+    kinds = {each.partition("=")[0] for each in {*own.split()} ^ {*other.split()}} - {""}
+    return ("*",) if "*" in kinds else tuple(sorted(kinds))
 
 
 def expand_endpoint(endpoint: str, address: str) -> str:

@@ -95,6 +95,8 @@ class Supervisor(Reloader):
             try:
                 announce(self._publish_address())
                 await self._daemon.report_start()
+                for note in self._context.access_notes():
+                    log.warning("%s", note)
                 mounts = None
                 if dashboard is not None:
                     await dashboard.load_early(len(self._context.snapshot().nodes))
@@ -301,7 +303,7 @@ class Supervisor(Reloader):
             file=str(self._source.path),
             changes=tuple(changes),
             needs_restart=self._waiting_for_restart(),
-            notes=self._context.key_notes(),
+            notes=self._context.access_notes(),
         )
         self._report_reload(document)
         return document

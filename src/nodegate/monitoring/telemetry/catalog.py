@@ -126,7 +126,7 @@ GROUPS: Mapping[str, Mapping[str, Definition]] = {
         "nodegate_source_age_seconds": _gauge("Time since a service discovery source was last read.", "source"),
         "nodegate_gateways": _gauge("Gateways of the cluster that are `alive` or `dead`.", "state"),
         "nodegate_gateway_policy_differs": _gauge(
-            "Gateways whose policy differs from this one's, or that could not apply one."),
+            "Gateways whose policies or kind files differ from this one's, or that could not apply a policy."),
         "nodegate_cluster_faults": _gauge("Problems with the cluster, as seen from this gateway."),
     },
     "Autoscaling and registration": {

@@ -212,7 +212,7 @@ def _cluster(document: GatewaysDocument) -> Iterator[Family]:
     alive = sum(row.alive for row in document.gateways)
     states = {"alive": alive, "dead": len(document.gateways) - alive}
     yield family("nodegate_gateways", states)
-    differing = sum(bool(row.differs or row.fault) for row in document.gateways)
+    differing = sum(bool(row.differs or row.kind_files_differ or row.fault) for row in document.gateways)
     yield family("nodegate_gateway_policy_differs", differing)
     yield family("nodegate_cluster_faults", len(document.faults))
 

@@ -18,7 +18,10 @@ from nodegate.gateway.cluster.members import (
     MAX_META_BYTES,
     Member,
     NodeStatuses,
+    differing_kind_files,
+    format_kind_files,
     from_json,
+    member_of,
     merge_members,
     meta_of,
     parse_members,
@@ -195,3 +198,22 @@ def test_the_list_of_differences_is_bounded() -> None:
 def test_the_digest_changes_with_the_statuses_only() -> None:
     assert assessments(a=Status.UP, b=Status.DOWN).not_up() == assessments(b=Status.DOWN).not_up()
     assert assessments(a=Status.DOWN).not_up()[1] != assessments(b=Status.DOWN).not_up()[1]
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "expected"),
+    [
+        ({"near": "1"}, {"near": "1"}, ()),
+        ({"near": "1", "neo": "2"}, {"near": "3", "neo": "2"}, ("near",)),
+        ({"near": "1"}, {}, ("near",)),
+        ({}, {"near": "1"}, ("near",)),
+        ({f"kind-{number}": "1" for number in range(99)}, {"near": "1"}, ("*",)),
+    ],
+)
+def test_differing_kind_files_are_named(
+    own: dict[str, str], other: dict[str, str], expected: tuple[str, ...]
+) -> None:
+    member = Member(id="b", address="192.0.2.2", port=80, kind_files=format_kind_files(other))
+    published = member_of(meta_of(member), address=member.address, port=80, why="")
+    assert differing_kind_files(format_kind_files(own), published.kind_files) == expected
+    assert differing_kind_files(format_kind_files(own), "") == ()  # an earlier release does not say

@@ -11,7 +11,8 @@ from nodegate.web.dashboard.hub import LiveData
 
 def _notes(row: GatewayRow) -> str:
     others = (f"a different policy of {kind} is active there" for kind in row.differs)
-    return "; ".join(filter(None, (row.why, row.fault, *others)))
+    files = (f"the kind file of {kind} differs there" for kind in row.kind_files_differ)
+    return "; ".join(filter(None, (row.why, row.fault, *others, *files)))
 
 
 COLUMNS = (
