@@ -20,6 +20,8 @@ WORKLOADS = {
     "hornet": "consistency.lab.hornet:HornetWorkload",
     "iri": "consistency.lab.iri:IriWorkload",
     "beacon": "consistency.lab.beacon:BeaconWorkload",
+    "bitcoin": "consistency.lab.bitcoin:BitcoinWorkload",
+    "cometbft": "consistency.lab.cometbft:CometbftWorkload",
 }
 TARGETS = {
     "nodegate": "consistency.targets:Nodegate",

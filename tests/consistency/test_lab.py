@@ -1,4 +1,4 @@
-"""Short runs of the IOTA and beacon workloads. They assert only what holds however slow the machine is."""
+"""Short runs of the lab's workloads. They assert only what holds however slow the machine is."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import pytest
 
 from consistency.checks import NO_TIME_LIMITS
 from consistency.lab.beacon import BeaconWorkload
+from consistency.lab.bitcoin import BitcoinWorkload
+from consistency.lab.cometbft import CometbftWorkload
 from consistency.lab.hornet import HornetWorkload
 from consistency.lab.iri import IriWorkload
 from consistency.lab.rebased import RebasedWorkload
@@ -17,7 +19,7 @@ from consistency.targets import Direct
 
 @pytest.mark.parametrize(
     "workload",
-    [RebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload],
+    [RebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload, BitcoinWorkload, CometbftWorkload],
     ids=lambda workload: workload.kind,
 )
 async def test_clients_that_call_one_node_directly_see_no_violation(workload: type[LabWorkload]) -> None:

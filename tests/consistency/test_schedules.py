@@ -11,6 +11,8 @@ from consistency.checks import Limits
 from consistency.evm.workload import EvmWorkload
 from consistency.history import Guarantee, Harm
 from consistency.lab.beacon import BeaconWorkload
+from consistency.lab.bitcoin import BitcoinWorkload
+from consistency.lab.cometbft import CometbftWorkload
 from consistency.lab.hornet import HornetWorkload
 from consistency.lab.iri import IriWorkload
 from consistency.lab.rebased import RebasedWorkload
@@ -62,7 +64,14 @@ JOBS = 2
 def results() -> Sequence[Result]:
     evm = Options(workload=EvmWorkload, target=Nodegate, operations=4000, duration=28.0, limits=LIMITS)
     cases = [(seed, evm) for seed in EVM_SEEDS]
-    for workload in (RebasedWorkload, HornetWorkload, IriWorkload, BeaconWorkload):
+    for workload in (
+        RebasedWorkload,
+        HornetWorkload,
+        IriWorkload,
+        BeaconWorkload,
+        BitcoinWorkload,
+        CometbftWorkload,
+    ):
         faults = ["late-node", "lag"]
         if workload is BeaconWorkload:
             faults += ["empty-slots", "reorg"]

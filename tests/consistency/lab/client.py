@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from random import Random
 from typing import Any
@@ -47,16 +47,26 @@ class Client:
         self._run = run
 
     async def request(
-        self, call: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
+        self,
+        call: str,
+        path: str,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        statuses: Collection[int] = (),
     ) -> Response:
-        """POST the body as JSON, or GET if there is none. Raises CallError unless the status is 2xx."""
-        response = await self.look_up(call, path, body, headers)
+        """POST the body as JSON, or GET if there is none. Raises CallError unless the status is 2xx, or in `statuses`."""
+        response = await self.look_up(call, path, body, headers, statuses)
         if response.document is None:
             raise response.fail("status 404")
         return response
 
     async def look_up(
-        self, call: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
+        self,
+        call: str,
+        path: str,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        statuses: Collection[int] = (),
     ) -> Response:
         """Like `request`, but 404 is a result."""
         await self._run.pace()
@@ -78,7 +88,7 @@ class Client:
         operation.via = " ".join(filter(None, ("http", *source)))
         if response.status == 404:
             return Response(None, operation)
-        if not response.ok:
+        if not response.ok and response.status not in statuses:
             raise failed.fail(f"status {response.status}")
         return Response(json.loads(content), operation)
 

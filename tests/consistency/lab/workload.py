@@ -204,7 +204,7 @@ class LabWorkload(Workload):
             def recorded_hash(height: int, now: Instant) -> str:
                 found = own_hash(height, now)
                 if found != self.chain.hash_of(height):
-                    self._forked[found] = height
+                    self._forked[self.spelled(found, height)] = height
                     self.run.truth.record_wrong_response(node.id, block_id(height), self.run.now())
                 return found
 
@@ -260,4 +260,8 @@ class LabWorkload(Workload):
             block = block_id(self._forked[found])
             response.operation.defect = Defect(Guarantee.VALID, f"{block} of a fork", block)
         else:
-            self.expect(response, found, self.chain.hash_of(height))
+            self.expect(response, found, self.spelled(self.chain.hash_of(height), height))
+
+    def spelled(self, block_hash: str, height: int) -> str:
+        """A hash of the lab's chain, as this kind's nodes write it."""
+        return block_hash

@@ -29,6 +29,10 @@ _STATUSES: Final = {-32600: 400, -32601: 404}
 
 _HEX: Final = re.compile(r"(?:[0-9a-fA-F]{2})+")
 _HEIGHT_DIGITS: Final = 8
+_NO_INDEX: Final = (
+    "No such mempool transaction. Use -txindex or provide a block hash to enable blockchain transaction queries. "
+    "Use gettransaction for wallet transactions."
+)
 _CHALLENGE: Final = {"WWW-Authenticate": 'Basic realm="jsonrpc"'}
 
 Arguments = Mapping[str, Any]
@@ -193,10 +197,10 @@ def _blockchain_info(node: BitcoinNode, arguments: Arguments, now: Instant) -> A
         "bestblockhash": node.block_hash(height, now),
         "mediantime": node.time_of(height - 5, now),
         "initialblockdownload": False,  # a real node that falls behind does not set it again
-        "pruned": node.has_fault(FaultName.PRUNED),
+        "pruned": node.first_block(now) > 0,
         "warnings": "",
     }
-    if node.has_fault(FaultName.PRUNED):
+    if info["pruned"]:
         info["pruneheight"] = node.first_block(now)
     return info
 
@@ -236,13 +240,15 @@ def _block(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
 
 
 def _transaction(node: BitcoinNode, arguments: Arguments, now: Instant) -> Any:
-    """Like a node with a transaction index."""
+    """Like a node with a transaction index, which a pruned one cannot have."""
     txid = _hash_argument(arguments.get("txid"), "parameter 1")
     height = int(txid[-_HEIGHT_DIGITS:], 16)
     found: dict[str, Any]
     if txid in node.mempool:
         found = {"txid": txid, "hex": node.mempool[txid]}
-    elif node.first_block(now) <= height <= node.height(now) and node.txid(height, now) == txid:
+    elif node.first_block(now):
+        raise rpc_rejection(-5, _NO_INDEX)
+    elif height <= node.height(now) and node.txid(height, now) == txid:
         found = {
             "txid": txid,
             "hex": _raw(txid, 100),

@@ -27,6 +27,7 @@ MAX_BATCH: Final = 10
 MAX_MEMPOOL: Final = 1_000
 
 _INTEGER: Final = re.compile(r"-?(0|[1-9][0-9]{0,17})")
+_SEARCH: Final = re.compile(r"tx\.hash ?= ?'(?P<hash>\w+)'|tx\.height ?= ?(?P<height>[0-9]{1,18})")
 _NOT_FOUND: Final = Reply(status=404, document=b"404 page not found\n")
 
 Arguments = Mapping[str, Any]
@@ -259,13 +260,57 @@ def _block_results(node: CometNode, arguments: Arguments, now: Instant) -> Any:
     return {"height": str(_height(node, arguments, now)), "txs_results": [{"code": 0}]}
 
 
+def _height_of_tx(node: CometNode, wanted: str, now: Instant) -> int | None:
+    return _recent_height(node, now, lambda each: transaction_hash(transaction_of(each)) == wanted)
+
+
+def _tx_at(height: int) -> dict[str, Any]:
+    transaction = transaction_of(height)
+    return {
+        "hash": transaction_hash(transaction),
+        "height": str(height),
+        "index": 0,
+        "tx_result": {"code": 0},
+        "tx": b64encode(transaction).decode(),
+    }
+
+
 def _tx(node: CometNode, arguments: Arguments, now: Instant) -> Any:
     wanted = arguments.get("hash", b"").hex().upper()
-    height = _recent_height(node, now, lambda each: transaction_hash(transaction_of(each)) == wanted)
+    height = _height_of_tx(node, wanted, now)
     if height is None:
         raise internal_error(f"tx ({wanted}) not found")
-    transaction = b64encode(transaction_of(height)).decode()
-    return {"hash": wanted, "height": str(height), "index": 0, "tx_result": {"code": 0}, "tx": transaction}
+    return _tx_at(height)
+
+
+def _tx_search(node: CometNode, arguments: Arguments, now: Instant) -> Any:
+    """Only by hash or by one height. What the node has pruned is left out without an error."""
+    query = _SEARCH.fullmatch(str(arguments.get("query")))
+    if query is None:
+        raise internal_error("failed to parse query")
+    height = int(query["height"]) if query["height"] else _height_of_tx(node, query["hash"].upper(), now)
+    found = []
+    if height is not None and node.earliest(now) <= height <= node.height(now):
+        found.append(_tx_at(height))
+    return {"txs": found, "total_count": str(len(found))}
+
+
+def _abci_query(node: CometNode, arguments: Arguments, now: Instant) -> Any:
+    """The only state is the height. Failures are results, with the codes and texts of the Cosmos SDK."""
+    head = node.height(now)
+    height = arguments.get("height") or head
+    response = {
+        "code": 0,
+        "log": "",
+        "value": b64encode(str(height).encode()).decode(),
+        "height": str(height),
+    }
+    if height > head:
+        response |= {"code": 26, "log": "cannot query with height in the future", "value": None}
+    elif height < node.earliest(now):
+        log = f"failed to load state at height {height}; version does not exist (latest height: {head})"
+        response |= {"code": 18, "log": log, "value": None}
+    return {"response": response}
 
 
 def _broadcast(node: CometNode, arguments: Arguments, now: Instant) -> Any:
@@ -280,10 +325,21 @@ def _broadcast(node: CometNode, arguments: Arguments, now: Instant) -> Any:
 
 _HEIGHT: Final = {"height": Encoding.DECIMAL}
 _TRANSACTION: Final = {"tx": Encoding.BASE64}
+_SEARCH_ARGUMENTS: Final = {
+    "query": Encoding.TEXT,
+    "prove": Encoding.JSON,
+    "page": Encoding.DECIMAL,
+    "per_page": Encoding.DECIMAL,
+    "order_by": Encoding.TEXT,
+}
 
 METHODS: Final[
     Mapping[str, tuple[Callable[[CometNode, Arguments, Instant], Any], Mapping[str, Encoding]]]
 ] = {
+    "abci_query": (
+        _abci_query,
+        {"path": Encoding.TEXT, "data": Encoding.HEX, **_HEIGHT, "prove": Encoding.JSON},
+    ),
     "block": (_block, _HEIGHT),
     "block_by_hash": (_block_by_hash, {"hash": Encoding.BASE64}),
     "block_results": (_block_results, _HEIGHT),
@@ -296,5 +352,6 @@ METHODS: Final[
     "net_info": (lambda node, arguments, now: {"listening": True, "n_peers": "0", "peers": []}, {}),
     "status": (_status, {}),
     "tx": (_tx, {"hash": Encoding.BASE64, "prove": Encoding.JSON}),
+    "tx_search": (_tx_search, _SEARCH_ARGUMENTS),
 }
 """Each method, and its arguments in their order."""
