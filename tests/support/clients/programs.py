@@ -29,6 +29,11 @@ def needs_npm(package: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(not there, reason=f"the npm package {package} is not installed")
 
 
+needs_chain_clients = pytest.mark.skipif(
+    not (JS / "chains/node_modules").exists(),
+    reason="tests/js/chains is not installed: run scripts/setup system",
+)
+
 needs_pyota = pytest.mark.skipif(
     find_spec("iota") is None, reason="the Python package pyota is not installed"
 )
