@@ -44,6 +44,7 @@ def parse_seeds(text: str) -> list[int]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m consistency", description=__doc__)
     parser.add_argument("--kind", choices=WORKLOADS, default="evm")
+    parser.add_argument("--nodes", type=int, help="in the pool, for the kind evm; three by default")
     targets = parser.add_mutually_exclusive_group()
     targets.add_argument("--target", choices=TARGETS, default="nodegate")
     targets.add_argument(
@@ -80,8 +81,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if parsed.command or parsed.target != "nodegate":
             parser.error("--executable needs --target nodegate")
         target = partial(target, executable=parsed.executable)
+    workload = pkgutil.resolve_name(WORKLOADS[parsed.kind])
+    if parsed.nodes is not None:
+        if parsed.kind != "evm" or parsed.nodes < 3:
+            parser.error("--nodes needs --kind evm, and at least 3")
+        workload = partial(workload, size=parsed.nodes)
     options = Options(
-        workload=pkgutil.resolve_name(WORKLOADS[parsed.kind]),
+        workload=workload,
         target=target,
         operations=parsed.operations,
         duration=parsed.duration,

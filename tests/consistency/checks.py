@@ -32,11 +32,21 @@ class Limits:
     """How long after the end of a fault its node may still be taken out for it, or be out of service."""
 
 
+def turn_seconds(nodes: int) -> float:
+    """How much later a node of a large pool may be ejected: 100 are compared at a time, every three seconds."""
+    return 3.0 * ((nodes - 1) // 100)
+
+
 UNOBSERVED_SECONDS = 1.0
 """How long a gateway may take to see a node's new head."""
 
 RETURN_SECONDS = 5.0
 """How long after the end of its fault a node does not yet make an error avoidable."""
+
+TAKEOVER_SECONDS = 5.0
+"""How long after a gateway's death the others may each serve its clients by themselves: three checks, on a busy machine."""
+
+MAX_NAMED_NODES = 5
 
 _OUTDATED = "result lacks what a seen block has"
 
@@ -70,7 +80,12 @@ def check_reads(history: Iterable[Operation], truth: Truth, limits: Limits) -> I
         if operation.error is not None:
             yield from _check_error(operation, own, truth)
         elif violation := _check_operation(operation, own, by_anyone, truth, limits):
-            yield from _check_wrong_data(operation, violation, truth, limits)
+            for each in _check_wrong_data(operation, violation, truth, limits):
+                yield (
+                    replace(each, guarantee=Harm.LOST_WITH_GATEWAY)
+                    if _is_lost_with_gateway(each, truth)
+                    else each
+                )
         elif _is_lost_state(operation, truth):
             continue
         elif operation.names_block and (operation.block is not None or operation.height is not None):
@@ -103,6 +118,19 @@ def _is_lost_state(operation: Operation, truth: Truth) -> bool:
     )
 
 
+def _is_lost_with_gateway(violation: Violation, truth: Truth) -> bool:
+    """True if only the client's dead home gateway knew what it had seen or written, or one that stood in for that."""
+    operation = violation.operation
+    if isinstance(violation.guarantee, Harm) or operation is None or violation.known_since is None:
+        return False
+    return any(
+        operation.client in death.clients
+        and death.at <= operation.completed
+        and violation.known_since <= death.at + TAKEOVER_SECONDS
+        for death in truth.gateway_deaths
+    )
+
+
 def _check_operation(
     operation: Operation, own: _Seen, anyone: _Seen, truth: Truth, limits: Limits
 ) -> Violation | None:
@@ -111,7 +139,9 @@ def _check_operation(
     if operation.missing_write is not None and not _may_be_lost(operation, truth):
         if operation.writer not in (None, operation.client):
             return _violation(Guarantee.SHARED, "another client's write is missing", truth, operation)
-        return _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
+        violation = _violation(Guarantee.READ_YOUR_WRITES, "own write is missing", truth, operation)
+        _, accepted = truth.writes.get(operation.missing_write, ("", None))
+        return replace(violation, known_since=accepted)
     if operation.missing is not None:
         return _check_missing(operation, own, anyone, truth, limits)
     return _check_block(operation, own, truth, limits) or _check_expiry(operation, own, truth, limits)
@@ -258,7 +288,7 @@ def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Vio
         if fault.start <= operation.completed and operation.invoked <= fault.end + RETURN_SECONDS:
             nodes.discard(fault.node)
     if nodes:
-        lines = (describe(operation, truth), f"{', '.join(sorted(nodes))} could have served it")
+        lines = (describe(operation, truth), f"{_names(sorted(nodes))} could have served it")
         yield Violation(Harm.AVOIDABLE_ERROR, operation.error, lines)
 
 
@@ -291,11 +321,19 @@ def _justifies(fault: NodeFault, ejection: Ejection, limits: Limits) -> bool:
 def _violation(guarantee: Guarantee, rule: str, truth: Truth, *operations: Operation | None) -> Violation:
     shown = [each for each in operations if each is not None]
     lines = [describe(each, truth) for each in shown]
-    versions = truth.node_versions(shown[-1].invoked)
-    if versions:
-        heads = (f"{node} at {truth.label(truth.heads[version].id)}" for node, version in versions.items())
-        lines.append(f"when that call began: {', '.join(heads)}")
-    return Violation(guarantee, rule, tuple(lines), operation=shown[-1])
+    *earlier, last = shown
+    by_head = defaultdict[str, list[str]](list)
+    for node, version in truth.node_versions(last.invoked).items():
+        by_head[truth.heads[version].id].append(node)
+    if by_head:
+        heads = (f"{_names(nodes)} at {truth.label(head)}" for head, nodes in by_head.items())
+        lines.append(f"when that call began: {'; '.join(heads)}")
+    known_since = next((each.completed for each in earlier if each.client == last.client), None)
+    return Violation(guarantee, rule, tuple(lines), operation=last, known_since=known_since)
+
+
+def _names(nodes: Sequence[str]) -> str:
+    return ", ".join(nodes) if len(nodes) <= MAX_NAMED_NODES else f"{len(nodes)} nodes"
 
 
 def describe(operation: Operation, truth: Truth) -> str:

@@ -1,9 +1,10 @@
-"""Three gateways as one target. Each request and each WebSocket goes to a random one."""
+"""Three gateways as one target. Each request and each WebSocket goes to a random one of those that are ready."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -16,7 +17,10 @@ from yarl import URL
 from consistency.history import Ejection
 from consistency.schedule import Fault
 from consistency.targets import Nodegate, Target
+from consistency.truth import GatewayDeath
 from consistency.workload import MIDDLEWARES, Pool, Run
+from nodegate.haproxy.config.firewall.sharing import HOMES, gateway_number
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, until
 from support.cluster.haproxy_peers import reachable_homes, show_peers, until_learned
 
@@ -28,11 +32,13 @@ class _Member(Nodegate):
 
     def __init__(self, run: Run, number: int, exchanges: Sequence[str]) -> None:
         super().__init__(run)
+        self.is_ready = True
+        self._name = f"gateway-{number}"
         self._tables = f"""
 [registry]
 url = {json.dumps([f"gateways://{each}" for each in exchanges])}
 [cluster]
-name = "gateway-{number}"
+name = "{self._name}"
 exchange = "{exchanges[number]}"
 peers = "127.0.0.1:{free_port()}"
 secret_file = "secret"
@@ -44,8 +50,28 @@ secret_file = "secret"
         with (self._home / "nodegate.toml").open("a") as file:
             file.write(self._tables)
 
+    def faults(self) -> Sequence[Fault]:
+        return [*super().faults(), Fault("kill-gateway", self._kill_gateway, seconds=(2.0, 8.0))]
+
+    @asynccontextmanager
+    async def _kill_gateway(self, _: Random) -> AsyncIterator[None]:
+        """All its processes die at once, as in a power failure."""
+        async with self._daemon_lock:
+            self.is_ready = False
+            self.run.truth.gateway_deaths.append(GatewayDeath(self.run.now(), await self._own_clients()))
+            await self._kill_all()
+            yield
+            await self._start_daemon()
+            self.is_ready = True
+
+    async def _own_clients(self) -> frozenset[str]:
+        (table,) = await RuntimeSocket(self._socket).send([f"show table {HOMES}"])
+        addresses = re.findall(rf"key=(\S+)\|main .* gpt0={gateway_number(self._name)} ", table)
+        names = self.run.clients_by_address
+        return frozenset(names[each] for each in addresses if each in names)
+
     async def until_joined(self) -> None:
-        socket = self._home / "s" / "haproxy" / "haproxy.sock"
+        socket = self._socket
 
         async def reaches_all() -> bool:
             replicating = (await show_peers(socket)).count("last_status=ESTA")
@@ -66,7 +92,8 @@ class Cluster(Target):
         random = self.run.random("gateways")
 
         async def spread(request: ClientRequest, send: ClientHandlerType) -> ClientResponse:
-            request.url = request.url.with_port(URL(random.choice(urls)).port)
+            ready = [url for url, member in zip(urls, self._members, strict=True) if member.is_ready]
+            request.url = request.url.with_port(URL(random.choice(ready)).port)
             return await send(request)
 
         async with AsyncExitStack() as stack:

@@ -22,6 +22,7 @@ class Harm(StrEnum):
     WRONG_TO_OWN = "Wrong responses to the wrong node's own clients"
     WRONG_TO_OTHERS = "Wrong responses to other clients"
     AVOIDABLE_ERROR = "Avoidable errors"
+    LOST_WITH_GATEWAY = "Older results after the death of the client's home gateway"
 
 
 class Read(Enum):
@@ -109,3 +110,5 @@ class Violation:
     seed: int = 0
     operation: Operation | None = None
     """The one that breaks the rule, if it is a single response."""
+    known_since: float | None = None
+    """When the same client saw or wrote what that response lacks."""

@@ -15,7 +15,14 @@ from random import Random
 
 import uvloop
 
-from consistency.checks import UNOBSERVED_SECONDS, Limits, check_ejections, check_reads, count_exempt
+from consistency.checks import (
+    UNOBSERVED_SECONDS,
+    Limits,
+    check_ejections,
+    check_reads,
+    count_exempt,
+    turn_seconds,
+)
 from consistency.history import Ejection, Harm, Violation
 from consistency.schedule import Episode, Fault, choose, draw
 from consistency.targets import Target
@@ -101,7 +108,8 @@ async def run_seed(seed: int, options: Options) -> Result:
     history = workload.history()
     found: list[Violation] = []
     if ejections is not None:
-        found += check_ejections(ejections, run.truth, options.limits, end=end)
+        limits = replace(options.limits, ejection=options.limits.ejection + turn_seconds(len(pool.nodes)))
+        found += check_ejections(ejections, run.truth, limits, end=end)
         _record_ejected_suspects(run, ejections)
     found += check_reads(history, run.truth, options.limits)
     found += workload.check(options.limits)

@@ -201,13 +201,16 @@ class Nodegate(Target):
             await self._daemon.wait()
 
     async def _stop(self) -> None:
+        await self._kill_all()
+        await remove_folder(self._home)
+
+    async def _kill_all(self) -> None:
         await self._end_daemon()
         while processes := await asyncio.to_thread(self._processes):
             for process in processes:
                 with suppress(psutil.NoSuchProcess):
                     process.kill()
             await asyncio.sleep(0.05)
-        await remove_folder(self._home)
 
     @asynccontextmanager
     async def _reload(self, _: Random) -> AsyncIterator[None]:
@@ -224,10 +227,13 @@ class Nodegate(Target):
             await until(is_replaced, what="HAProxy has reloaded", every=0.1)
         yield
 
+    @property
+    def _socket(self) -> Path:
+        return self._home / "s" / "haproxy" / "haproxy.sock"
+
     async def _worker_pid(self) -> int | None:
-        runtime = RuntimeSocket(self._home / "s" / "haproxy" / "haproxy.sock")
         try:
-            (reply,) = await runtime.send([wire.SHOW_INFO])
+            (reply,) = await RuntimeSocket(self._socket).send([wire.SHOW_INFO])
             return parse_info(reply).pid
         except NodegateError:
             return None

@@ -10,7 +10,7 @@ import pytest
 
 from consistency.checks import Limits, check_ejections, check_reads, count_exempt
 from consistency.history import Defect, Ejection, Guarantee, Harm, Operation, Read, Violation
-from consistency.truth import Condition, NodeFault, Truth
+from consistency.truth import Condition, GatewayDeath, NodeFault, Truth
 
 LIMITS = Limits()
 
@@ -54,6 +54,15 @@ def test_a_result_is_not_valid_long_after_the_last_node_has_moved_on(truth: Trut
     assert broken(truth, head(12, "1"), call(12, "bob", missing="2")) == []
     assert broken(truth, head(30, "1")) == [Guarantee.VALID]
     assert broken(truth, call(30, missing="2")) == [Guarantee.VALID]
+
+
+def test_a_gateways_death_excuses_only_its_own_clients_and_only_what_it_knew(truth: Truth) -> None:
+    truth.gateway_deaths.append(GatewayDeath(3.5, frozenset({"alice"})))
+    assert broken(truth, head(3, "3"), head(4, "2")) == [Harm.LOST_WITH_GATEWAY]
+    assert broken(truth, head(3, "3", client="bob"), head(4, "2", client="bob")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(3, "3"), head(3.2, "2")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(9, "3"), head(9.5, "2")) == [Guarantee.MONOTONIC]
+    assert broken(truth, head(3, "3", client="bob"), call(4, missing="2")) == [Guarantee.SHARED]
 
 
 def test_a_defect_is_a_violation_of_its_guarantee(truth: Truth) -> None:

@@ -45,6 +45,13 @@ class NodeFault:
     end: float = math.inf
 
 
+@dataclass(frozen=True, slots=True)
+class GatewayDeath:
+    at: float
+    clients: frozenset[str]
+    """Those whose home it was."""
+
+
 class Truth:
     """Filled in by a workload, during the run or after it. Each series must be recorded in the order of time."""
 
@@ -55,6 +62,7 @@ class Truth:
         self.announced: list[float] = []
         """When each version began. No node has it earlier."""
         self.faults: list[NodeFault] = []
+        self.gateway_deaths: list[GatewayDeath] = []
         self.writes: dict[str, tuple[str, float]] = {}
         """The node that first accepted each write, and when."""
         self.finalized_height = -1
@@ -66,6 +74,7 @@ class Truth:
         self._head_versions: dict[str | int, list[int]] = defaultdict(list)
         self._node_times: dict[str, list[float]] = defaultdict(list)
         self._node_versions: dict[str, list[int]] = defaultdict(list)
+        self._oldest_versions: list[tuple[float, int]] | None = None
         self._wrong_responses: dict[str, list[float]] = defaultdict(list)
 
     def add_block(self, id: str, height: int, parent: str | None) -> None:
@@ -95,6 +104,7 @@ class Truth:
         """Record a node's head. If no node's head is recorded, nodes may lag by any amount."""
         self._node_times[node].append(at)
         self._node_versions[node].append(version)
+        self._oldest_versions = None
 
     def record_wrong_response(self, node: str, block: str, at: float) -> None:
         """A node has sent wrong or incomplete data about this block."""
@@ -128,7 +138,24 @@ class Truth:
 
     def oldest_version(self, at: float) -> int:
         """The version of the node that is furthest behind."""
-        return min(self.node_versions(at).values(), default=0)
+        if self._oldest_versions is None:
+            self._oldest_versions = self._oldest_over_time()
+        index = bisect_right(self._oldest_versions, (at, FOREVER))
+        return self._oldest_versions[index - 1][1]
+
+    def _oldest_over_time(self) -> list[tuple[float, int]]:
+        """Each check needs it, and a large pool has hundreds of nodes."""
+        current = self.node_versions(-math.inf)
+        series = [(-math.inf, min(current.values(), default=0))]
+        moves = (
+            (at, version, node)
+            for node, times in self._node_times.items()
+            for at, version in zip(times, self._node_versions[node], strict=True)
+        )
+        for at, version, node in sorted(moves):
+            current[node] = version
+            series.append((at, min(current.values())))
+        return series
 
     def newest_version(self, at: float) -> int:
         """The network's version."""

@@ -54,6 +54,8 @@ class Run:
         self.operations = 0
         """How many the clients have begun."""
         self.clients_running = asyncio.Event()
+        self.clients_by_address: dict[str, str] = {}
+        """Their names. A workload that leaves them out gets no excuse for a gateway's death."""
         self._goal = operations
         self._duration = duration
         self._clock = clock

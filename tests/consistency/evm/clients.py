@@ -20,7 +20,7 @@ from consistency.evm.streams import Stream, check_stream
 from consistency.evm.transactions import ACCOUNTS, Transaction
 from consistency.evm.transport import Call, Exchange, Transport
 from consistency.history import Violation
-from consistency.workload import Run, client_session
+from consistency.workload import Run, client_address, client_session
 
 QUORUM_POLICY = """\
 kind = "evm"
@@ -52,6 +52,7 @@ class Client:
         self.streams: list[Stream] = []
         self.host = number + 50 * (run.seed % 1000)
         """The number of its address. That decides a client's node, so it differs between seeds."""
+        run.clients_by_address[client_address(self.host)] = self.name
         self.marks_its_node = False
         self.on_failure: Callable[[Exchange], None] = lambda _: None
         self._next_mark = 0.0

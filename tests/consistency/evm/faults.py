@@ -9,11 +9,14 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from consistency.checks import turn_seconds
 from consistency.evm.chain import SATURATED_BLOOM
-from consistency.evm.network import START_HEIGHT, Network
+from consistency.evm.network import NODES, START_HEIGHT, Network
 from consistency.evm.node import FINALITY_DEPTH, Node
 from consistency.schedule import Fault
 from consistency.truth import FOREVER, Condition
+
+IN_USE_SECONDS = 3.0
 
 LOG_CAP = 30
 OLD_BLOCKS = range(400, 1000)
@@ -34,7 +37,12 @@ def all_faults(network: Network) -> list[Fault]:
     instant = {"seconds": (0.0, 0.0)}
     permanent = {"seconds": None}
     hidden = {"seconds": None, "wrong_data": True, "excludes": ("pruned-node", *_LATE_INDEXES)}
-    evident = {"seconds": (12.0, 16.0), "wrong_data": True, "excludes": (*_NO_MAJORITY, *_LATE_INDEXES)}
+    turns = turn_seconds(len(network.nodes))
+    evident = {
+        "seconds": (12.0 + turns, 16.0 + turns),
+        "wrong_data": True,
+        "excludes": (*_NO_MAJORITY, *_LATE_INDEXES),
+    }
     return [
         fault("lag", _lag, seconds=(3.0, 8.0), episodes=3),
         fault("stalled-node", _stalled_node, seconds=(3.0, 12.0)),
@@ -69,6 +77,22 @@ def all_faults(network: Network) -> list[Fault]:
     ]
 
 
+def _in_use(network: Network) -> list[Node]:
+    """Of a large pool, the nodes that have clients. A fault of any other would test little."""
+    since = network.run.now() - IN_USE_SECONDS
+    visited = [node for node in network.nodes if node.visits and node.visits[-1][0] > since]
+    return visited if visited and len(network.nodes) > len(NODES) else network.nodes
+
+
+def _victim(network: Network, random: Random) -> Node:
+    return random.choice(_in_use(network))
+
+
+def _some(network: Network, random: Random, count: int) -> list[Node]:
+    """For a fault that begins before the clients: `count` nodes, or that many tenths of a large pool."""
+    return random.sample(network.nodes, count * max(1, len(network.nodes) // 10))
+
+
 @asynccontextmanager
 async def _behaving(nodes: Iterable[Node], **fields: object) -> AsyncIterator[None]:
     """Change fields of the nodes' behaviour, and restore them afterwards."""
@@ -95,7 +119,7 @@ async def _misbehaving(
 @asynccontextmanager
 async def _lag(network: Network, random: Random) -> AsyncIterator[None]:
     """A node is a few blocks late, but within the gateway's lag limit."""
-    node = random.choice(network.nodes)
+    node = _victim(network, random)
     usual = network.lag[node]
     network.lag[node] = random.uniform(0.5, 3.0)
     yield
@@ -104,7 +128,7 @@ async def _lag(network: Network, random: Random) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _stalled_node(network: Network, random: Random) -> AsyncIterator[None]:
-    node = random.choice(network.nodes)
+    node = _victim(network, random)
     with network.run.node_fault(node.name, "stalled", Condition.UNAVAILABLE):
         network.stalled.add(node)
         yield
@@ -114,7 +138,7 @@ async def _stalled_node(network: Network, random: Random) -> AsyncIterator[None]
 
 @asynccontextmanager
 async def _dying_node(network: Network, random: Random) -> AsyncIterator[None]:
-    node = random.choice(network.nodes)
+    node = _victim(network, random)
     with network.run.node_fault(node.name, "dead", Condition.UNAVAILABLE):
         await network.servers[node].kill()
         yield
@@ -122,15 +146,15 @@ async def _dying_node(network: Network, random: Random) -> AsyncIterator[None]:
 
 
 def _slow_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _behaving([random.choice(network.nodes)], is_slow=True)
+    return _behaving([_victim(network, random)], is_slow=True)
 
 
 def _failing_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _misbehaving(network, [random.choice(network.nodes)], Condition.UNAVAILABLE, failing_share=0.1)
+    return _misbehaving(network, [_victim(network, random)], Condition.UNAVAILABLE, failing_share=0.1)
 
 
 def _broken_responses(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _misbehaving(network, [random.choice(network.nodes)], Condition.UNAVAILABLE, broken_share=0.1)
+    return _misbehaving(network, [_victim(network, random)], Condition.UNAVAILABLE, broken_share=0.1)
 
 
 @asynccontextmanager
@@ -142,7 +166,7 @@ async def _reorg(network: Network, random: Random) -> AsyncIterator[None]:
 @asynccontextmanager
 async def _short_fork(network: Network, random: Random) -> AsyncIterator[None]:
     """One node has a block that loses against another of the same height."""
-    network.mine([random.choice(network.nodes)])
+    network.mine([_victim(network, random)])
     await asyncio.sleep(network.block_time * random.uniform(0.3, 0.9))
     network.reorg(depth=1, growth=0)
     yield
@@ -158,12 +182,12 @@ async def _rewind(network: Network, random: Random) -> AsyncIterator[None]:
 def _late_index(
     network: Network, random: Random, *, partly: bool = False
 ) -> AbstractAsyncContextManager[None]:
-    nodes = random.sample(network.nodes, random.choice((1, len(network.nodes))))
+    nodes = random.sample(_in_use(network), random.choice((1, len(_in_use(network)))))
     return _behaving(nodes, index_delay=random.uniform(0.2, 1.2), indexes_partly=partly)
 
 
 def _slow_index(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _behaving([random.choice(network.nodes)], index_delay=random.uniform(4.0, 7.0))
+    return _behaving([_victim(network, random)], index_delay=random.uniform(4.0, 7.0))
 
 
 @asynccontextmanager
@@ -197,7 +221,7 @@ async def _finality_jump(network: Network, random: Random) -> AsyncIterator[None
     async def jump() -> None:
         await network.run.clients_running.wait()
         for node in random.sample(network.nodes, len(network.nodes)):
-            await asyncio.sleep(random.uniform(4.0, 10.0))
+            await asyncio.sleep(random.uniform(4.0, 10.0) * len(NODES) / len(network.nodes))
             node.behaviour.finalized = START_HEIGHT - 300
 
     async with _behaving(network.nodes, finalized=before):
@@ -209,11 +233,11 @@ async def _finality_jump(network: Network, random: Random) -> AsyncIterator[None
 
 
 def _pruned_node(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _behaving([random.choice(network.nodes)], first_block=RETAINED_FROM)
+    return _behaving(_some(network, random, 1), first_block=RETAINED_FROM)
 
 
 def _system_logs(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _behaving([random.choice(network.nodes)], has_system_logs=True)
+    return _behaving(_some(network, random, 1), has_system_logs=True)
 
 
 @asynccontextmanager
@@ -224,7 +248,7 @@ async def _constant_blooms(network: Network, random: Random) -> AsyncIterator[No
 
 @asynccontextmanager
 async def _long_fork(network: Network, random: Random) -> AsyncIterator[None]:
-    node = random.choice(network.nodes)
+    node = _victim(network, random)
     fork = node.view.truncated(node.view.head.number - 1)
     async with _misbehaving(network, [node], Condition.WRONG, fork=fork):
         network.catch_up(node)
@@ -233,36 +257,34 @@ async def _long_fork(network: Network, random: Random) -> AsyncIterator[None]:
 
 
 def _wrong_state(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _misbehaving(network, [random.choice(network.nodes)], Condition.WRONG, has_wrong_state=True)
+    return _misbehaving(network, [_victim(network, random)], Condition.WRONG, has_wrong_state=True)
 
 
 def _missing_logs(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
     """A node's log index is lost."""
-    return _misbehaving(network, [random.choice(network.nodes)], Condition.WRONG, missing_logs=range(FOREVER))
+    return _misbehaving(network, [_victim(network, random)], Condition.WRONG, missing_logs=range(FOREVER))
 
 
 def _silent_cap(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
     """The cap of all nodes is a habit of the chain, for which none may be ejected."""
     if random.random() < 0.5:
         return _behaving(network.nodes, max_logs=LOG_CAP)
-    return _misbehaving(network, random.sample(network.nodes, 2), Condition.SUSPECT, max_logs=LOG_CAP)
+    return _misbehaving(network, _some(network, random, 2), Condition.SUSPECT, max_logs=LOG_CAP)
 
 
 def _log_gap(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
     first = random.choice(OLD_BLOCKS[:-150])
     gap = range(first, first + random.randint(20, 150))
-    return _misbehaving(network, [random.choice(network.nodes)], Condition.SUSPECT, missing_logs=gap)
+    return _misbehaving(network, _some(network, random, 1), Condition.SUSPECT, missing_logs=gap)
 
 
 def _silent_pruning(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    nodes = random.sample(network.nodes, 2)
+    nodes = _some(network, random, 2)
     return _misbehaving(network, nodes, Condition.SUSPECT, missing_logs=range(RETAINED_FROM))
 
 
 def _ignored_block_parameter(network: Network, random: Random) -> AbstractAsyncContextManager[None]:
-    return _misbehaving(
-        network, [random.choice(network.nodes)], Condition.SUSPECT, ignores_block_parameter=True
-    )
+    return _misbehaving(network, _some(network, random, 1), Condition.SUSPECT, ignores_block_parameter=True)
 
 
 def _latest_state_only(network: Network, _: Random) -> AbstractAsyncContextManager[None]:

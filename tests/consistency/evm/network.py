@@ -6,12 +6,14 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import cached_property
 
 from consistency.evm.chain import FORK_HEIGHT, Block, Chain, View
 from consistency.evm.node import FINALITY_DEPTH, Node
 from consistency.evm.server import NodeServer
 from consistency.evm.transactions import Transaction
 from consistency.workload import Run
+from support import free_port
 
 START_HEIGHT = 3000
 GENESIS_TIME = 1_700_000_000
@@ -79,7 +81,15 @@ class Network:
                     timer.cancel()
 
     def _create_server(self, node: Node) -> NodeServer:
-        return NodeServer(node, self.run.random(node.name))
+        if len(self.nodes) <= len(NODES):
+            return NodeServer(node, self.run.random(node.name))
+        # A process has too few ports for a large pool, so each node gets its own address.
+        high, low = divmod(len(self.servers), 250)
+        return NodeServer(node, self.run.random(node.name), (f"127.2.{high}.{low + 1}", self._shared_port))
+
+    @cached_property
+    def _shared_port(self) -> int:
+        return free_port()
 
     async def produce(self) -> None:
         while True:

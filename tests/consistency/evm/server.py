@@ -25,16 +25,16 @@ STALL_SHARE = 0.03
 
 
 class NodeServer:
-    def __init__(self, node: Node, random: Random) -> None:
+    def __init__(self, node: Node, random: Random, address: tuple[str, int] | None = None) -> None:
         self.node = node
         self._random = random
-        self._port = free_port()
-        self.url = f"http://127.0.0.1:{self._port}"
+        self._address = address or ("127.0.0.1", free_port())
+        self.url = "http://{}:{}".format(*self._address)
         self._http = web.Server(self._handle, access_log=None, handler_cancellation=True)
         self._listener: asyncio.Server | None = None
 
     async def start(self) -> None:
-        self._listener = await asyncio.get_running_loop().create_server(self._http, "127.0.0.1", self._port)
+        self._listener = await asyncio.get_running_loop().create_server(self._http, *self._address)
 
     async def kill(self) -> None:
         """Close the port and all connections, as when the process dies."""

@@ -11,7 +11,7 @@ from consistency.checks import Limits
 from consistency.evm.clients import QUORUM_POLICY, all_clients
 from consistency.evm.faults import all_faults
 from consistency.evm.interpret import Interpreter
-from consistency.evm.network import Network
+from consistency.evm.network import NODES, Network
 from consistency.evm.node import Node, RpcError
 from consistency.evm.transactions import Transaction
 from consistency.evm.transport import Exchange
@@ -21,10 +21,10 @@ from consistency.workload import Pool, Run, Workload
 
 
 class EvmWorkload(Workload):
-    def __init__(self, run: Run, *, is_fork: bool = False) -> None:
+    def __init__(self, run: Run, *, is_fork: bool = False, size: int = len(NODES)) -> None:
         super().__init__(run)
         self.fork = partial(EvmWorkload, is_fork=True)
-        self.network = Network(run, is_fork=is_fork)
+        self.network = Network(run, is_fork=is_fork, names=(f"node-{each + 1}" for each in range(size)))
         self._clients = all_clients(run)
         self._interpreter = Interpreter(self.network.chain, run.truth)
 
