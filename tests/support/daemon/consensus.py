@@ -34,6 +34,8 @@ PROBE_INTERVAL = 2.0
 class Pool:
     """Nodes `n0`, `n1`, … on one chain, which are probed and compared as by the daemon."""
 
+    with_clients: frozenset[str] = frozenset()
+
     def __init__(self, size: int = 3, block_time: float = 2.0, tick: float = 0.25) -> None:
         self.now = START
         self.block_time = block_time
@@ -98,7 +100,10 @@ class Pool:
                 phase = 0.0 if name in self._probed else index * 0.7 % PROBE_INTERVAL
                 self._probed[name] = self.now + PROBE_INTERVAL - phase, reading
         readings = {name: each for name, (_, each) in self._probed.items() if name not in self.silent}
-        return [Candidate(self.nodes[name], each, each.height or 0) for name, each in readings.items()]
+        return [
+            Candidate(self.nodes[name], each, each.height or 0, name in self.with_clients)
+            for name, each in readings.items()
+        ]
 
     def _round(self) -> None:
         view = PoolView(

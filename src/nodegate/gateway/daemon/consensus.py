@@ -51,9 +51,15 @@ log = logging.getLogger("nodegate.daemon")
 
 TICK_INTERVAL = 0.25
 """Seconds between looks for a round that is due."""
+TICK_INTERVAL_PER_NODE = 0.0002
+"""The same per node, for large fleets: each look reads every node's latest probe."""
 
 MAX_CONCURRENT_NODES = 64
 """Nodes that are being checked at once, in all pools."""
+
+PROBE_STEP_INTERVAL = 0.03
+"""Seconds between two steps of the probes for capabilities, in all pools. They are the least urgent work, and hundreds of
+new nodes would otherwise delay health checks and rounds by many seconds."""
 
 Result = TypeVar("Result")
 
@@ -126,6 +132,7 @@ class ConsensusChecker:
         self._saved: dict[str, _PoolRecord] = {}
         self._addresses: dict[str, str | None] = {}
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_NODES)
+        self._probe_turn = asyncio.Lock()
         self._block_reading_kinds = {
             kind for kind, each in adapters().items() if isinstance(each, BlockReader)
         }
@@ -157,8 +164,9 @@ class ConsensusChecker:
             pool.state = pool.state.without(node_ids)
             pool.capabilities = pool.capabilities.without(node_ids)
 
-    def apply(self, facts: ReconcileFacts) -> ReconcileFacts:
-        """Add each pool's consensus to `facts`, whose health must be that from probes alone."""
+    def apply(self, facts: ReconcileFacts, with_clients: Collection[str] = ()) -> ReconcileFacts:
+        """Add each pool's consensus to `facts`, whose health must be that from probes alone. `with_clients` are
+        the ids of the nodes that have served clients lately."""
         views = dict(facts.health.pools)
         pools = {}
         for name, nodes in by_pool(
@@ -173,7 +181,7 @@ class ConsensusChecker:
             pool.view = view
             pool.unit = facts.criteria[name].unit
             self._set_nodes(pool, nodes)
-            pool.candidates = candidates_of(pool.nodes, facts)
+            pool.candidates = candidates_of(pool.nodes, facts, with_clients)
             serving = {node.id for node in nodes if node.intent is Intent.SERVE}
             if (
                 len(serving) == 1 and serving <= pool.state.disputes.ejected
@@ -225,7 +233,7 @@ class ConsensusChecker:
                     for member in pool.capabilities.due(pool.candidates, probes.keys(), self._clock.now()):
                         probes[member.node.id] = group.create_task(self._probe(pool, member, exchanger))
                 await self._save()
-                await asyncio.sleep(TICK_INTERVAL)
+                await asyncio.sleep(max(TICK_INTERVAL, TICK_INTERVAL_PER_NODE * len(self._addresses)))
 
     def _next_round(self, name: str, pool: _Pool) -> Round | None:
         if not pool.is_probed:
@@ -269,7 +277,7 @@ class ConsensusChecker:
     async def _probe(self, pool: _Pool, member: Candidate, exchanger: Exchanger) -> None:
         """Probe how far back an EVM node has logs, and whether it honours the block parameter."""
         node = member.node
-        ask = partial(self._ask, exchanger, node.id)
+        ask = partial(self._ask_in_turn, exchanger, node.id)
         identity = pool.state.history.identity
         before = pool.capabilities.for_node(node)
         recent = recent_block(member.height, self._settings.pool(node.pool).recent_state)
@@ -301,6 +309,13 @@ class ConsensusChecker:
             pool.capabilities = pool.capabilities.after(node, logs, parameter, steps, self._clock.now())
             if (logs.limit, parameter.result) != (before.logs.limit, before.parameter.result):
                 self._wake()
+
+    async def _ask_in_turn(
+        self, exchanger: Exchanger, node_id: str, conversation: Callable[[Node], Conversation[Result]]
+    ) -> Result | None:
+        async with self._probe_turn:
+            await asyncio.sleep(PROBE_STEP_INTERVAL)
+        return await self._ask(exchanger, node_id, conversation)
 
     async def _ask_all(
         self,

@@ -291,7 +291,8 @@ class Reconciler:
                 name: each for name, each in self._restored_statuses.items() if name not in probed
             }
         self._evaluated = facts.health
-        facts = self.consensus.apply(facts)
+        running = self.snapshot.running
+        facts = self.consensus.apply(facts, running.votes.keys() if running else ())
         facts = self.cache.with_verdicts(facts)
         return with_memory_rules(facts, before.nodes)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from statistics import median_low
@@ -37,6 +37,7 @@ from nodegate.core.health.consensus.disputes import (
 from nodegate.core.health.consensus.doubts import Doubts
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.schedule import (
+    MAX_ROUND_NODES,
     MIN_ROUND_INTERVAL,
     ROUND_INTERVAL,
     Candidate,
@@ -52,7 +53,9 @@ MAX_SPOT_INTERVAL = Seconds(12.0)
 """Slow chains get one spot check per block, but at least one in this many seconds."""
 
 
-def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidate]:
+def candidates_of(
+    nodes: Sequence[Node], facts: ReconcileFacts, with_clients: Container[str] = ()
+) -> list[Candidate]:
     """The nodes that can be compared. `facts` has the health from probes alone, so ejected nodes are among them.
     Drained nodes are not, which lets an operator overrule a wrong majority. Nor are trusted nodes that have stalled."""
     found = []
@@ -65,7 +68,7 @@ def candidates_of(nodes: Sequence[Node], facts: ReconcileFacts) -> list[Candidat
             continue
         reading = observation.outcome
         if isinstance(reading, Reading) and reading.height is not None:
-            found.append(Candidate(node, reading, reading.height))
+            found.append(Candidate(node, reading, reading.height, node.id in with_clients))
     return found
 
 
@@ -304,7 +307,10 @@ class PoolState:
             voters = {name: each for name, each in responses.items() if trust.has_vote(name)}
             if trust.confirms(voters):
                 state = state._with_spot_check(
-                    spot, voters, [each for each in compared if each.node_id in voters]
+                    spot,
+                    voters,
+                    [each for each in compared if each.node_id in voters],
+                    len(nodes) > MAX_ROUND_NODES,
                 )
         return state._with_blocks(
             planned, agreed, {name: sound[name] for name in sound.keys() - state.disputes.ejected}
@@ -315,6 +321,7 @@ class PoolState:
         spot: SpotCheck,
         responses: Mapping[str, Mapping[Check, Evidence]],
         results: Sequence[votes.Result],
+        is_turn: bool,
     ) -> PoolState:
         """The state with what a spot check shows about the chain."""
         ejected = self.disputes.ejected
@@ -323,7 +330,7 @@ class PoolState:
             passed = [(each.node_id, each.check) for each in results if not each.mismatch]
             counts = {(name, check): len(responses[name][check].items or ()) for name, check in passed}
             block = samples.IndexedBlock(sample=spot.activity, counts=counts)
-            return replace(self, indexed=samples.with_indexed(self.indexed, block))
+            return replace(self, indexed=samples.with_indexed(self.indexed, block, is_turn=is_turn))
         logs = [each[Check.LOGS] for each in responses.values() if Check.LOGS in each]
         is_settled = all(check is not Check.LOGS for _, check in self.disputes.pending)
         if is_settled and len(logs) > 1 and all(each.plausibility is Plausibility.MISSING for each in logs):

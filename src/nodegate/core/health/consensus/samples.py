@@ -46,11 +46,15 @@ class IndexedBlock:
         }
 
 
-def with_indexed(blocks: Sequence[IndexedBlock], new: IndexedBlock) -> tuple[IndexedBlock, ...]:
-    """`blocks`, which are newest first, with the `new` one unless that shows less."""
+def with_indexed(
+    blocks: Sequence[IndexedBlock], new: IndexedBlock, *, is_turn: bool = False
+) -> tuple[IndexedBlock, ...]:
+    """`blocks`, which are newest first, with the `new` one unless that shows less. `is_turn`: it is from some nodes of a
+    large pool, so the others' absence is no loss."""
     height = new.sample.block.height
     if blocks:
-        is_weaker = not new.nodes_with_logs or not blocks[0].nodes_with_logs <= new.nodes_with_logs
+        lacks_nodes = not is_turn and not blocks[0].nodes_with_logs <= new.nodes_with_logs
+        is_weaker = not new.nodes_with_logs or lacks_nodes
         if is_weaker and 0 <= height - blocks[0].sample.block.height < MAX_INDEXED_AGE:
             return tuple(blocks)
     older = [each for each in blocks if each.sample.block.height < height]

@@ -21,6 +21,10 @@ MIN_ROUND_INTERVAL = Seconds(1.0)
 MAX_ROUND_NODES = 100
 """Larger pools are checked in turns."""
 
+IDLE_ROUND_NODES = 25
+"""While any node has clients, a turn has only this many that have none. Their faults do no harm yet, and a shorter turn
+finds the others' sooner."""
+
 MIN_ROUND_VOTERS = 9
 """Each turn has this many trusted nodes and this many owners, if there are any third parties."""
 
@@ -44,6 +48,7 @@ class Candidate(NamedTuple):
     node: Node
     reading: Reading
     height: int
+    has_clients: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,9 +76,13 @@ class Schedule:
         # Suspects must not become the majority of the sample.
         first = [each for each in chosen if each.node.id in suspects and each not in voters]
         first = voters + first[: MAX_ROUND_NODES // 3]
-        others = sorted(
-            (each for each in chosen if each not in first), key=lambda each: each.node.id in suspects
-        )
+        taken = {each.node.id for each in first}
+        others = [each for each in chosen if each.node.id not in taken]
+        others.sort(key=lambda each: each.node.id in suspects)
+        if any(each.has_clients for each in chosen):
+            idle = [each.node.id for each in others if not each.has_clients]
+            postponed = set(idle[max(IDLE_ROUND_NODES, 2 * len(first)) :])  # suspects stay a minority
+            others = [each for each in others if each.node.id not in postponed]
         return [*first, *others[: MAX_ROUND_NODES - len(first)]]
 
     def _rounds_left(self, node: Node, now: Instant) -> float:
@@ -119,7 +128,7 @@ def metered_interval(node: Node) -> Seconds | None:
 def conflicting_heads(candidates: Sequence[Candidate]) -> dict[int, dict[str, str]]:
     """The heights at which the latest probes show different hashes, with each node's hash. This costs no request."""
     seen: dict[int, dict[str, str]] = {}
-    for node, reading, height in candidates:
+    for node, reading, height, _ in candidates:
         for depth, block_hash in enumerate(reading.hashes):
             seen.setdefault(height - depth, {})[node.id] = block_hash
     return {height: hashes for height, hashes in seen.items() if len(set(hashes.values())) > 1}

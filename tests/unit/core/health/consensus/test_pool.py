@@ -209,6 +209,19 @@ def test_in_a_large_pool_a_round_is_bounded_forks_go_first_and_every_node_gets_i
     assert pool.ever_ejected == {"n5", "n240", "n249"}
 
 
+@pytest.mark.parametrize("kind", ["fork", "no-logs", "wrong-state"])
+def test_in_a_large_pool_a_bad_node_with_clients_is_out_as_soon_as_in_a_small_one(kind: str) -> None:
+    pool = Pool(300, tick=1.0)
+    pool.run(1)
+    pool.with_clients = frozenset(f"n{number}" for number in range(270, 300))
+    pool.run(9)
+    pool.fault(kind, "n299")
+    assert pool.run(30, until=lambda: pool.ejected) <= 10
+    pool.fault("wrong-state", "n150")
+    pool.run(60, until=lambda: "n150" in pool.ejected)
+    assert pool.ever_ejected == {"n299", "n150"}
+
+
 @pytest.mark.parametrize("quota", [300, 1_000_000])
 def test_checks_take_about_a_hundredth_of_a_quota_also_during_a_fork(quota: int) -> None:
     pool = Pool(tick=120.0, block_time=120.0)
