@@ -122,7 +122,7 @@ class Node:
     @property
     def paid_plan(self) -> Provider | None:
         """The limits for whose sake the gateway checks the node less. A volunteer's capacity is no such reason."""
-        if self.is_third_party and self.provider is not None and self.provider.has_only_rate:
+        if self.provider is not None and self.provider.has_only_rate and self.is_third_party:
             return None
         return self.provider
 

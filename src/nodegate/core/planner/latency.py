@@ -133,9 +133,7 @@ def _update_tier(
     }
     suspects = [node for node in nodes if reasons[node.id] or states[node.id].reason]
     if not suspects:
-        return {
-            name: replace(states[name], pending_since=None) for name in reasons if states[name].pending_since
-        }
+        return _without_pending(states, reasons)
     peers = [
         node
         for node in nodes
@@ -144,18 +142,25 @@ def _update_tier(
     if not trust.confirms([node.id for node in peers]):
         peers = []
     load = _load(peers, facts.running.servers.values())
-    updated = {name: replace(states[name], pending_since=None) for name in reasons}
+    has_room = (
+        2 * len(suspects) <= len(nodes) and load <= MAX_LOAD_TO_TAKE and not any(map(_is_metered, peers))
+    )
+    updated = _without_pending(states, reasons)
     for node in suspects:
         state = states[node.id]
         if state.reason:
             has_recovered = max(state.latencies, default=0) < RECOVERED_SHARE * limit
             updated[node.id] = _keep_or_release(state, facts.now, has_recovered, load)
-        elif (
-            2 * len(suspects) <= len(nodes) and load <= MAX_LOAD_TO_TAKE and not any(map(_is_metered, peers))
-        ):
+        elif has_room:
             is_safe = len(state.probes) > 1 and not any(_is_behind(peer, node, facts) for peer in peers)
             updated[node.id] = _deprioritise(state, facts.now, reasons[node.id], is_safe)
     return updated
+
+
+def _without_pending(states: Mapping[str, Slowness], names: Iterable[str]) -> dict[str, Slowness]:
+    """Only those that change: copying thousands of states is slow."""
+    pending = (name for name in names if states[name].pending_since is not None)
+    return {name: replace(states[name], pending_since=None) for name in pending}
 
 
 def _slow_probes(state: Slowness, usual: float, limit: float) -> str:

@@ -10,7 +10,7 @@ from nodegate.common.settings import Settings
 from nodegate.core.planner.providers import custom_header_names
 from nodegate.core.planner.sharing import SharedRoutes
 from nodegate.gateway.daemon.policies import Policies
-from nodegate.gateway.daemon.pools import crowded_pools, pools_of
+from nodegate.gateway.daemon.pools import MAX_NODES_UNTIL_RELOAD, crowded_pools, pools_of
 from nodegate.haproxy.config.firewall.sharing import Sharing
 from nodegate.haproxy.config.static_config import StaticConfig
 from nodegate.haproxy.runtime.driver import HaproxyDriver
@@ -46,10 +46,13 @@ class DesiredConfigBuilder:
 
     def desired(self, shared: SharedRoutes, sharing: Sharing, running: Routing | None = None) -> StaticConfig:
         """The desired static config; `sharing` has HAProxy's peer settings. Which pools are too large for lanes is
-        decided only when HAProxy starts, or has to reload anyway."""
+        decided when HAProxy starts or has to reload anyway, and when a pool has grown far too large."""
         config = self._build(shared, sharing, self._crowded)
         crowded = crowded_pools(shared.inventory)
-        if crowded == self._crowded or (running is not None and config.config_hash == running.config_hash):
+        if crowded == self._crowded:
+            return config
+        is_running = running is not None and config.config_hash == running.config_hash
+        if is_running and crowded_pools(shared.inventory, MAX_NODES_UNTIL_RELOAD) <= self._crowded:
             return config
         self._crowded = crowded
         return self._build(shared, sharing, crowded)

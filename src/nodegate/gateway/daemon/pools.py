@@ -28,10 +28,14 @@ MAX_NODES_WITH_LANES = 1000
 """Larger pools have no lanes. A lane adds every node to HAProxy once more, to limit each node's concurrent requests. With
 more nodes than concurrent requests, least-connections balancing already limits them."""
 
+MAX_NODES_UNTIL_RELOAD = 1500
+"""A pool that grows beyond the limit above keeps its lanes until a reload, but only up to this size. With 5,000 nodes
+they made each reconciliation several times as slow."""
 
-def crowded_pools(inventory: Inventory) -> frozenset[str]:
+
+def crowded_pools(inventory: Inventory, limit: int = MAX_NODES_WITH_LANES) -> frozenset[str]:
     sizes = Counter(node.pool for node in inventory.nodes)
-    return frozenset(pool for pool, size in sizes.items() if size > MAX_NODES_WITH_LANES)
+    return frozenset(pool for pool, size in sizes.items() if size > limit)
 
 
 def pools_of(settings: Settings, inventory: Inventory) -> dict[str, str]:

@@ -45,7 +45,7 @@ def command_word(text: str) -> str:
     """Escape `text` as one command word. Raises Unsafe if it would end the command or open a payload."""
     if _UNWRITABLE.search(text) or not text:
         raise Unsafe(f"{text!r} cannot be written in a runtime command")
-    return re.sub(r"([\\ ;])", r"\\\1", text)
+    return text.replace("\\", "\\\\").replace(" ", "\\ ").replace(";", "\\;")
 
 
 def target(server: Server) -> str:

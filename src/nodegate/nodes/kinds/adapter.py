@@ -56,6 +56,8 @@ class KindAdapter:
     """An adapter defined by its `conversation` with a node and a table of option validators."""
 
     _options: Mapping[str, OptionValidator] = {}
+    _finished: tuple[Node, Answers, ProbeResult] | None = None
+    """The last complete replay. A probe ends with `ask`, `read` and `learned`, which would each parse its responses."""
 
     def conversation(self, node: Node) -> Conversation[ProbeResult]:
         raise NotImplementedError
@@ -101,6 +103,9 @@ class KindAdapter:
 
     def _replay(self, node: Node, answers: Answers) -> ProbeResult | Questions:
         """Replay the conversation: return the requests that are still pending, or the result."""
+        finished = self._finished
+        if finished is not None and finished[0] is node and finished[1] is answers:
+            return finished[2]
         conversation = self.conversation(node)
         end = 0
         try:
@@ -108,5 +113,7 @@ class KindAdapter:
             while (end := end + len(requests)) <= len(answers):
                 requests = conversation.send(answers[end - len(requests) : end])
         except StopIteration as stop:
-            return cast(ProbeResult, stop.value)
+            result = cast(ProbeResult, stop.value)
+            self._finished = (node, answers, result)
+            return result
         return requests[len(answers) - end :]

@@ -36,7 +36,7 @@ from nodegate.common.routes import Route
 from nodegate.common.settings import CacheSettings, Settings
 from nodegate.gateway.daemon.chains import ChainMemory
 from nodegate.gateway.daemon.clock import SteadyClock
-from nodegate.gateway.daemon.pools import MAX_NODES_WITH_LANES, pools_of
+from nodegate.gateway.daemon.pools import MAX_NODES_UNTIL_RELOAD, MAX_NODES_WITH_LANES, pools_of
 from nodegate.gateway.daemon.reconciler import Reconciler, only_adds
 from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.gateway.relay.members import MembersPublisher
@@ -269,7 +269,7 @@ async def test_a_new_node_needs_two_reconciliations_one_to_add_it_and_one_to_obs
     assert bed.data.server("b").address == "192.0.2.2"
 
 
-async def test_adding_and_removing_nodes_never_reloads_and_a_reload_reassigns_the_lanes() -> None:
+async def test_crossing_the_limit_for_lanes_causes_no_reload_and_a_reload_reassigns_them() -> None:
     bed = Bed()
 
     async def reloads() -> list[str]:
@@ -287,6 +287,17 @@ async def test_adding_and_removing_nodes_never_reloads_and_a_reload_reassigns_th
     assert bed.data.crowded == ["main"]
     await bed.registry.delete("n0", 1)
     assert not await reloads()
+
+
+async def test_a_pool_that_grows_far_beyond_the_limit_loses_its_lanes_at_once() -> None:
+    bed = Bed()
+    shape = bed.data.static_config()
+    bed.data.routing = Routing(config_hash=shape.config_hash, maps=shape.maps)
+    await bed.registry.put_all([node(f"n{number}") for number in range(MAX_NODES_UNTIL_RELOAD + 1)])
+    await bed.control.read_registry()
+    await bed.control.reconcile()
+    assert bed.data.crowded == ["main"]
+    assert ChangeKind.RELOAD in {one.kind for one in bed.control.snapshot.plan.changes}
 
 
 async def test_a_gateway_without_nodes_is_not_ready_before_its_sources_were_read(
