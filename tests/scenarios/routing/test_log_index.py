@@ -254,6 +254,27 @@ async def test_a_range_up_to_latest_fails_if_it_ends_in_a_late_block_that_arrive
         await until(is_refused, what="the range is refused")
 
 
+async def test_a_range_up_to_latest_is_repeated_if_its_last_block_is_new_although_no_node_seems_late() -> (
+    None
+):
+    """The index is complete again before the gateway can check it."""
+    new_logs = [{**log, "blockNumber": hex(HEAD + 1)} for log in LOGS]
+    ranges = 0
+
+    def importing(request: Request) -> bytes | None:
+        nonlocal ranges
+        if hex(HEAD - 5).encode() in request.body:
+            ranges += 1
+            return responding({"result": new_logs[:1] if ranges == 1 else new_logs})(request)
+        return node_with(4, head=HEAD + 1 if ranges else HEAD)(request)
+
+    async with rpc_pool(size=1) as pool:
+        await set_heights(pool)
+        pool.reset(importing)
+        call = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+        assert (await call_as_new_client(pool, call))["result"] == new_logs
+
+
 async def test_a_range_up_to_latest_does_not_end_before_a_late_block_that_the_client_has_seen(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

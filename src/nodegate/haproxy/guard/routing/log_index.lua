@@ -57,6 +57,11 @@ do
 
   local function has_late_nodes(pool) return (guard.log_checks(pool)) end
 
+  -- True if discarding the response costs only a repeat by the executor.
+  local function is_first_of_executor(txn)
+    return txn.f:fe_name() == "calls" and not txn:get_var(Var.PINNED) and not txn:get_var(Var.TRIED)
+  end
+
   local function newest_checked(lines)
     local newest = 0
     for _, height in string.gmatch(lines, STATE_LINE) do newest = math.max(newest, tonumber(height)) end
@@ -100,8 +105,7 @@ do
   -- change that. The response's check finds it, and the executor then repeats the request.
   local function reuse_ms(txn, block, range_end, lines)
     if txn:get_var(Var.TRIED) then return 0 end
-    local has_executor = txn.f:fe_name() == "calls" and not txn:get_var(Var.PINNED)
-    if not has_executor or range_end ~= "reorg" or lines == "" then return REUSE_MS end
+    if not is_first_of_executor(txn) or range_end ~= "reorg" or lines == "" then return REUSE_MS end
     for state, height, hash in string.gmatch(lines, STATE_LINE) do
       if state ~= "indexed" or tonumber(height) ~= tonumber(block) or hash == "-" then return REUSE_MS end
     end
@@ -234,7 +238,8 @@ do
     local lines = ask_relay(pool, "latest " .. node.server)
     if not lines then return true end -- the relay has died, perhaps before it could find the first late node
     local _, head = match(lines, STATE_LINE)
-    return has_late_nodes(pool) and tonumber(head) ~= height
+    -- The first late index may be complete again by now, and so stay unknown.
+    return (has_late_nodes(pool) or is_first_of_executor(txn)) and tonumber(head) ~= height
   end
 
   -- For a call by hash, of which only the heads were checked. True if the node may have been behind at `height`, and have
