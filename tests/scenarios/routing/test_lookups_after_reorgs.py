@@ -340,3 +340,23 @@ async def test_a_block_that_a_client_has_seen_in_a_batch_still_counts_after_its_
         response = await clients.own(rpc("eth_blockNumber"))
         has_floor_expired = time.monotonic() - seen_before > 4.9
         assert response.get("result") != hex(HEAD) or has_floor_expired
+
+
+async def test_a_write_is_found_on_its_node_although_many_others_are_on_a_newer_branch() -> None:
+    sent = hash_on("f", 0)
+    async with rpc_pool(size=5) as pool:
+        await set_heights(pool, *[FIRST] * 5)
+        clients = [await client_of(pool, index, encoded(rpc("net_peerCount"))) for index in range(5)]
+        for branches in (["aaa"] * 5, ["aaa"] + ["aab"] * 4):
+            pool.reset(*map(chain, branches))
+            for client in clients:
+                await asyncio.sleep(0.003)
+                await pool.call(LATEST, by=client, Cache_Control="no-cache")
+        pool.nodes[0].answer = responding({"result": sent})
+        await pool.call(rpc("eth_sendRawTransaction", "0x02f8"), by=clients[0])
+        pool.reset(
+            responding({"result": {"hash": sent, "blockHash": None}}), *[responding({"result": None})] * 4
+        )
+        await set_heights(pool, HEAD, HEAD, HEAD + 1, HEAD + 1, HEAD + 1)
+        response = await pool.call(rpc("eth_getTransactionByHash", sent), by=clients[1])
+        assert response["result"] == {"hash": sent, "blockHash": None}

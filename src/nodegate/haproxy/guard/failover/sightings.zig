@@ -132,6 +132,14 @@ pub const Response = struct {
     pub fn alternatives(self: Response, out: *[max_alternatives]u64) []const u64 {
         var ids: std.ArrayList(u64) = .initBuffer(out);
         if (self.request.shape == .list and self.hasFreshWrite()) return ids.items;
+        for (self.request.all(), self.results) |item, result| {
+            const sighting = self.sightingOf(item);
+            const is_unseen_write = sighting.written_at == sighting.at and sighting.written_to == sighting.found_on;
+            if (result != .not_found or !is_unseen_write or !self.isUsable(sighting.written_to)) continue;
+            appendNew(&ids, sighting.written_to);
+        }
+        // Read-your-writes: these stay first on any branch. In a large pool, others could use up all retries.
+        const writers = ids.items.len;
         var absent_at: ?u64 = null;
         for (self.request.all(), self.results) |item, result| {
             if (!result.isMissing() and !self.isUnconfirmed(result)) continue;
@@ -146,7 +154,7 @@ pub const Response = struct {
         var ahead: [max_alternatives]*const Node = undefined;
         for (self.bestAhead(own, floor, &ahead)) |node| appendNew(&ids, node.id);
         // A node that has missed the last reorg may only return an orphan, so it comes last.
-        std.sort.insertion(u64, ids.items, self, isOnNewerBranch);
+        std.sort.insertion(u64, ids.items[writers..], self, isOnNewerBranch);
         return ids.items;
     }
 
