@@ -181,6 +181,8 @@ def _monotonic(policy: Policy) -> dict[str, Any] | None:
 
 def _block_fields(policy: Policy, height: str | None, block_hash: str | None) -> str | None:
     """Where a response names its block, in the format of `shown_block.read`."""
+    if policy.monotonic is not None and policy.monotonic.header is not None:
+        return f"@{policy.monotonic.header}"
     if height is None or not policy.describes_blocks:
         return height
     # Once a node has shown a hash, the guard needs one whenever it asks that node for its head.

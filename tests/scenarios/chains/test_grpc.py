@@ -24,6 +24,7 @@ from nodegate.tools.lab.loopback import LoopbackServer
 from support import TEST_TIMEOUT, until
 from support.clients.browser import chromium, needs_chromium, tab
 from support.clients.programs import JS, needs_npm, output_of
+from support.dataplane.policy_rig import BEHIND
 from support.gateway import QUICK, Gateway, ids, quick_lab
 
 grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
@@ -117,6 +118,45 @@ async def stream_and_call(gateway: Gateway, lab: Lab, channel: grpc.aio.Channel)
     _, text, headers = await refusal(rest[codes.index(EXHAUSTED)])
     assert "rate limit exceeded for this method (rule rate)" in text or "(rule budget" in text
     assert int(headers["grpc-retry-pushback-ms"]) >= 1000
+
+
+async def checkpoint_seen(
+    gateway: Gateway, channel: grpc.aio.Channel, is_web: bool = False
+) -> tuple[int, str]:
+    """The height that a wallet's call shows, and its node."""
+    headers = {"x-forwarded-for": "192.0.2.1"}
+    if is_web:
+        headers["content-type"] = "application/grpc-web+proto"
+        async with (
+            aiohttp.ClientSession(headers=headers) as session,
+            session.post(f"{gateway.url}{LEDGER}/GetHealth", data=bytes(5)) as response,
+        ):
+            await response.read()
+            found = response.headers
+    else:
+        call = channel.unary_unary(f"{LEDGER}/GetHealth")(b"", metadata=tuple(headers.items()))
+        await call
+        found = dict(await call.initial_metadata())
+    return int(found["x-iota-checkpoint-height"]), found["x-nodegate-node"]
+
+
+@pytest.mark.parametrize("is_web", [False, True], ids=["gRPC", "gRPC-Web"])
+async def test_a_client_reads_no_older_checkpoint_after_its_node_has_died(is_web: bool) -> None:
+    async with quick_lab() as lab:
+        nodes = await lab.start(3, "rebased-grpc")
+        async with (
+            Gateway(nodes, policy=f'kind = "rebased-grpc"\n{BEHIND}') as gateway,
+            grpc.aio.insecure_channel(gateway.listen) as channel,
+        ):
+            await gateway.until_serving(*ids(nodes))
+            _, own = await checkpoint_seen(gateway, channel, is_web)
+            for node in set(ids(nodes)) - {own}:
+                await lab.fault(node, "late", seconds=1.0)
+            before, served_by = await checkpoint_seen(gateway, channel, is_web)
+            assert served_by == own
+            await lab.fault(own, "refuse")
+            after, _ = await checkpoint_seen(gateway, channel, is_web)
+            assert after >= before
 
 
 async def preflights(gateway: Gateway) -> None:

@@ -16,14 +16,17 @@ import pytest
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Node
+from nodegate.haproxy.config.firewall.sharing import HOMES
+from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.tools.lab.lab import Lab
 from support import TEST_TIMEOUT, free_port, until
 from support.clients.dnsquery import addresses, services
 from support.clients.keys import add_key, calls_by_method, outcome
 from support.cluster.consul import ConsulAgent
-from support.cluster.haproxy_peers import until_learned
+from support.cluster.haproxy_peers import reachable_homes, until_learned
 from support.dataplane.dataplane_support import Node as DoubleNode
 from support.dataplane.dataplane_support import Request, http
+from support.dataplane.policy_rig import BEHIND
 from support.dataplane.rpc_nodes import NONCE, rpc
 from support.gateway import UNPROBED, Gateway, Said, ids, quick_lab
 
@@ -79,6 +82,7 @@ async def gateways(
     `node` that is the only one; `tables` of the settings may have a {port}."""
     places = [f"127.0.0.1:{free_port()}" for _ in names]
     registry = json.dumps([f"gateways://{place}" for place in places] if consul is None else consul.url)
+    nodes = [node] if node else lab.nodes if lab else ()
     async with AsyncExitStack() as stack:
         found = []
         for name, place in zip(names, places, strict=True):
@@ -91,9 +95,8 @@ async def gateways(
                 more=more,
                 interval=interval,
                 tables=tables.format(port=free_port()),
-                kind=node.kind if node else "iri",
+                kind=nodes[0].kind if nodes else "iri",
             )
-            nodes = [node] if node else lab.nodes if lab else ()
             gateway = Gateway(nodes, toml=toml, policy=policy, start=False)
             (gateway.home / "secret").write_text("which all of them have\n")
             await stack.enter_async_context(gateway)
@@ -423,8 +426,6 @@ async def test_gateways_share_the_probing_and_notice_a_dead_node_no_later(consul
             await gateway.until_out(names[1])
 
 
-BEHIND = '[client]\ntrusted_proxies = ["127.0.0.0/8"]\n'
-"""The tests come from the loopback: with this they can say which client they are."""
 FOR_NODES = """
 [remote_firewall]
 listen = "127.0.0.1:{port}"
@@ -572,3 +573,43 @@ async def test_changes_of_other_gateways_are_audited_and_their_policies_can_be_r
         await until(is_rolled_back, what="a follows the rollback")
         bans = (await b.api("GET", "/api/v1/events?kind=banned&actor=a"))["events"]
         assert [each["data"]["reason"] for each in bans] == ["scraping"]
+
+
+async def test_a_grpc_client_is_served_by_its_home_but_streams_stay_where_they_arrive() -> None:
+    grpc = pytest.importorskip("grpc", reason="needs grpcio: see scripts/setup")
+    ledger = "/iota.grpc.v1.ledger_service.LedgerService"
+    wallet = {"x-forwarded-for": "192.0.2.1"}
+
+    async def call(gateway: Gateway) -> None:
+        async with grpc.aio.insecure_channel(gateway.listen) as channel:
+            assert await channel.unary_unary(f"{ledger}/GetHealth")(b"", metadata=tuple(wallet.items()))
+
+    async def is_known_everywhere() -> bool:
+        (table,) = await RuntimeSocket(other.state / "haproxy" / "haproxy.sock").send([f"show table {HOMES}"])
+        return (
+            "192.0.2.1|main" in table and await reachable_homes(other.state / "haproxy" / "haproxy.sock") == 1
+        )
+
+    def logged(gateway: Gateway) -> list[str]:
+        lines = (gateway.state / "access.log").read_text().splitlines()
+        return [json.loads(line)["method"] for line in lines]
+
+    async with quick_lab() as lab:
+        await lab.start(2, "rebased-grpc")
+        async with gateways(None, lab=lab, policy=f'kind = "rebased-grpc"\n{BEHIND}') as (home, other):
+            await call(home)
+            await until(is_known_everywhere, what="the other gateway knows the client's home")
+            await call(other)
+            headers = {**wallet, "content-type": "application/grpc-web+proto"}
+            async with (
+                aiohttp.ClientSession(headers=headers) as session,
+                session.post(f"{other.url}{ledger}/GetServiceInfo", data=bytes(5)) as response,
+            ):
+                assert b"grpc-status:0" in (await response.read()).replace(b" ", b"")
+            async with grpc.aio.insecure_channel(other.listen) as channel:
+                stream = channel.unary_stream(f"{ledger}/StreamCheckpoints")(
+                    b"", metadata=tuple(wallet.items())
+                )
+                assert await stream.read()
+            await until(lambda: len(logged(home)) >= 3 and logged(other), what="the calls are logged")
+            assert (logged(home), logged(other)) == (["health", "health", "info"], ["stream-checkpoints"])

@@ -11,7 +11,7 @@ import hashlib
 import ipaddress
 import re
 from collections.abc import Callable, Collection, Mapping
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, BeforeValidator, Field, JsonValue, model_validator
 
@@ -537,11 +537,20 @@ class MonotonicRules(Section):
 
     ask: tuple[HeadRequest, ...] = Field(min_length=1, max_length=4)
     """How the gateway asks a node for its head: a method without arguments or, for REST, a path. Several are tried in turn."""
-    height: HeightFields
-    """Field of the response that holds the height, written like a method's `height`."""
+    height: HeightFields | None = None
+    """Field of the response that holds the height, written like a method's `height`. Set either this or `header`."""
+    header: Token | None = None
+    """For gRPC: the header with the node's height, which every response has. Methods then need no `height`, and `ask` gets an
+    empty message."""
     hash: HeightFields | None = None
     """Field of the response that holds the head's hash, like a method's `hash`. Without it, a kind file's
     blocks are told apart by height alone."""
+
+    @model_validator(mode="after")
+    def _has_one_source(self) -> Self:
+        if (self.height is None) == (self.header is None):
+            raise ValueError("set either height or header")
+        return self
 
 
 class BlockRequest(Section):

@@ -9,7 +9,7 @@ change, and `rendering` adds the servers. To follow a request, start with `front
 - `backend`: load balancing, sticky sessions, timeouts, headers sent to nodes, error responses
 - `retries`: failover, hedging, monotonic reads, pruned data, resent transactions
 - `relay`: requests that go through the relay: WebSockets, large bodies, split batches, gRPC
-- `cluster`: the peers port, and forwarding clients to their home gateways
+- `cluster`: the peers port, forwarding clients to their home gateways, and the exchange of tips
 - `providers`: nodes at RPC providers: request rewriting, quotas, key masking
 - `service_routes`: Fabio-compatible routes, access rules and basic authentication
 - `language`: HAProxy's syntax, and condition builders

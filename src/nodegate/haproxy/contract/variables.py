@@ -113,8 +113,12 @@ class Var(StrEnum):
     HITS = "txn.hits"  # the request only reports these hits of the persistent cache (`relay.finalized`)
     FILL = "txn.fill"  # the request is on its second trip, and the first one caches its large response
     RESPONDER = "txn.responder"  # the id and name of the server that responded on a further trip
-    STORED = "txn.stored"  # never set: evaluating its sample stores the response, or bills it
+    STORED = "txn.stored"  # never set: evaluating its sample has an effect, such as storing the response
     SPLIT = "txn.split"  # which calls of a batch are cached, if it is split for that reason
+
+    # `cluster.tips`.
+    NEW_TIP = "txn.new_tip"  # this gateway's tip, if it has changed
+    PEER_TIP = "txn.peer_tip"  # the pool, and another gateway's tip
 
     ANNOUNCED = "txn.announced"  # `subscriptions`: the block about to be announced to subscribers
 

@@ -22,6 +22,7 @@ const decisions = @import("decision.zig");
 const log_index = @import("routing/log_index.zig");
 const sessions = @import("keys/sessions.zig");
 const shared = @import("shared.zig");
+const tips = @import("routing/tips.zig");
 const Lua = api.Lua;
 const allocator = std.heap.page_allocator;
 
@@ -115,7 +116,9 @@ export fn luaopen_guard(lua: *Lua) c_int {
         .{ "panics", luaPanics },
     };
     inline for (own) |each| api.addFunction(lua, each[0], each[1]);
-    const modules = .{ api_keys, failover, lookups, pools, block_routing, monotonic, cache_binding, shared, log_index };
+    const modules = .{
+        api_keys, failover, lookups, pools, block_routing, monotonic, cache_binding, shared, log_index, tips,
+    };
     inline for (modules) |module| {
         inline for (module.functions) |each| api.addFunction(lua, each[0], each[1]);
     }
@@ -297,6 +300,7 @@ fn register() void {
     lookups.register() catch return;
     block_routing.register() catch return;
     monotonic.register() catch return;
+    tips.register() catch return;
     latency.register() catch return;
     native = true;
 }

@@ -44,7 +44,7 @@ def test_the_defaults_lack_nothing(kind: str) -> None:
         ({"pool": {"balance": "roundrobin"}}, "turns sticky sessions off"),
         ({"pool": {"check_log_index": False}}, "`check_log_index` is off"),
         ({"paid": True}, "with a provider"),
-        ({"kind": "rebased-grpc"}, "no [monotonic] table"),
+        ({"kind": "rebased-graphql"}, "no [monotonic] table"),
         ({"kind": "beacon", "sharing": CLUSTER}, "not forwarded"),
     ],
 )

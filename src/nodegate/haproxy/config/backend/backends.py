@@ -29,6 +29,7 @@ from nodegate.haproxy.config.backend.servers import CaBundle
 from nodegate.haproxy.config.backend.unvalidated import trace_line
 from nodegate.haproxy.config.backend.writers import writer_lines
 from nodegate.haproxy.config.caching.cache import cache_store_lines
+from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.firewall import api_keys, rules, tokens
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -129,6 +130,8 @@ class _LaneRules:
         by_status = status_retries.rules(self.config)
         if self.retries_503_by_rule:
             by_status += (failover.elsewhere(*cond("status", 503)),)
+        if self.sticky:
+            by_status += monotonic.retry_rules(self.gateway, self.name, self.lane)
         streams = _has_streams(self.gateway, self.name, self.lane)
         yield from failover.lane_lines(
             self.gateway, self.name, self.lane, hedging.check, by_status, streams=streams
@@ -140,6 +143,8 @@ class _LaneRules:
             yield from monotonic.response_lines(self.gateway, self.name, self.lane)
         yield from failover.conclusion_lines(self.gateway, self.name, self.lane)
         yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)
+        if tips.are_exchanged(self.gateway, self.name, self.lane):
+            yield from tips.publishing_lines(self.gateway, "http-response")
 
     def _connections(self) -> Iterator[Words]:
         yield words("option", "allbackups")  # by default HAProxy uses only the first node of a backup tier

@@ -1,10 +1,17 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua. forwarding.py has the rules.
+-- Appended to guard.lua. forwarding.py and tips.py have the rules.
 --
 --   lua.nodegate_await_homes TABLE   an action for a client without a home. A new worker accepts requests before it has
 --                                    received the table, and would claim other gateways' clients. So this waits until
 --                                    the table has stopped growing, and sets txn.home again.
+--   lua.nodegate_new_tip             converters: see guard/routing/tips.zig
+--   lua.nodegate_merge_tip
+
+if not native then
+  core.register_converters("nodegate_new_tip", guard.new_tip)
+  core.register_converters("nodegate_merge_tip", guard.merge_tip)
+end
 
 do
   local MAX_WAIT_MS, STEP_MS = 2000, 25

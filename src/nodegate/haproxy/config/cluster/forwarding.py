@@ -32,6 +32,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import Backend, Words, words
 from nodegate.haproxy.config.relay.handover import identity_headers, peer_line
 from nodegate.haproxy.contract.decision import Outcome, Part
+from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import (
     CLIENT,
     HOME_KEY,
@@ -77,7 +78,7 @@ _OWN_ADDRESSES = ("127.0.0.1", "::1")
 def is_forwarded(gateway: GatewaySpec, pool: str) -> bool:
     """Whether a pool's clients get a home. A validator lists several gateways so that its duties depend on none of them."""
     traffic = gateway.traffic_of(pool)
-    if not gateway.forwards or gateway.guarded.of(pool) is None or traffic.grpc or traffic.beacon_errors:
+    if not gateway.forwards or gateway.guarded.of(pool) is None or traffic.beacon_errors:
         return False
     return has_affinity(gateway.settings.pool(pool), traffic)
 
@@ -131,6 +132,8 @@ def sender_lines(gateway: GatewaySpec) -> Iterator[Words]:
     for policy in _policies(gateway):
         if not policy.subscriptions:  # a tunnel to a node leaves no state in a gateway
             yield (*stay, *if_outcome(Outcome.UPGRADE), *gateway.under(policy))
+    if streams := sorted({path for pool in pools for path in gateway.traffic_of(pool).lasting}):
+        yield (*stay, *cond("path", *streams))  # nor does a gRPC stream
     yield words("http-request", "allow", "if", *is_elsewhere)
 
 
@@ -195,6 +198,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
     headers = {name: identity[name] for name in (CLIENT, PEER, ID, ROUTE)}
     headers[HOME_KEY] = f"%[var({Var.HOME_KEY})]"
     version = words("http-request", "add-header", POLICY_VERSION, f"%[var({Var.SENDER_VERSION})]")
+    protocol = ("proto", "h2") if policy.style is Style.GRPC else ()
+    own_socket = f"unix@{gateway.paths.forwarded_socket}"
     lines = [
         words("balance", "roundrobin"),
         words("timeout", "connect", "1s"),
@@ -212,9 +217,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
         *error_responses.http_errors(policy.style, policy=policy.name),
         words("use-server", f"%[var({Var.HOME_SERVER})]", "if", "TRUE"),
         # Two, because HAProxy pauses before a retry in a backend with a single primary.
-        words(
-            "server-template", _OWN_SERVER, 2, f"unix@{gateway.paths.forwarded_socket}", "pool-max-conn", 0
-        ),
+        words("server-template", _OWN_SERVER, 2, own_socket, "pool-max-conn", 0, *protocol),
     ]
     # A machine that has lost power acknowledges nothing. Its reads are retried before the checks end them.
     early_retry = ("tcp-ut", "1500ms") if is_repeatable else ()
@@ -225,7 +228,7 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy, *, is_repeatable: boo
             "on-marked-down",
             "shutdown-sessions",
         )
-        lines.append((*_peer_server(gateway, number, address), "backup", *tracking, *early_retry))
+        lines.append((*_peer_server(gateway, number, address), "backup", *tracking, *early_retry, *protocol))
     return Backend(name=_backend_name(policy, is_repeatable=is_repeatable), lines=tuple(lines))
 
 

@@ -27,8 +27,9 @@ COUNTERS = 8
     TRACK_BAN,
 ) = range(COUNTERS)
 
-TRACK_HOME = COUNTERS
-"""Tracks the client's home gateway. Each slot costs every request, so this one exists only in a cluster."""
+CLUSTER_COUNTERS = COUNTERS + 2
+"""Further ones for the client's home gateway and the pool's tip. Each slot costs every request, so only a cluster has them."""
+TRACK_HOME, TRACK_TIP = range(COUNTERS, CLUSTER_COUNTERS)
 
 TRACK_FIRST = TRACK_BAN
 """Tracks the first of several coalesced calls. The slot is free: a request that reaches a lane was not refused."""

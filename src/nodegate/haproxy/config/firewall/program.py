@@ -6,7 +6,7 @@ from functools import cache
 from hashlib import sha256
 from importlib import resources
 
-from nodegate.haproxy.config.firewall.counters import COUNTERS, TRACK_HOME
+from nodegate.haproxy.config.firewall.counters import CLUSTER_COUNTERS, COUNTERS
 from nodegate.haproxy.config.firewall.sharing import localpeer_line
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Words, words
@@ -54,7 +54,7 @@ def process_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
     binding = ("lua",) if gateway.settings.gateway.guard_binding == "lua" else ()
     return (
         words("lua-load-per-thread", program, map_reference(GUARD), native, pools, *binding),
-        words("tune.stick-counters", TRACK_HOME + 1 if gateway.forwards else COUNTERS),
+        words("tune.stick-counters", CLUSTER_COUNTERS if gateway.forwards else COUNTERS),
         words("tune.h2.fe.max-concurrent-streams", MAX_STREAMS),
         # For Lua code that calls nodes: never retry, whatever the outcome.
         words("httpclient.retries", 0),

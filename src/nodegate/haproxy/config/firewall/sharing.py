@@ -28,6 +28,11 @@ HOMES = f"{SECTION}/homes"
 """The table of each client's home gateway, by pool: its number, and the checksum of its policy's version. It is declared in
 the `peers` section, because a replaced worker empties the tables of backends while it still gets requests."""
 
+TIPS = f"{SECTION}/tips"
+"""The table of each gateway's newest block, by pool (`cluster.tips`)."""
+
+TIP_COLUMNS = 5
+
 SUFFIX_SEPARATOR = "@"
 """Separates an account from the gateway that wrote the entry. Accounts never contain it."""
 
@@ -120,11 +125,13 @@ def _gateways(sharing: Sharing, paths: Paths) -> Peers:
         (other for other in sharing.others if other.name != sharing.me), key=lambda other: other.name
     )
     if sharing.forwards:  # `cluster.peers_port` listens, and ends TLS
-        _, *columns = stick_table(144, "200k", "1h", "gpt(2)")
+        _, *homes = stick_table(144, "200k", "1h", "gpt(2)")
+        _, *tips = stick_table(144, "20k", "10s", f"gpt({TIP_COLUMNS})")
         lines = [
             words("bind", paths.tables_socket, "mode", "600"),
             words("server", sharing.me),
-            words("table", HOMES.partition("/")[2], *columns),
+            words("table", HOMES.partition("/")[2], *homes),
+            words("table", TIPS.partition("/")[2], *tips),
         ]
     else:
         lines = [words("bind", sharing.listen, *tls), words("server", sharing.me, *tls)]

@@ -119,10 +119,11 @@ def forwarded(gateway: GatewaySpec) -> Frontend:
         lines=(
             words("bind", gateway.paths.forwarded_socket, "mode", "600"),
             words("maxconn", options.maxconn),
+            CLEAR_HTTP2,
             *_request_id(options, f"%[var({Var.REQUEST_ID})]"),
             *forwarding.arrival_lines(gateway),
             *handover.client_lines(),
-            *request_rules(gateway, speaks_grpc=False, forwarded=True),
+            *request_rules(gateway, speaks_grpc=bool(gateway.grpc), forwarded=True),
         ),
     )
 

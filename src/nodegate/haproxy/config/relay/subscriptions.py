@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.backend import error_responses
+from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.firewall.counters import TRACK_LONG, TRACK_SHORT
 from nodegate.haproxy.config.firewall.policies import UNLIMITED, EnforcedPolicy, GuardedPools, limit
 from nodegate.haproxy.config.frontend.proxy_headers import REQUEST_ID
@@ -128,6 +129,11 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             set_var(Var.POOL, f"req.hdr({POOL})"),
             *(set_var(Var.ANNOUNCED, f"req.hdr({name})") for name in compat.names_of(ANNOUNCED)),
             words("http-request", "lua.nodegate_announce", "if", *if_found(Var.ANNOUNCED)),
+            *(
+                tips.publishing_lines(gateway, "http-request", *if_found(Var.ANNOUNCED))
+                if gateway.forwards
+                else ()
+            ),
             words("http-request", "return", "status", 204, "if", *if_found(Var.ANNOUNCED)),
             set_var(Var.DECISION, f"str({OWN_READ})"),
             set_var(Var.DECISION, f"str({OWN_WRITE})", *cond(f"req.hdr({ONCE})", "-m", "found")),

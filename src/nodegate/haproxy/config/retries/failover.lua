@@ -7,6 +7,7 @@
 --   ${NODEGATE_INSPECTED}         a sample: present if the native binding has found no fault in the current response
 --   lua.nodegate_failover         an action on any other response: after a fault, retries the request on another node
 --   lua.nodegate_retry_elsewhere  the same for any response, without blaming its node
+--   lua.nodegate_retry_on_floor   the same, with a SOCKET, for one that is too old: waits for a node with the client's floor
 --   ${NODEGATE_LOOKUPS}           a sample: the value for txn.lookups, if the current request is a lookup or a write
 --   ${NODEGATE_FOUND_ELSEWHERE}   a sample: absent if the native binding knows no better node for the current lookup
 --   lua.nodegate_retry_lookup     an action on a lookup's response: retries "not found" on a node that may have it
@@ -389,6 +390,17 @@ do
   end)
 
   core.register_action("nodegate_retry_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
+
+  -- That node may be the current one, which HAProxy's retry avoids. The attempt after it then returns here.
+  core.register_action("nodegate_retry_on_floor", { "tcp-res" }, function(txn, socket)
+    local node = is_repeatable(txn) and await_live_floor(txn, socket)
+    if not node then return end
+    local current = txn.f:srv_name()
+    txn:set_var(Var.HASH_KEY, hash_key_for(tonumber(node.id)))
+    guard.count(txn.f:be_name(), current, "redispatched", "-")
+    attempts.add(txn, current, "older")
+    discard_response(txn)
+  end, 1)
 
   core.register_action("nodegate_finish_retry", { "http-res" }, function(txn)
     local replaced, status = string.match(txn:get_var(Var.REPLACED) or "", "^(.+) (%d+)$")

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
+from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
@@ -76,7 +77,12 @@ def lane_lines(
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
         lookups = _lookup_rules(tuple(pruned.retry_lines(gateway, pool, lane)))
-        lines = [*_held_back_rules(gateway, pool), *lookups, *lines, set_var(Var.LOOKUPS, LOOKUPS)]
+        lines = [*lookups, *lines, set_var(Var.LOOKUPS, LOOKUPS)]
+        if tips.are_exchanged(gateway, pool, lane):
+            # A batch is routed by the tips. A tip may also arrive while the node has the request.
+            lines[:0] = tips.merging_lines(gateway, "tcp-response", "content")
+            lines += tips.merging_lines(gateway, "http-request")
+        lines[:0] = _held_back_rules(gateway, pool)
         if not streams:
             lines.insert(0, _no_response_rule((502,) if more else (502, 503)))
     finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))

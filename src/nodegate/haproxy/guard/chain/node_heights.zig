@@ -12,6 +12,7 @@ const Branches = @import("branches.zig").Branches;
 const Heights = @import("../validation/blocks.zig").Heights;
 const NodeTable = @import("node_table.zig").NodeTable;
 const Stamp = block_history.Stamp;
+const Tip = @import("tip.zig").Tip;
 const Trust = @import("trust.zig").Trust;
 const assert = @import("../assertions.zig").assert;
 const is_fuzzing = @import("../assertions.zig").is_fuzzing;
@@ -81,6 +82,8 @@ pub const Node = struct {
     unproven: Block = .{},
     /// When it last named a recent block that could not be compared with another of its height; 0 if never.
     uncompared_at: Stamp = 0,
+    /// The hash of the last tip of another gateway that has set `uncompared_at`.
+    uncompared_tip: u32 = 0,
     history: block_history.History = .{},
     /// Its blocks have been seen with their hashes.
     has_hashes: bool = false,
@@ -199,6 +202,9 @@ pub const Pool = struct {
     announced_until: i64 = 0,
     /// When a request last had nodes asked for its floor.
     asked_at: i64 = 0,
+    tip: Tip = .{},
+    /// What the other gateways have.
+    published_tip: Tip = .{},
 
     /// The present time, later than all stamps so far.
     pub fn stamp(self: *Pool, now: i64) Stamp {
@@ -282,6 +288,7 @@ pub const Pool = struct {
     /// Record what a response of `node` proves, whose request `started` then.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
+        if (self.trust.includes(node.id)) self.tip.record(node.id, shown, self.branches.isNewRival(block));
         if (shown.evidence == .claim) return self.learnClaim(node, block, started, now);
         if (block.hash != 0 and block.height >= node.unproven.height) node.unproven = .{};
         if (shown.evidence == .head) node.no_head_until = 0;
@@ -309,7 +316,7 @@ pub const Pool = struct {
         // If the node was doubted, it has only followed another.
         if (node.history.rewound_at == ended and !was_doubted) {
             self.branches.rewind(block.height);
-            self.doubtOthers(node, block.height, ended);
+            self.doubtOthers(node, block, ended);
         }
         if (is_new and self.hasRival(block)) self.forked_until = now +| fork_ms;
     }
@@ -383,11 +390,29 @@ pub const Pool = struct {
         node.uncompared_at = self.stamp(now);
     }
 
+    /// Record another gateway's tip as if its nodes had named those blocks here.
+    pub fn learnTip(self: *Pool, tip: Tip, now: i64) void {
+        if (self.claimant(tip.guessed_node, tip.guessed_height, now)) |node| {
+            node.guessed.raise(tip.guessed_height, now);
+        }
+        const node = self.claimant(tip.node, tip.height, now) orelse return;
+        node.claimed.raise(tip.height, now);
+        const is_known = !tip.mayDifferFrom(self.branches.winnerAt(tip.height)) or tip.hash == node.uncompared_tip;
+        if (is_known or !self.hasReached(tip.height, now)) return;
+        node.uncompared_tip = tip.hash;
+        node.uncompared_at = self.stamp(now);
+    }
+
+    /// The node with this id, if it is trusted and may have that height.
+    fn claimant(self: *Pool, id: u64, height: u64, now: i64) ?*Node {
+        return if (self.trust.includes(id) and self.isPlausible(height, now)) self.byId(id) else null;
+    }
+
     /// `node` has replaced its blocks from the height of `block` on. Its head is unknown.
     pub fn learnReorg(self: *Pool, node: *Node, block: Block, now: i64) void {
         const at = self.stamp(now);
         const previous = node.history.blockAt(block.height);
-        if (node.history.highest(at).height > block.height) self.doubtOthers(node, block.height, at);
+        if (node.history.highest(at).height > block.height) self.doubtOthers(node, block, at);
         node.history.dropFrom(block.height, at);
         self.afterReorg(node, block.height, at, now);
         self.branches.add(block, previous.hash);
@@ -405,13 +430,14 @@ pub const Pool = struct {
         node.reported = @min(node.reported, height);
     }
 
-    /// `node` has gone back to `height`. The other nodes probably have as well.
-    fn doubtOthers(self: *Pool, node: *const Node, height: u64, at: Stamp) void {
+    /// `node` has gone back to `block`. The other nodes probably have as well.
+    fn doubtOthers(self: *Pool, node: *const Node, block: Block, at: Stamp) void {
         verify(at >= self.rewound_at);
         self.rewound_at = at;
-        self.rewound_to = height;
+        self.rewound_to = block.height;
+        self.tip = .at(node.id, block);
         for (self.nodes()) |*other| {
-            if (other != node) other.history.doubtAbove(height, at);
+            if (other != node) other.history.doubtAbove(block.height, at);
         }
     }
 

@@ -38,8 +38,11 @@ pub fn blockOfTarget(method: *const Method, target: []const u8) []const u8 {
 
 /// The block that `text` names. `fields` are alternatives, separated by commas; `PARENT.NAME` is the first `NAME` after
 /// `PARENT`. Of a list, such as logs, the last item counts. The fields with the hash may follow after a semicolon;
-/// without one, they are those of EVM.
+/// without one, they are those of EVM. With `@NAME`, the text is a response's headers, and that one has the height.
 pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?Shown {
+    if (std.mem.cutPrefix(u8, fields, "@")) |name| {
+        return .{ .block = .{ .height = numberInHeader(text, name) orelse return null }, .evidence = evidence };
+    }
     if (find(fields, 0, ';')) |end| {
         var shown = read(text, fields[0..end], evidence) orelse return null;
         shown.block.hash = if (startsWith(u8, text, "[")) 0 else hashAt(text, fields[end + 1 ..]);
@@ -72,6 +75,15 @@ pub fn read(text: []const u8, fields: []const u8, evidence: history.Evidence) ?S
             block.hash = hashBeside(text, highest_at, "blockHash");
         }
         return .{ .block = block, .evidence = evidence };
+    }
+    return null;
+}
+
+fn numberInHeader(headers: []const u8, name: []const u8) ?u64 {
+    var lines = std.mem.splitScalar(u8, headers, '\n');
+    while (lines.next()) |line| {
+        const rest = std.mem.cutPrefix(u8, line, name) orelse continue;
+        return number(std.mem.cutPrefix(u8, rest, ": ") orelse continue);
     }
     return null;
 }

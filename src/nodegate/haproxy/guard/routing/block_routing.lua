@@ -89,15 +89,16 @@ local function is_cut_off(response)
   return length and #(response.body or "") < tonumber(length[0])
 end
 
--- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept` and
--- `traceparent`. Returns the node's response, or nil if it has not responded or has failed. A node with only a `client` is
--- left to load balancing, and gets its `id` and `server` here.
+-- Send a request to a node through the frontend `reads`. It has a `body`, a `target` or both, and may have `accept`,
+-- `is_grpc` and `traceparent`. Returns the node's response, or nil if it has not responded or has failed. A node with only a
+-- `client` is left to load balancing, and gets its `id` and `server` here.
 local function call_node(socket, pool, node, request, timeout_ms)
   local client = core.httpclient()
   local response = client[request.body and "post" or "get"](client, {
     url = "http://reads" .. (request.target or "/"), dst = "unix@" .. socket, timeout = timeout_ms, body = request.body,
     headers = {
-      ["content-type"] = { "application/json" }, ["accept"] = { request.accept or "application/json" },
+      ["content-type"] = { request.is_grpc and "application/grpc" or "application/json" }, ["te"] = request.is_grpc and { "trailers" },
+      ["accept"] = { request.accept or "application/json" },
       ["x-iota-api-version"] = guard.form(pool) == "command" and { "1" } or nil, [Header.POOL] = { pool },
       [Header.CLIENT] = { node.client or "127.0.0.1" }, [Header.SERVER] = node.server and { node.server },
       ["traceparent"] = request.traceparent and { request.traceparent },
@@ -131,10 +132,14 @@ local function read_from_node(socket, pool, node, request, timeout_ms)
   return response
 end
 
+-- The header that `field` names, as in `shown_block.read`; nil if it is a field of the body.
+local function header_in(field) return match(field, "^@(.+)") end
+
 -- The requests that show whether a node has a block, by default its head; the field with the height; and what that proves.
 -- A policy with the table `monotonic` can only ask for the head.
 local function block_requests(pool, height)
   local CALLS = { jsonrpc = '{"jsonrpc":"2.0","id":1,"method":"%s","params":[]}', command = '{"command":"%s"}' }
+  local EMPTY_GRPC_MESSAGE = "\0\0\0\0\0"
   local field, names = guard.head_requests(pool)
   if not field then
     local height_field, template = guard.block_call(pool)
@@ -144,7 +149,9 @@ local function block_requests(pool, height)
   end
   local requests, call = {}, CALLS[guard.form(pool)]
   for name in string.gmatch(names, "%S+") do
-    table.insert(requests, call and { body = string.format(call, name) } or { target = name })
+    local request = call and { body = string.format(call, name) } or { target = name }
+    if header_in(field) then request = { target = name, body = EMPTY_GRPC_MESSAGE, is_grpc = true } end
+    table.insert(requests, request)
   end
   return requests, field, "head"
 end
@@ -160,7 +167,9 @@ local function ask_for_block(socket, pool, node, height, timeout_ms)
     local response = read_from_node(socket, pool, node, request, timeout_ms or DEFAULT_TIMEOUT_MS)
     if not response then return end
     body = response.body or ""
-    local found = guard.learn_block(concat({ pool, node.id, node.server, started, evidence, field }, "|"), body)
+    local header = header_in(field)
+    local text = header and header .. ": " .. (response.headers[header] or { [0] = "" })[0] .. "\r\n" or body
+    local found = guard.learn_block(concat({ pool, node.id, node.server, started, evidence, field }, "|"), text)
     if found then return tonumber(found), body end
   end
   return nil, body

@@ -16,6 +16,7 @@
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
 local known_to_have_floor -- (txn): a set of servers that are, and whether all nodes are. It does not wait
 local await_floor_elsewhere -- (txn, socket): a server that has the floor and has not failed the request, if there is one in time
+local await_live_floor -- (txn, socket): a node that has the floor and has just responded, if there is one in time
 local replace_from -- (txn, socket, node, max_bytes): replaces the response with that node's, and returns whether it has responded
 local replace_with_error -- (txn, text): replaces the response with `block-unavailable`
 local has_complete_logs -- (txn, socket, node, text): false if the node's last response may lack logs (log_index.lua)
@@ -41,7 +42,8 @@ do
   end
 
   local function is_older(txn)
-    return guard.floor_check(check_input(txn), txn.f:srv_name(), txn.f:res_body() or "")
+    local names_header = string.find(txn:get_var(Var.FLOOR), "@", 1, true) -- in the ticket's fields
+    return guard.floor_check(check_input(txn), txn.f:srv_name(), names_header and txn.f:res_hdrs() or txn.f:res_body() or "")
   end
 
   if native then
@@ -212,6 +214,13 @@ do
     local node, state = await_floor(txn, socket)
     txn:set_var(Var.FLOOR, state.ticket)
     return node and not node.has_failed and node.server
+  end
+
+  function await_live_floor(txn, socket)
+    for _ = 1, MAX_FAILED_RESENDS do
+      local node = await_floor(txn, socket)
+      if not node or ask_for_block(socket, txn:get_var(Var.POOL), node) then return node end
+    end
   end
 
   -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.

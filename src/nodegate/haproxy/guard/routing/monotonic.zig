@@ -522,7 +522,10 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     node.unreachable_until = 0;
     if (shown != null and !pool.isPlausible(shown.?.block.height, now)) shown = null;
     // Shared: the block may be newer than the node's known head, so lookups are worth retrying there.
-    if (bare_hash != 0 and bare_hash != node.history.top().hash) node.uncompared_at = pool.stamp(now);
+    if (bare_hash != 0 and bare_hash != node.history.top().hash) {
+        node.uncompared_at = pool.stamp(now);
+        if (pool.trust.includes(id)) pool.tip.guess(id, node.mayHave(now) +| 1);
+    }
     if (in_batch) |found| {
         const height = found.heightToRetry(&pool.branches);
         pool.learn(node, .{ .block = .{ .height = height }, .evidence = .claim }, ticket.started, now);
@@ -636,10 +639,15 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
 
 // ---- Native converters
 
-var fetches: struct { server: *const haproxy.Fetch, body: *const haproxy.Fetch } = undefined;
+const Fetch = *const haproxy.Fetch;
+var fetches: struct { server: Fetch, headers: Fetch, body: Fetch } = undefined;
 
 pub fn register() !void {
-    fetches = .{ .server = try haproxy.findFetch("srv_name"), .body = try haproxy.findFetch("res.body") };
+    fetches = .{
+        .server = try haproxy.findFetch("srv_name"),
+        .headers = try haproxy.findFetch("res.hdrs"),
+        .body = try haproxy.findFetch("res.body"),
+    };
     try haproxy.addConverter("lua.nodegate_floor_route", routeConverter, 0);
     try haproxy.addConverter("nodegate_floor_check", checkConverter, 0);
     try haproxy.addConverter("lua.nodegate_floor_for_relay", handOverConverter, 0);
@@ -661,7 +669,9 @@ fn checkConverter(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque)
     const length = sample.bytes().len;
     if (length > input_copy.len) return 0;
     @memcpy(input_copy[0..length], sample.bytes());
-    const body = if (fetches.body.of(sample)) sample.bytes() else "";
+    const names_header = std.mem.findScalar(u8, input_copy[0..length], '@') != null; // in the ticket's fields
+    const source = if (names_header) fetches.headers else fetches.body;
+    const body = if (source.of(sample)) sample.bytes() else "";
     const server = if (fetches.server.of(sample)) sample.bytes() else "";
     const found = protect(checkInput, .{ @as([]const u8, input_copy[0..length]), server, body });
     haproxy.setString(sample, found);

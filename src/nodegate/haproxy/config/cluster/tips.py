@@ -1,0 +1,53 @@
+"""The gateways of a cluster exchange each pool's *tip*: the newest block that a node has shown to them, and that node.
+
+A lookup that finds nothing is retried on a node that is known to be ahead. Another gateway's client may have seen a block
+long before this gateway's next probe, so each gateway writes its tip to a replicated table, and reads the others' for a
+lookup. `guard/chain/tip.zig` has the columns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
+from nodegate.haproxy.config.firewall.counters import TRACK_TIP
+from nodegate.haproxy.config.firewall.sharing import TIP_COLUMNS, TIPS, key_suffix
+from nodegate.haproxy.config.gateway import GatewaySpec
+from nodegate.haproxy.config.language.conditions import cond, if_found
+from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.contract.variables import Var
+
+
+def are_exchanged(gateway: GatewaySpec, pool: str, lane: str) -> bool:
+    has_lookups = gateway.guarded.of(pool) is not None and not gateway.traffic_of(pool).grpc
+    has_peers = gateway.forwards and bool(gateway.guarded.sharing.others)
+    return has_lookups and has_peers and lane not in {HISTORY_LANE, UPGRADE_LANE}
+
+
+def publishing_lines(gateway: GatewaySpec, phase: str, *when: str) -> Iterator[Words]:
+    """Rules of this `phase` that write the tip if it has changed. They must follow those that learn blocks."""
+    is_new = if_found(Var.NEW_TIP)
+    # An old worker has no peers, so it leaves the change to the new one.
+    is_connected = ("!", *cond("stopping"))
+    yield words(
+        phase, f"set-var({Var.NEW_TIP})", f"var({Var.POOL}),lua.nodegate_new_tip", "if", *when, *is_connected
+    )
+    yield words(phase, f"track-sc{TRACK_TIP}", _key(gateway.guarded.sharing.me), "table", TIPS, "if", *is_new)
+    for column in range(TIP_COLUMNS):
+        value = f"var({Var.NEW_TIP}),word({column + 1},|)"
+        yield words(phase, f"sc-set-gpt({column},{TRACK_TIP})", value, "if", *is_new)
+
+
+def merging_lines(gateway: GatewaySpec, *phase: str) -> Iterator[Words]:
+    """Rules of this `phase` that give the guard the other gateways' tips, if the request is a lookup."""
+    is_lookup = if_found(Var.LOOKUPS)
+    for other in gateway.guarded.sharing.others:
+        columns = (f"%[{_key(other.name)},table_gpt({column},{TIPS})]" for column in range(TIP_COLUMNS))
+        text = "|".join((f"%[var({Var.POOL})]", *columns))
+        yield words(*phase, f"set-var-fmt({Var.PEER_TIP})", text, "if", *is_lookup)
+        merge = f"var({Var.PEER_TIP}),lua.nodegate_merge_tip"
+        yield words(*phase, f"set-var({Var.STORED})", merge, "if", *is_lookup)
+
+
+def _key(gateway_name: str) -> str:
+    return f"var({Var.POOL}),concat({key_suffix(gateway_name)})"

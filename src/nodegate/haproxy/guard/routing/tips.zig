@@ -1,0 +1,73 @@
+//! The HAProxy binding for the exchange of tips (`chain/tip.zig`). `config/cluster/tips.py` has the rules.
+//! As text, a tip is its fields in order, separated by `|`.
+
+const std = @import("std");
+const api = @import("../lua.zig");
+const clock = @import("../clock.zig");
+const haproxy = @import("../haproxy.zig");
+const node_heights = @import("../chain/node_heights.zig");
+const Tip = @import("../chain/tip.zig").Tip;
+
+const fields = std.meta.fieldNames(Tip);
+
+threadlocal var output: [fields.len * "4294967295|".len]u8 = undefined;
+
+/// The pool's tip, if it has changed since the last call; otherwise empty.
+fn takeNew(name: []const u8) []const u8 {
+    defer node_heights.unlock();
+    const pool = node_heights.lock(name) orelse return "";
+    if (std.meta.eql(pool.tip, pool.published_tip)) return "";
+    pool.published_tip = pool.tip;
+    var text: std.Io.Writer = .fixed(&output);
+    inline for (fields) |field| text.print("{d}|", .{@field(pool.tip, field)}) catch return "";
+    return text.buffered();
+}
+
+/// `input` is POOL|TIP, with another gateway's tip.
+fn merge(input: []const u8) void {
+    var parts = std.mem.splitScalar(u8, input, '|');
+    const name = parts.first();
+    var tip: Tip = .{};
+    inline for (fields) |field| {
+        @field(tip, field) = std.fmt.parseInt(u32, parts.next() orelse return, 10) catch return;
+    }
+    defer node_heights.unlock();
+    const pool = node_heights.lock(name) orelse return;
+    pool.learnTip(tip, clock.monotonic());
+}
+
+// ---- Native converters
+
+pub fn register() !void {
+    try haproxy.addConverter("lua.nodegate_new_tip", newTip, 0);
+    try haproxy.addConverter("lua.nodegate_merge_tip", mergeTip, 0);
+}
+
+/// Converter: `takeNew`; no sample if it is empty.
+fn newTip(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    const text = takeNew(sample.bytes());
+    haproxy.setString(sample, text);
+    return @intFromBool(text.len > 0);
+}
+
+/// Converter: `merge`. It has no result.
+fn mergeTip(_: ?*const anyopaque, sample: *haproxy.Sample, _: ?*anyopaque) callconv(.c) c_int {
+    merge(sample.bytes());
+    return 0;
+}
+
+// ---- Lua
+
+/// new_tip(POOL): same as the converter.
+fn luaNewTip(lua: *api.Lua) callconv(.c) c_int {
+    const text = takeNew(api.toString(lua, 1));
+    return if (text.len > 0) api.pushString(lua, text) else 0;
+}
+
+/// merge_tip(INPUT): same as the converter.
+fn luaMergeTip(lua: *api.Lua) callconv(.c) c_int {
+    merge(api.toString(lua, 1));
+    return 0;
+}
+
+pub const functions = .{ .{ "new_tip", luaNewTip }, .{ "merge_tip", luaMergeTip } };
