@@ -552,6 +552,32 @@ async def test_a_filters_block_from_before_a_rewind_counts_only_if_a_node_still_
         assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == result
 
 
+async def test_a_node_that_is_found_late_to_have_followed_a_rewind_takes_no_client_back() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 8
+        await pool.probe()
+        name = server_name(server(pool.other_node))
+
+        async def announce(height: int, client: str, *, is_reorg: bool) -> None:
+            await announce_block(
+                pool.rig.driver.paths.reads_socket,
+                "main",
+                height=height,
+                hashes=hash_prefix(pool.other.hash(height)),
+                clients=[client],
+                server=f"{server_ids([name])[name]} {name}",
+                is_reorg=is_reorg,
+            )
+
+        pool.own.branch = pool.other.branch = "b"
+        await announce(3, "192.0.2.2", is_reorg=True)
+        pool.own.height = 5
+        pool.other.height = 6
+        assert await pool.read(*NONCE) == "5b"
+        await announce(6, "192.0.2.1", is_reorg=False)
+        assert await pool.read(*NONCE) == "6b"
+
+
 async def start_read(pool: Pool, node: Node) -> asyncio.Task[Any]:
     """A read that is in flight until the node's gate is set."""
     node.gate.clear()

@@ -66,6 +66,8 @@ pub const History = struct {
     /// Its highest block before that, and the height that it was then known to have.
     dropped_height: u64 = 0,
     kept_height: u64 = 0,
+    /// Its `ceiling` before that.
+    dropped_ceiling: u64 = no_ceiling,
     /// When its head was last found to be lower than before.
     rewound_at: Stamp = 0,
     /// Another node, or a backend of this one, went back at `doubted_at`. So blocks above `ceiling` do not count until
@@ -81,7 +83,6 @@ pub const History = struct {
     pub fn add(self: *History, block: Block, is_head: bool, started: Stamp, ended: Stamp) bool {
         verify(ended >= self.reorg_at);
         if (started < self.reorg_at) return false; // it may show the old branch
-        if (started > self.doubted_at) self.ceiling = if (is_head) no_ceiling else @max(self.ceiling, block.height);
         var is_reorg = false;
         for (self.records()) |record| {
             const is_above_head = is_head and record.block.height > block.height and record.since < started;
@@ -89,6 +90,7 @@ pub const History = struct {
             if (is_above_head or record.block.conflictsWith(block)) is_reorg = true;
         }
         if (is_reorg) self.dropFrom(block.height, ended);
+        if (started > self.doubted_at) self.ceiling = if (is_head) no_ceiling else @max(self.ceiling, block.height);
         const head_at = if (is_head) started else 0;
         for (self.slots[0..self.count]) |*record| if (std.meta.eql(record.block, block)) {
             record.head_at = @max(record.head_at, head_at);
@@ -117,6 +119,7 @@ pub const History = struct {
     /// Forget the blocks from `height` on, which a reorg has replaced.
     pub fn dropFrom(self: *History, height: u64, at: Stamp) void {
         self.dropped_height = self.top().height;
+        self.dropped_ceiling = self.ceiling;
         var kept: usize = 0;
         for (self.records()) |record| if (record.block.height < height) {
             self.slots[kept] = record;
@@ -142,6 +145,12 @@ pub const History = struct {
     /// through old reorgs late, which says nothing about newer blocks.
     pub fn hasDropped(self: *const History, height: u64, at: Stamp) bool {
         return self.reorg_at > at and self.dropped_height >= height;
+    }
+
+    /// True if the node's dropped blocks of this height were doubted before `at`. It has then only followed an earlier
+    /// rewind. In a large pool, that may be noticed long afterwards.
+    pub fn hasDroppedOnlyDoubted(self: *const History, height: u64, at: Stamp) bool {
+        return self.doubted_at < at and self.dropped_ceiling < height;
     }
 
     /// The first head that was observed after `at`, and when: the node had no newer block until then. `with_hash`: a

@@ -89,6 +89,13 @@ pub const Floor = struct {
         return node.history.hasDropped(self.block.height, self.at);
     }
 
+    /// Like `isDroppedBy`, unless the floor is from after the rewind that the node has followed.
+    fn isLeftBy(self: Floor, pool: *Pool, id: u64) bool {
+        const node = pool.byId(id) orelse return false;
+        const is_late = !node.has_backends and node.history.hasDroppedOnlyDoubted(self.block.height, self.at);
+        return !is_late and self.isDroppedBy(pool, id);
+    }
+
     /// True if the node with this id was last seen with a block that the floor has replaced. Its higher blocks may be
     /// orphans too.
     fn isMissedBy(self: Floor, pool: *Pool, id: u64) bool {
@@ -102,7 +109,7 @@ pub const Floor = struct {
         const other: Floor = .{ .block = head, .node = read.node, .at = read.ended };
         // After a reorg, clients follow their node, even to a lower height. Another node may be late with an old reorg.
         const is_lower_branch = head.height < self.block.height and !pool.branches.hasLost(head);
-        const has_gone_back = is_lower_branch and self.isDroppedBy(pool, read.node);
+        const has_gone_back = is_lower_branch and self.isLeftBy(pool, read.node);
         const replaces = observed_at > self.at and (read.node == self.node or has_gone_back);
         if (replaces) self.moveTo(other) else self.advance(pool, other);
     }

@@ -262,9 +262,12 @@ do
     end
     -- A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if not state or state == "absent" then
+      local is_suspect = state == "absent" or has_late_nodes(pool)
       lines = ask_relay(pool, block .. " " .. node.server)
       if not lines then return false end
       state, height, hash = state_of(lines, node.server)
+      -- Its index may have become complete only since its response.
+      if state == "indexed" and is_suspect and is_first_of_executor(txn) then return false end
     end
     -- The check that was too slow may be about to find the first late node.
     if state == "slow" and not has_late_nodes(pool) then ask_relay(pool, block .. " " .. node.server) end
