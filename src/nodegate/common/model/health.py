@@ -118,7 +118,7 @@ class PoolView:
     `stall_after` is how many seconds a node may stall while the pool advances (None until known). `consensus` is
     the result of comparing the nodes' blocks and data. `criteria` are those in effect, with the lag limit that was
     derived from `recent_heights` (when the pool reached which height, oldest first). `by_owners`: third parties have
-    decided the height, because no trusted node is current."""
+    decided the height, because no trusted node is current. `reset_at` is when the height was first known, or last fell far."""
 
     pool: str
     height: int | None = None
@@ -131,6 +131,7 @@ class PoolView:
     advances: int = 0
     peak: int | None = None
     peak_at: Instant | None = None
+    reset_at: Instant | None = None
     consensus: Consensus = field(default_factory=Consensus)
     criteria: Criteria = field(default_factory=Criteria)
     recent_heights: tuple[tuple[Instant, int], ...] = ()

@@ -16,6 +16,9 @@ MAX_LEAD_HEIGHTS = 10
 """Heights that a node may be ahead of the quorum's known tip, because the best-connected node sees new blocks first.
 A small lead is harmless: it changes neither the quorum nor any node's lag."""
 
+MAX_REWIND_HEIGHTS = 64
+"""The lead that a rewind may explain, if the node was probed before the pool was seen to go back."""
+
 HALT_STEPS = 10
 """Block times without progress in the whole pool that count as a halt. Twice the stall limit, since no node can
 confirm it: with exponentially distributed block times, one gap in 20,000 is this long."""
@@ -81,6 +84,8 @@ def _ahead(sample: Sample, quorum: Quorum, *, certain: bool) -> Finding | None:
         return None
     lead = sample.height - ceiling
     if lead <= MAX_LEAD_HEIGHTS + (quorum.criteria.max_lag or 0) + quorum.drift(at - quorum.oldest):
+        return None
+    if lead <= MAX_REWIND_HEIGHTS and at < (quorum.view.reset_at or at):
         return None
     text = f"{format_heights(lead, quorum.criteria.unit)} ahead of the pool's tip {format_number(ceiling)}"
     limit = quorum.stall_limit(HALT_STEPS)

@@ -67,6 +67,9 @@ OUTLIER_FACTOR = 3.0
 CATCH_UP_HEIGHTS = 10
 """Lag behind its own tip beyond which a node is catching up, rather than waiting for the latest block."""
 
+MIN_REWIND_HEIGHTS = 10
+"""A smaller fall of the pool's height may be a lying node's doing, and makes no other node seem ahead."""
+
 MIN_BLOCK_TIME = Seconds(0.001)
 """Keeps arithmetic finite; no chain is faster."""
 
@@ -296,6 +299,8 @@ def _advance(view: PoolView, height: int, at: Instant, *, catching_up: bool) -> 
         return view
     at = Instant(max(at, view.height_at or at))
     moved = replace(view, height=height, height_at=at)
+    if view.height is None or view.height - height > MIN_REWIND_HEIGHTS:
+        moved = replace(moved, reset_at=at)
     if view.peak is None or view.peak_at is None:
         return replace(moved, peak=height, peak_at=at)
     if height <= view.peak:

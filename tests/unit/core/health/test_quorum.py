@@ -90,6 +90,18 @@ def test_a_false_height_that_arrives_first_is_detected_by_the_quorum(fleet: Buil
     assert pool["a"].failures >= 3, "this is not one lost packet"
 
 
+@pytest.mark.parametrize("is_known", [True, False], ids=["running", "just started"])
+def test_a_probe_from_before_a_rewind_shows_no_lead_but_later_ones_do(fleet: Build, is_known: bool) -> None:
+    pool = fleet(3, max_lag=1)
+    pool.see(0.0, **dict.fromkeys("abc" if is_known else "a", 1030))
+    pool.see(1.0, b=1000, c=1000)
+    assert (pool.statuses(), pool.height) == ("up up up", 1000)
+    for at in (1.1, 1.2, 1.3):
+        pool.see(at, a=1030, b=1000, c=1000)
+    assert pool.statuses() == "down up up"
+    assert "30 heights ahead of the pool's tip" in pool["a"].reasons[0]
+
+
 def test_the_lag_reason_states_the_numbers(fleet: Build) -> None:
     pool = fleet(3, max_lag=1, fall=1)
     pool.see(0.0, a=1197, b=1204, c=1204)
