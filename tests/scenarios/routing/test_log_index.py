@@ -275,6 +275,30 @@ async def test_a_range_up_to_latest_is_repeated_if_its_last_block_is_new_althoug
         assert (await call_as_new_client(pool, call))["result"] == new_logs
 
 
+async def test_in_a_large_pool_a_node_is_checked_before_it_gets_the_call() -> None:
+    """A check afterwards would find an index that has become complete since the response."""
+    by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
+
+    def complete_after_one_call() -> Answer:
+        calls = 0
+
+        def respond(request: Request) -> bytes | None:
+            nonlocal calls
+            calls += b"eth_getLogs" in request.body
+            return node_with(4 if calls > 1 else 1)(request)
+
+        return respond
+
+    async with rpc_pool(size=24) as pool:
+        await set_heights(pool)
+        pool.reset(*(complete_after_one_call() for _ in pool.nodes))
+        for number in range(1, 9):
+            client = f"198.18.0.{number}"
+            if number % 2:  # the gateway then knows its node
+                await pool.call(rpc("eth_getBlockByNumber", "latest", False), by=client)
+            assert (await pool.call(by_range, by=client))["result"] == LOGS
+
+
 async def test_a_range_up_to_latest_does_not_end_before_a_late_block_that_the_client_has_seen(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -163,10 +163,22 @@ do
     return having > 0 and having < count_in(lines, "\n")
   end
 
-  -- True if the request goes to the node that `find_own_node` has found, and that has the logs. The few trusted nodes are
-  -- then spared a check for each call of the third parties' clients.
+  local function has_unchecked_nodes(txn) return txn.f:nbsrv() > MAX_NODES and not has_third_parties(txn) end
+
+  -- The node that the request is about to go to; nil for a client that is new, or spread over the nodes.
+  local function chosen_node(txn, pool)
+    local server = txn:get_var(Var.PINNED) or txn:get_var(Var.AHEAD)
+    if server then return { server = server } end
+    local home = sticky_key(txn) and tostring(guard.home_of(pool, txn:get_var(Var.DECISION)))
+    for _, node in ipairs(home and lane_nodes(txn, pool, 0) or {}) do
+      if node.id == home then return node end
+    end
+  end
+
+  -- True if the request goes to the node that `find_own_node` has found, or in a large pool to its `chosen_node`, and that has
+  -- the logs. The few other nodes that would be checked are then spared a check for each call.
   local function stays_with_own_node(txn, block, range_end)
-    local own = own_node(txn)
+    local own = own_node(txn) or (has_unchecked_nodes(txn) and chosen_node(txn, txn:get_var(Var.POOL)))
     if not own or not is_up(txn, own.server) or (txn:get_var(Var.AHEAD) or own.server) ~= own.server then return false end
     block = block == "latest" and block_hash(txn) or block
     local lines = check(txn, block, range_end, { own })
@@ -188,7 +200,7 @@ do
     if hash and (has_late_nodes(pool) or is_head_of_some(lines, hash)) then return route(txn, reads, pool, hash, range_end) end
     if lines ~= "" then txn:set_var(Var.INDEXED, block .. " " .. range_end .. "\n" .. lines) end
     local states = parse_states(txn, lines)
-    if #states.others == 0 then return true end
+    if #states.others == 0 and not has_unchecked_nodes(txn) then return true end
     local usable = with_floor(txn, reads, states.indexed)
     if #usable > 0 then
       divert(txn, pool, usable, states.others)
@@ -262,12 +274,11 @@ do
     end
     -- A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if not state or state == "absent" then
-      local is_suspect = state == "absent" or has_late_nodes(pool)
       lines = ask_relay(pool, block .. " " .. node.server)
       if not lines then return false end
       state, height, hash = state_of(lines, node.server)
       -- Its index may have become complete only since its response.
-      if state == "indexed" and is_suspect and is_first_of_executor(txn) then return false end
+      if state == "indexed" and is_first_of_executor(txn) then return false end
     end
     -- The check that was too slow may be about to find the first late node.
     if state == "slow" and not has_late_nodes(pool) then ask_relay(pool, block .. " " .. node.server) end
