@@ -104,6 +104,20 @@ async def test_a_lookup_reaches_the_node_that_has_shown_a_block_to_another_gatew
         assert (await b.call(RECEIPT, "behind"))["result"] == {"status": "0x1"}
 
 
+async def test_a_block_from_before_a_rewind_does_not_hide_later_tips(tmp_path: Path) -> None:
+    async with cluster(tmp_path, HEAD + 1) as (a, b):
+        behind = a.nodes[1]
+        usual = behind.answer
+        behind.answer = responding({"result": {"blockHash": "0x" + "c" * 64, "blockNumber": hex(HEAD + 9)}})
+        await a.call(RECEIPT, "behind")
+        behind.answer = usual
+        await b.until_told_of("behind")
+        await asyncio.sleep(0.003)  # a head limits only the claims of earlier milliseconds
+        for node in ("behind", "ahead"):
+            await a.ask(encoded(LATEST), a.clients[node], Cache_Control="no-cache")
+        await b.until_told_of("ahead")
+
+
 async def test_a_block_that_subscribers_of_another_gateway_have_got_counts_too(tmp_path: Path) -> None:
     async with cluster(tmp_path, HEAD + 1) as (a, b):
         await announce_block(

@@ -288,7 +288,10 @@ pub const Pool = struct {
     /// Record what a response of `node` proves, whose request `started` then.
     pub fn learn(self: *Pool, node: *Node, shown: floors.Shown, started: Stamp, now: i64) void {
         const block = shown.block;
-        if (self.trust.includes(node.id)) self.tip.record(node.id, shown, self.branches.isNewRival(block));
+        const is_found_orphan = shown.evidence == .claim and self.branches.isOrphan(block);
+        if (self.trust.includes(node.id) and !is_found_orphan) {
+            self.tip.record(node.id, shown, self.branches.isNewRival(block));
+        }
         if (shown.evidence == .claim) return self.learnClaim(node, block, started, now);
         if (block.hash != 0 and block.height >= node.unproven.height) node.unproven = .{};
         if (shown.evidence == .head) node.no_head_until = 0;
@@ -312,6 +315,8 @@ pub const Pool = struct {
             const highest = block.height +| @intFromBool(!has_dropped_blocks);
             node.claimed.limit(highest, started);
             node.guessed.limit(highest, started);
+            // The tip may be a block that was found by its hash after a rewind. It would hide all lower ones.
+            if (self.tip.node == node.id and node.mayHave(now) < self.tip.height) self.tip = .at(node.id, block);
         }
         // If the node was doubted, it has only followed another.
         if (node.history.rewound_at == ended and !was_doubted) {
