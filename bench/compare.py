@@ -12,7 +12,7 @@ import aiohttp
 
 from bench.comparison import Calls, Comparison, Running, Sample, Target
 from bench.hammer import hammer
-from bench.node import Node
+from bench.node import Node, address
 from bench.proxies import PLAIN, Peer, Proxy
 from bench.rig import Daemon, Usage, until
 from nodegate.common.errors import NodegateError, Unavailable
@@ -132,9 +132,17 @@ async def daemon(
     *,
     guarded: bool = True,
     haproxy: Path | None = None,
+    size: int = 0,
 ) -> Daemon:
-    """Like `gateway`, but returns the Daemon. `haproxy` overrides the HAProxy binary."""
-    settings = _settings(node, kind, workdir if guarded else None, haproxy)
+    """Like `gateway`, but returns the Daemon. `haproxy` overrides the HAProxy binary. With a `size`, the pool has
+    that many of the node's further addresses instead."""
+    settings = _settings(kind, workdir if guarded else None, haproxy)
+    urls = {f"node{each}": f"http://{address(each)}:{node.port}" for each in range(size)} or {
+        "node": node.url
+    }
+    settings += "".join(
+        f'[[nodes]]\nid = "{name}"\nkind = "{kind}"\nurl = "{url}"\n' for name, url in urls.items()
+    )
     started = await stack.enter_async_context(Daemon(workdir, settings))
 
     async def serves() -> bool:
@@ -144,7 +152,7 @@ async def daemon(
     return started
 
 
-def _settings(node: Node, kind: str, policy_dir: Path | None, haproxy: Path | None) -> str:
+def _settings(kind: str, policy_dir: Path | None, haproxy: Path | None) -> str:
     """Settings with the shipped policy, written to `policy_dir`; without a policy if that is None."""
     policy = "off"
     if policy_dir is not None:
@@ -153,7 +161,4 @@ def _settings(node: Node, kind: str, policy_dir: Path | None, haproxy: Path | No
         file.write_text(f'kind = "{kind}"\n{GENEROUS_POLICY}')
         policy = str(file)
     program = "" if haproxy is None else f'haproxy = "{haproxy}"\n'
-    return (
-        f'[gateway]\nmaxconn = 2000\n{program}[pools.main]\nkind = "{kind}"\npolicy = "{policy}"\n'
-        f'[[nodes]]\nid = "node"\nkind = "{kind}"\nurl = "{node.url}"\n'
-    )
+    return f'[gateway]\nmaxconn = 2000\n{program}[pools.main]\nkind = "{kind}"\npolicy = "{policy}"\n'

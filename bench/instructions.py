@@ -10,7 +10,7 @@ import shlex
 import shutil
 import signal
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -23,7 +23,9 @@ from bench.hammer import hammer
 from bench.node import Node
 from bench.peers import BATCH, CALL, COLUMNS, INFO, NUMBER
 from bench.proxies import PLAIN
+from bench.rig import START_TIMEOUT, until
 from nodegate.common.errors import NotFound, Unavailable
+from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.runtime.binary import find_haproxy
 
 SECONDS = 1.0
@@ -41,6 +43,8 @@ CACHED_CALLS = (
     Calls(name=f"cached {NUMBER}", kind="evm", bodies=calls.serialise([(NUMBER,)])),
     Calls(name=f"cached {BATCH}", kind="evm", bodies=(calls.batch((method, []) for method in READS),)),
 )
+SMALL_POOL = 3
+LARGE_POOL = 1000
 KEYED_CALLS = (CALL, BATCH, f"cached {NUMBER}")
 
 
@@ -62,15 +66,18 @@ class ProfiledProxy:
             )
             return await self._since_last() / done.requests
 
-    async def _since_last(self) -> int:
+    async def control(self, option: str) -> None:
         process = await asyncio.create_subprocess_exec(
             "callgrind_control",
-            "--dump",
+            option,
             str(self.pid),
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,
         )
         await process.wait()
+
+    async def _since_last(self) -> int:
+        await self.control("--dump")
         for file in self.workdir.glob(f"{self.pid}.*"):
             found = re.search(r"^summary: (\d+)$", file.read_text(errors="replace"), re.MULTILINE)
             file.unlink()
@@ -109,7 +116,41 @@ async def run() -> Outcome:
             )
             if column.name in KEYED_CALLS:
                 figures += await _with_key(mine[column.kind], column, headers, secrets[column.kind])
-    return Outcome(figures=tuple(figures))
+    return Outcome(figures=(*figures, await by_pool_size()))
+
+
+async def by_pool_size() -> Figure:
+    """The same call to a large pool and to a small one."""
+    (column,) = (each for each in UNCACHED_CALLS if each.name == CALL)
+    small, large = [await _in_pool_of(size, column) for size in (SMALL_POOL, LARGE_POOL)]
+    what = f"{column.name}, {LARGE_POOL:,} nodes"
+    return Figure(what=what, value=large, ratio=large / small, peer=f"{SMALL_POOL} nodes")
+
+
+async def _in_pool_of(size: int, column: Calls) -> float:
+    """Counting starts late, because it would take minutes to add the nodes. HAProxy's checks of the nodes are no part of a
+    request, so they are stopped."""
+    async with AsyncExitStack() as stack:
+        workdir = stack.enter_context(scratch())
+        node = await stack.enter_async_context(Node("evm", size))
+        haproxy = _program(workdir, "--instr-atstart=no")
+        gateway = await daemon(stack, node, "evm", workdir / "evm", haproxy=haproxy, size=size)
+
+        async def is_settled() -> bool:
+            (pool,) = (await gateway.status())["pools"]
+            return pool["up"] == size and await gateway.serves("main:write", size)
+
+        await until(is_settled, what="all nodes serve", timeout=START_TIMEOUT, interval=2.0)
+        (table,) = await gateway.runtime.send([wire.SHOW_SERVERS])
+        servers = re.findall(r"^\d+ (pool_\S+) \d+ (\S+) ", table, re.MULTILINE)
+        await gateway.runtime.send([f"disable health {backend}/{name}" for backend, name in servers])
+        pid = await gateway.haproxy_pid()
+        profiled = ProfiledProxy(url=gateway.url, pid=pid, workdir=workdir)
+        with _frozen((gateway.pid,)):
+            await profiled.control("--instr=on")
+            with suppress(Unavailable):  # the first requests are slow, because callgrind translates the code
+                await profiled.per_request(column.bodies, HEADERS | UNCACHED)
+            return await profiled.per_request(column.bodies, HEADERS | UNCACHED)
 
 
 async def _with_key(
@@ -135,7 +176,7 @@ def _frozen(pids: Sequence[int]) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def _program(workdir: Path) -> Path:
+def _program(workdir: Path, *options: str) -> Path:
     """The HAProxy that nodegate runs, under callgrind."""
     binary = find_haproxy()
     command = [
@@ -144,6 +185,7 @@ def _program(workdir: Path) -> Path:
         "valgrind",
         "--tool=callgrind",
         "--trace-children=yes",
+        *options,
         f"--callgrind-out-file={workdir}/%p",
         str(binary.path),
     ]
