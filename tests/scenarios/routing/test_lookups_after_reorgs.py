@@ -360,3 +360,12 @@ async def test_a_write_is_found_on_its_node_although_many_others_are_on_a_newer_
         await set_heights(pool, HEAD, HEAD, HEAD + 1, HEAD + 1, HEAD + 1)
         response = await pool.call(rpc("eth_getTransactionByHash", sent), by=clients[1])
         assert response["result"] == {"hash": sent, "blockHash": None}
+
+
+async def test_a_long_batch_goes_to_the_newest_node_although_it_also_names_a_block_that_none_has() -> None:
+    async with two_clients() as clients:
+        clients.set_chains("aaa", "aaaa")
+        await clients.other(LATEST)
+        blocks = [rpc("eth_getBlockByNumber", hex(HEAD + lead), False, call_id=lead) for lead in (5, 1)]
+        responses = await clients.own([LONG_RESULT, *blocks])
+        assert [each["result"] is None for each in responses] == [False, True, False]

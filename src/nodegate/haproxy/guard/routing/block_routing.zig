@@ -71,6 +71,9 @@ fn serverWith(request: Request, at: i64) []const u8 {
     } else if (has_rewound and !is_named) {
         // Until the daemon has noticed a rewind, the seen height may be one that no node has any more.
         height = atMostReached(pool, height, at);
+    } else if (is_named and has_batched_lookups and !pool.hasReached(height, at)) {
+        // No node has that block, but the batch's other lookups still need the newest one.
+        height = @min(height, @max(pool.greatestHeight(at), pool.greatestClaimedHeight(at)));
     }
     // A claim may be a preconfirmed block, so it counts only if no node has proved that height.
     const trusts_claim = has_batched_lookups and !pool.hasReached(height, at);
