@@ -171,7 +171,7 @@ def test_a_counterexample_shows_both_calls_and_the_nodes(truth: Truth) -> None:
     assert violation.counterexample == (
         "  4.000 to 4.100 s  alice [ws] call() -> block 3 (3)",
         "  5.000 to 5.100 s  alice [http hit] call() -> block 2 (2)",
-        "when that call began: fast at block 3 (3), slow at block 1 (1)",
+        "when that call began: fast at block 3 (3); slow at block 1 (1)",
     )
 
 
