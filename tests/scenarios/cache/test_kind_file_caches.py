@@ -86,7 +86,18 @@ async def test_a_kind_file_gets_routing_by_history_and_both_caches_without_stale
         raw = call("block", [chain.hash_at(HEAD - 100), 0])
         await client.until_hit(raw)
         await client.until_hit(raw | {"jsonrpc": "2.0"})
-        await client.until_hit([call("seal", {"height": str(HEAD - 100)}, 7), raw])
+        seal = call("seal", {"height": str(HEAD - 100)}, 7)
+        await client.until_hit([seal, call("block", [HEAD - 100, 0])])
+
+        # A lookup by hash leaves its batch in this pool, so the header cannot show that it is still a hit.
+        async def reads_no_block() -> bool:
+            for node in nodes:
+                node.blocks_read.clear()
+            response, _ = await client.post([seal, raw])
+            assert response == client.expected([seal, raw])
+            return not any(node.blocks_read for node in nodes)
+
+        await until(reads_no_block, what="the split batch is served from the cache")
 
         # Old blocks avoid the pruned node, even for a client that sticks to it.
         addresses = (Client(gateway.url, chain, f"127.0.0.{number}") for number in range(2, 255))
@@ -95,9 +106,13 @@ async def test_a_kind_file_gets_routing_by_history_and_both_caches_without_stale
             if HEAD - 2 in pruned.blocks_read:
                 break
         assert HEAD - 2 in pruned.blocks_read
-        for params in ([10], ["11"], {"id": 12}, [chain.hash_at(13)]):
+        for params in ([10], ["11"], {"id": 12}):
             assert not await other.is_hit(call("block", params))
         assert min(pruned.blocks_read) >= FIRST_UNPRUNED
+
+        # A hash does not show its age, so the client's node is asked first. The result is that of a full node.
+        assert not await other.is_hit(call("block", [chain.hash_at(13)]))
+        assert 13 in pruned.blocks_read
 
         # A reorg that keeps the height ends the head cache's entries, long before their TTL.
         recent = call("blockhash", [HEAD - 1])
