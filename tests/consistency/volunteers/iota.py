@@ -39,9 +39,14 @@ class WaryClient(Client):
     """Recognises forged values, also in fields that its action does not compare."""
 
     async def look_up(
-        self, call: str, path: str, body: object = None, headers: Mapping[str, str] | None = None
+        self,
+        call: str,
+        path: str,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        statuses: Collection[int] = (),
     ) -> Response:
-        response = await super().look_up(call, path, body, headers)
+        response = await super().look_up(call, path, body, headers, statuses)
         if iota_lies.is_forged(response.document):
             response.operation.defect = Defect(Guarantee.VALID, f"forged: {response.document!s:.100}")
             raise CallError("forged")
