@@ -76,13 +76,17 @@ def lane_lines(
     # `slow` has its own delay, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
-        lookups = _lookup_rules(tuple(pruned.retry_lines(gateway, pool, lane)))
-        lines = [*lookups, *lines, set_var(Var.LOOKUPS, LOOKUPS)]
-        if tips.are_exchanged(gateway, pool, lane):
-            # A batch is routed by the tips. A tip may also arrive while the node has the request.
-            lines[:0] = tips.merging_lines(gateway, "tcp-response", "content")
-            lines += tips.merging_lines(gateway, "http-request")
-        lines[:0] = _held_back_rules(gateway, pool)
+        has_tips = tips.are_exchanged(gateway, pool, lane)
+        lines = [
+            *_held_back_rules(gateway, pool),
+            # A tip may arrive while the node has the request.
+            *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
+            *_lookup_rules(tuple(pruned.retry_lines(gateway, pool, lane))),
+            *lines,
+            set_var(Var.LOOKUPS, LOOKUPS),
+            # A batch is routed by the tips.
+            *(tips.merging_lines(gateway, "http-request") if has_tips else ()),
+        ]
         if not streams:
             lines.insert(0, _no_response_rule((502,) if more else (502, 503)))
     finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
