@@ -136,13 +136,7 @@ async def daemon(
 ) -> Daemon:
     """Like `gateway`, but returns the Daemon. `haproxy` overrides the HAProxy binary. With a `size`, the pool has
     that many of the node's further addresses instead."""
-    settings = _settings(kind, workdir if guarded else None, haproxy)
-    urls = {f"node{each}": f"http://{address(each)}:{node.port}" for each in range(size)} or {
-        "node": node.url
-    }
-    settings += "".join(
-        f'[[nodes]]\nid = "{name}"\nkind = "{kind}"\nurl = "{url}"\n' for name, url in urls.items()
-    )
+    settings = _settings(kind, workdir if guarded else None, haproxy) + _node_tables(node, kind, size)
     started = await stack.enter_async_context(Daemon(workdir, settings))
 
     async def serves() -> bool:
@@ -162,3 +156,13 @@ def _settings(kind: str, policy_dir: Path | None, haproxy: Path | None) -> str:
         policy = str(file)
     program = "" if haproxy is None else f'haproxy = "{haproxy}"\n'
     return f'[gateway]\nmaxconn = 2000\n{program}[pools.main]\nkind = "{kind}"\npolicy = "{policy}"\n'
+
+
+def _node_tables(node: Node, kind: str, size: int) -> str:
+    if size:
+        urls = {f"node{each}": f"http://{address(each)}:{node.port}" for each in range(size)}
+    else:
+        urls = {"node": node.url}
+    return "".join(
+        f'[[nodes]]\nid = "{name}"\nkind = "{kind}"\nurl = "{url}"\n' for name, url in urls.items()
+    )
