@@ -23,7 +23,7 @@ from nodegate.haproxy.config.firewall.sharing import HOMES, PeerGateway, Sharing
 from nodegate.haproxy.contract.headers import CHARGED, CLIENT
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from support import free_port, until
-from support.cluster.haproxy_peers import until_learned
+from support.cluster.haproxy_peers import secured, until_learned
 from support.dataplane.dataplane_support import http, resting
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
 from support.dataplane.rpc_nodes import NONCE, encoded, rpc
@@ -62,12 +62,6 @@ class Member(PolicyRig):
             return f",{status}," in server
 
         await until(has_status, what=f"the other gateway is {status}")
-
-
-def secured(folder: Path) -> Sharing:
-    pem = folder / "peers.pem"
-    pem.write_bytes(derive_pem(b"secret"))
-    return Sharing(certificate=str(pem), ca_file=str(pem), forwards=True)
 
 
 @asynccontextmanager

@@ -13,13 +13,13 @@ import pytest
 
 from nodegate.common.model import Heights
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights
-from nodegate.gateway.cluster.peers_tls import derive_pem
 from nodegate.haproxy.config.backend.server_names import server_ids
 from nodegate.haproxy.config.firewall.sharing import TIPS, PeerGateway, Sharing
 from nodegate.haproxy.runtime.socket import RuntimeSocket
 from nodegate.relay.announcements import announce_block
 from nodegate.relay.jsonrpc import hash_prefix
 from support import free_port, until
+from support.cluster.haproxy_peers import secured
 from support.dataplane.dataplane_support import server
 from support.dataplane.policy_rig import BEHIND, PolicyRig
 from support.dataplane.rpc_nodes import NONCE, encoded, responding, rpc
@@ -70,9 +70,7 @@ class Member(PolicyRig):
 
 @asynccontextmanager
 async def cluster(folder: Path, height: int, binding: str = "auto") -> AsyncIterator[list[Member]]:
-    pem = folder / "peers.pem"
-    pem.write_bytes(derive_pem(b"secret"))
-    common = Sharing(certificate=str(pem), ca_file=str(pem), forwards=True)
+    common = secured(folder)
     peers = [PeerGateway(name=name, address=f"127.0.0.1:{free_port()}") for name in "ab"]
     async with AsyncExitStack() as stack:
         members = []

@@ -1,16 +1,25 @@
-"""What HAProxy says of its peers."""
+"""HAProxy's peers: their settings, and their state."""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
 
+from nodegate.gateway.cluster.peers_tls import derive_pem
 from nodegate.haproxy.config.cluster.forwarding import CHECKS_BACKEND
+from nodegate.haproxy.config.firewall.sharing import Sharing
 from support import TEST_TIMEOUT, until
 
 LEARNED = 0x3
 """Both resynchronisations of a process are over, from its predecessor and from the others (PEERS_F_RESYNC_LOCAL
 and PEERS_F_RESYNC_REMOTE in HAProxy's source). Before that it has nothing to hand over to a successor."""
+
+
+def secured(folder: Path) -> Sharing:
+    """The settings that all gateways of a forwarding cluster have in common."""
+    pem = folder / "peers.pem"
+    pem.write_bytes(derive_pem(b"secret"))
+    return Sharing(certificate=str(pem), ca_file=str(pem), forwards=True)
 
 
 async def show_peers(runtime_socket: Path) -> str:
