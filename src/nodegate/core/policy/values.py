@@ -594,7 +594,7 @@ class ChainRules(Section):
     logs_method: MethodName | None = None
     """The method for EVM logs. Calls for new blocks go to nodes that have [indexed them](concepts/complete-logs.md)."""
     pruned_results: tuple[Text, ...] = Field((), max_length=8)
-    """Texts near the start of a result which mean that the node has pruned the data, for nodes that report this without a
+    """Strings near the start of a result which mean that the node has pruned the data, for nodes that report this without a
     JSON-RPC error. The call is then retried as after an error of the class `pruned`."""
     id_methods: tuple[MethodName, ...] = ()
     """Methods whose result is the numeric chain id. The head cache does not store another one."""

@@ -32,7 +32,7 @@ class GatewayRow(View):
     differs: tuple[str, ...] = Field(description="kinds whose policy differs from this gateway's")
     kind_files_differ: tuple[str, ...] = Field(
         (),
-        description="kinds whose file differs from this gateway's, or that only one has; *: too many to tell",
+        description="kinds whose file differs from this gateway's, or that only one has; *: too many to list",
     )
     fault: str | None = Field(description="what it could not adopt from the cluster")
     disagrees: Mapping[str, str] | None = Field(
