@@ -187,8 +187,10 @@ class Server:
         return [{"pool": pool, "client": client, **numbers} for (pool, client), numbers in counts.items()]
 
     async def maintain(self) -> None:
-        """Expire unused filters, and close connections that HAProxy would now refuse. Runs until cancelled."""
-        await asyncio.gather(keep_running(self._calls.expire), keep_running(self._admission.run))
+        """Expire unused filters, close connections that HAProxy would now refuse, and have cache entries confirmed.
+        Runs until cancelled."""
+        jobs = (self._calls.expire, self._admission.run, self._dispatcher.confirm_backlog)
+        await asyncio.gather(*map(keep_running, jobs))
 
     async def disconnect(self) -> None:
         """End gRPC streams, event streams and WebSockets, asking their clients to reconnect."""

@@ -16,7 +16,7 @@ import pytest
 from nodegate.common.model import BlockParameter, Check, Instant, Intent, Mismatch, Provider
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.relay.announcements import announce_block
-from nodegate.relay.cache import admission, rechecks, sqlite, state
+from nodegate.relay.cache import rechecks, sqlite, state, unconfirmed
 from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.jsonrpc import hash_prefix
 from support import until
@@ -111,7 +111,7 @@ def balances(count: int) -> list[dict[str, Any]]:
 
 
 async def test_the_results_of_a_batch_are_confirmed_in_one_request_and_each_by_itself() -> None:
-    calls = balances(20)
+    calls = balances(unconfirmed.FIRST_RESULTS)
     disputed = ChainNode().respond(calls[7])["result"]
     async with CacheRig() as rig:
         one, _ = await pool_of(rig, "one", "two")
@@ -125,7 +125,7 @@ async def test_the_results_of_a_batch_are_confirmed_in_one_request_and_each_by_i
 async def test_a_node_that_refuses_batches_confirms_results_one_by_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(admission, "GROUP_DELAY", 30.0)
+    monkeypatch.setattr(unconfirmed, "FIRST_RESULTS", 0)
 
     def without_batches(request: Request) -> bytes:
         if request.body.startswith(b"["):

@@ -17,7 +17,7 @@ TESTS = Path(__file__).parents[2]
 SUITES = ("quick", "extended", "consistency", "system")
 
 QUICK_SCENARIOS = (
-    "api_keys", "beacon", "cache", "cache_evidence", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
+    "api_keys", "backfills", "beacon", "cache", "cache_evidence", "dataplane", "key_mask", "overload", "policy_batches", "policy_enforcement", "policy_kinds",
     "persistent_cache", "policy_restricted", "proxies", "ready", "relay_passes", "status", "upgrade",
 )  # fmt: skip
 """The scenarios of the quick suite, all with real HAProxy. Other scenarios are extended."""

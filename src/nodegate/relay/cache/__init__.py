@@ -5,7 +5,7 @@
 An entry outlives its request and is served to all clients, so a miss is always better than a doubtful hit:
 
 - It is about a finalized block, and was returned by nodes that have passed the comparison with their pool. By default
-  it needs evidence besides one node's response (`admission`).
+  it needs evidence besides one node's response (`admission`). Until then it may be stored, but is not served (`unconfirmed`).
 - Its nodes must be trusted both when the request began and when it is stored (`store.PoolCache.accepts`), because
   trust can be withdrawn while a request is in flight.
 - Its key includes the pool's chain identity and the rules of admission. When either changes, old entries are no longer

@@ -3,7 +3,8 @@
 A result is stored once a second node has returned the same. A pool that has no second node of its own stores only blocks
 that pass the checks of `roots`. Nodes that differ are reported to the daemon.
 
-Small results wait briefly for each other, and are confirmed and stored as a group."""
+A backfill does not wait for that: apart from a sample, its results are stored as `unconfirmed`. The second node gets such
+a call when a client repeats it, or once the backfill is over (`backlog`)."""
 
 from __future__ import annotations
 
@@ -20,7 +21,7 @@ from pathlib import Path
 
 from msgspec import Raw, structs
 
-from nodegate.relay.cache import evidence, logs, reports, roots
+from nodegate.relay.cache import evidence, logs, reports, roots, unconfirmed
 from nodegate.relay.cache.calls import (
     CacheableCall,
     Finding,
@@ -41,15 +42,12 @@ from nodegate.relay.tasks import BackgroundTasks
 log = logging.getLogger("nodegate.cache")
 
 MAX_PENDING = 10_000
-"""Results that wait for evidence. Further ones are not cached."""
+"""Results for which a second node is being asked. Further ones are not cached, or stay unconfirmed."""
 
 MAX_PENDING_BYTES = 64 * 2**20
 
-GROUP_DELAY = 0.05
-"""Seconds for which a group waits for further results."""
-
 MAX_GROUP_BYTES = 65_536
-"""A group that reaches this size is complete. So a large result is confirmed alone, and at once."""
+"""A group that reaches this size is complete. So a large result is confirmed alone."""
 
 MIN_LARGE_BYTES = 4096
 """Parsing a shorter response costs next to nothing."""
@@ -73,57 +71,70 @@ _BY_TRANSACTION = ("Transaction", "TransactionByHash", "_transaction", "_get")
 
 _RUN = attrgetter("query.method", "query.path", "span")
 
-_GroupKey = tuple[int, str, str, str, frozenset[str]]
-"""The identity of the pool's state, a group's node, method and path, and the sources that have its data."""
-
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class _Group:
-    """Results of one `method` from one `node`, which the same `witnesses` can confirm."""
+    """Results of one `method` from one `node`, which the same `witnesses` can confirm in one request. `is_stored`: they
+    are unconfirmed entries."""
 
-    key: _GroupKey
     cache: PoolCache
     node: str
     method: str
-    witnesses: list[str]
-    max_candidates: int
+    witnesses: Sequence[str]
+    is_stored: bool
     candidates: list[Candidate] = field(default_factory=list)
     size: int = 0
-    timer: asyncio.TimerHandle | None = None
-    task: asyncio.Task[None] | None = None
 
 
 class Admission:
     """`directory` is the cache's."""
 
-    def __init__(self, directory: Path, nodes: Nodes) -> None:
+    def __init__(self, directory: Path, nodes: Nodes, markers: unconfirmed.Markers) -> None:
         self._directory = directory
         self._checks: defaultdict[tuple[str, str], roots.ChainChecks] = defaultdict(roots.ChainChecks)
         self._reported_at: dict[str, float] = {}  # by the dispute's key
         self._nodes = nodes
         self._witnesses = Witnesses(nodes)
+        self._sample = unconfirmed.Sample()
+        self._markers = markers
         self._heights: OrderedDict[tuple[str, str, str], int] = OrderedDict()  # of final hashes
-        self._collecting: dict[_GroupKey, _Group] = {}
-        self._pending: dict[tuple[str, str], _Group] = {}  # by pool and entry key
+        self._pending: dict[tuple[str, str], asyncio.Task[None]] = {}  # by pool and entry key
         self._pending_bytes = 0
         self._tasks = BackgroundTasks()
 
     async def close(self) -> None:
-        for group in list(self._collecting.values()):
-            self._start(group)  # which stops its timer
         await self._tasks.close()
 
     def is_pending(self, name: tuple[str, str]) -> bool:
-        """Whether the entry with this pool and key waits for evidence."""
+        """Whether a second node is being asked for the entry with this pool and key."""
         return name in self._pending
 
     async def wait_for(self, cache: PoolCache, keys: Iterable[str], node_seconds: float = 0.0) -> None:
-        """Wait briefly for those of these entries that are about to be stored. `node_seconds` is how long the first node
-        has taken, if that is known."""
+        """Wait briefly for those of these entries that are about to be stored. `node_seconds` is how long a node takes
+        for them, if that is known."""
+        if tasks := self._tasks_of(cache, keys):
+            await asyncio.wait(tasks, timeout=PENDING_WAIT + node_seconds)
+
+    async def confirm(self, cache: PoolCache, keys: Sequence[str], *, for_client: bool = True) -> bool:
+        """Ask a second node for those of these entries that are unconfirmed, and wait for the result: only briefly if
+        that is `for_client`. False if there are none."""
+        if not cache.state.is_redundant:
+            return False
+        methods = set()
+        async for node, values in cache.from_one_node([unconfirmed.KEY_PREFIX + key for key in keys]):
+            candidates = [each for value in values if (each := unconfirmed.unpack(value)) is not None]
+            methods |= {each.query.method for each in candidates}
+            self._start(cache, node, candidates, is_stored=True)
+            if not for_client and (tasks := self._tasks_of(cache, keys)):
+                await asyncio.wait(tasks)  # before further values take memory
+        if methods:
+            await self.wait_for(cache, keys, max(map(self._witnesses.usual_seconds, methods)))
+        return bool(methods)
+
+    def _tasks_of(self, cache: PoolCache, keys: Iterable[str]) -> set[asyncio.Task[None]]:
         if not self._pending:
-            return
-        if groups := {group for key in keys if (group := self._pending.get((cache.name, key)))}:
-            await asyncio.wait([self._start(group) for group in groups], timeout=PENDING_WAIT + node_seconds)
+            return set()
+        return {task for key in keys if (task := self._pending.get((cache.name, key)))}
 
     async def offer_response(
         self, cache: PoolCache, node: str, call: CacheableCall, response: bytes | bytearray
@@ -161,78 +172,79 @@ class Admission:
         return unfinalized
 
     def submit(self, cache: PoolCache, node: str, candidates: Iterable[Candidate]) -> None:
-        """Store `node`'s results later, if there is evidence for them."""
+        """Store `node`'s results: a sample once there is evidence for it, and the others as unconfirmed."""
+        now = time.monotonic()
+        sampled: list[Candidate] = []
+        deferred = []
+        for (method, _, span), run in groupby(candidates, _RUN):
+            witnesses = _witnesses_of(cache, node, method, span)
+            if not witnesses or not cache.state.is_redundant:
+                sampled += run
+            elif cache.accepts(node, method, span):
+                for candidate in run:
+                    if self._sample.takes(cache.name, method, now):
+                        sampled.append(candidate)
+                    else:
+                        deferred.append(candidate)
+        self._start(cache, node, sampled, is_stored=False)
+        if deferred:
+            height = max(each.span.last for each in deferred)
+            cache.put([node], height, list(map(unconfirmed.pack, deferred)))
+            self._markers.mark(cache.name)
+
+    def _start(
+        self, cache: PoolCache, node: str, candidates: Iterable[Candidate], *, is_stored: bool
+    ) -> None:
+        """Have `node`'s results confirmed and stored, in as few requests as possible."""
+        groups: dict[tuple[str, str, tuple[str, ...]], tuple[_Group, asyncio.Task[None]]] = {}
         for (method, path, span), run in groupby(candidates, _RUN):
-            sources = cache.coverage.sources(method, span)
-            if node in sources:
-                self._add(cache, (id(cache.state), node, method, path, sources), run)
-
-    def _add(self, cache: PoolCache, key: _GroupKey, candidates: Iterable[Candidate]) -> None:
-        pending = self._pending
-        for candidate in candidates:
-            entry = candidate.entry
-            name = cache.name, entry.key
-            size = len(entry.value) + len(entry.request)
-            if (
-                name in pending
-                or len(pending) >= MAX_PENDING
-                or self._pending_bytes + size > MAX_PENDING_BYTES
-            ):
+            if (witnesses := _witnesses_of(cache, node, method, span)) is None:
                 continue
-            group = self._collecting.get(key) or self._new_group(cache, key, candidate.query)
-            group.candidates.append(candidate)
-            group.size += size
-            pending[name] = group
-            self._pending_bytes += size
-            if group.size >= MAX_GROUP_BYTES or len(group.candidates) >= group.max_candidates:
-                self._start(group)
-
-    def _new_group(self, cache: PoolCache, key: _GroupKey, query: Query) -> _Group:
-        _, node, method, _, sources = key
-        # REST has no batches, and one call for logs may keep a node busy for seconds.
-        goes_alone = query.target or method == logs.METHOD
-        group = _Group(
-            key=key,
-            cache=cache,
-            node=node,
-            method=method,
-            witnesses=[other for other in _others(cache, node) if other in sources],
-            max_candidates=1 if goes_alone else cache.state.max_batch,
-        )
-        group.timer = asyncio.get_running_loop().call_later(GROUP_DELAY, self._start, group)
-        self._collecting[key] = group
-        return group
-
-    def _start(self, group: _Group) -> asyncio.Task[None]:
-        """The task that confirms and stores the group, which takes no further results."""
-        if group.task is None:
-            del self._collecting[group.key]
-            if group.timer is not None:
-                group.timer.cancel()
-            group.task = self._tasks.start(self._admit(group))
-        return group.task
+            key = method, path, witnesses
+            for candidate in run:
+                name = cache.name, candidate.entry.key
+                size = len(candidate.entry.value) + len(candidate.entry.request)
+                is_full = len(self._pending) >= MAX_PENDING or self._pending_bytes + size > MAX_PENDING_BYTES
+                if name in self._pending or is_full:
+                    continue
+                if key not in groups or _is_complete(groups[key][0]):
+                    group = _Group(
+                        cache=cache, node=node, method=method, witnesses=witnesses, is_stored=is_stored
+                    )
+                    groups[key] = group, self._tasks.start(self._admit(group))  # it runs after this method
+                group, self._pending[name] = groups[key]
+                group.candidates.append(candidate)
+                group.size += size
+                self._pending_bytes += size
 
     async def _admit(self, group: _Group) -> None:
         cache = group.cache
-        undecided = group.candidates
+        keys = [each.entry.key for each in group.candidates]
         try:
-            for witness in self._witnesses.choose(group.witnesses, group.method):
-                found: defaultdict[Testimony, list[Candidate]] = defaultdict(list)
-                testimonies = await self._witnesses.ask(cache, witness, undecided)
-                for candidate, testimony in zip(undecided, testimonies, strict=True):
-                    found[testimony].append(candidate)
-                await self._store(cache, [group.node, witness], found[Testimony.CONFIRMS])
-                if differing := found[Testimony.DIFFERS]:
-                    await self._report(cache, [group.node, witness], differing[0])
-                undecided = found[Testimony.NO_RESULT]
-                if not undecided:
-                    return
-            alone = [each for each in undecided if _needs_no_witness(cache, each)]
-            await self._store(cache, [group.node], [each for each in alone if await self._fits(group, each)])
+            await self._store_confirmed(group)
+            if group.is_stored:
+                cache.discard(unconfirmed.KEY_PREFIX + key for key in keys)
         finally:
-            for candidate in group.candidates:
-                del self._pending[cache.name, candidate.entry.key]
+            for key in keys:
+                del self._pending[cache.name, key]
             self._pending_bytes -= group.size
+
+    async def _store_confirmed(self, group: _Group) -> None:
+        cache = group.cache
+        undecided = group.candidates
+        for witness in self._witnesses.choose(group.witnesses, group.method):
+            found: defaultdict[Testimony, list[Candidate]] = defaultdict(list)
+            testimonies = await self._witnesses.ask(cache, witness, undecided)
+            for candidate, testimony in zip(undecided, testimonies, strict=True):
+                found[testimony].append(candidate)
+            await self._store(cache, [group.node, witness], found[Testimony.CONFIRMS])
+            if differing := found[Testimony.DIFFERS]:
+                await self._report(cache, [group.node, witness], differing[0])
+            undecided = found[Testimony.NO_RESULT]
+            if not undecided:
+                return
+        alone = [each for each in undecided if _needs_no_witness(cache, each)]
+        await self._store(cache, [group.node], [each for each in alone if await self._fits(group, each)])
 
     async def _fits(self, group: _Group, candidate: Candidate) -> bool:
         """Whether a result passes the checks against its block's hashes that work on this chain."""
@@ -332,6 +344,20 @@ def is_likely_stored(cache: PoolCache, method: str) -> bool:
 def _others(cache: PoolCache, node: str) -> list[str]:
     """The other sources that can be asked free of charge."""
     return [name for name, source in cache.state.sources.items() if name != node and not source.is_provider]
+
+
+def _witnesses_of(cache: PoolCache, node: str, method: str, span: Span) -> tuple[str, ...] | None:
+    """The nodes that can confirm such a result of `node`. None if that is not trusted with it."""
+    sources = cache.coverage.sources(method, span)
+    if node not in sources:
+        return None
+    return tuple(other for other in _others(cache, node) if other in sources)
+
+
+def _is_complete(group: _Group) -> bool:
+    # REST has no batches, and one call for logs may keep a node busy for seconds.
+    goes_alone = group.method == logs.METHOD or bool(group.candidates[0].query.target)
+    return goes_alone or group.size >= MAX_GROUP_BYTES or len(group.candidates) >= group.cache.state.max_batch
 
 
 def _can_store(cache: PoolCache, node: str) -> bool:

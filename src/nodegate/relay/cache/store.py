@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping, Sequence, Set
+from collections import defaultdict
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
@@ -12,7 +13,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from nodegate.relay.cache.anchors import Anchors
-from nodegate.relay.cache.backend import MAX_REQUEST_CHARS, Backend, Origin
+from nodegate.relay.cache.backend import MAX_REQUEST_CHARS, Backend, Origin, Stored, node_id_of
 from nodegate.relay.cache.compression import MAX_VALUE_BYTES, Compressed
 from nodegate.relay.cache.coverage import Coverage
 from nodegate.relay.cache.logs import Span
@@ -20,6 +21,7 @@ from nodegate.relay.cache.reader import Reader
 from nodegate.relay.cache.sqlite import SqliteBackend
 from nodegate.relay.cache.state import CacheState, Location, PoolState, StateFile
 from nodegate.relay.cache.writer import Writer
+from nodegate.relay.jsonrpc import Buffer
 
 MAX_KNOWN_SOURCES = 10_000
 """Combinations of nodes and anchor whose check is remembered until the state changes."""
@@ -134,9 +136,7 @@ class PoolCache:
         if not keys:
             return {}
         full = [self._prefix + key for key in keys]
-        if pending := self._writer.pending_keys & set(full):
-            await self._writer.flush(pending)
-        rows = await self._reader.get(full)
+        rows = await self._read(full)
         origins = {(row.node, row.anchor) for row in rows if row}
         if not origins:
             return {}
@@ -150,6 +150,29 @@ class PoolCache:
                 used.append(full_key)
         self._writer.mark_used(used)
         return found
+
+    async def from_one_node(self, keys: Sequence[str]) -> AsyncIterator[tuple[str, list[Buffer]]]:
+        """The values of those entries that one of the sources has returned, with its id, as many at a time as one read
+        loads. They must not be served."""
+        remaining = [self._prefix + key for key in keys]
+        while remaining:
+            rows = [
+                (key, row)
+                for key, row in zip(remaining, await self._read(remaining), strict=True)
+                if row is not None and self._is_source(row.node)
+            ]
+            if not rows:
+                return
+            anchors = await self._store._anchors.on_chain(
+                self.name, self.state, {row.anchor for _, row in rows}
+            )
+            remaining = [key for key, row in rows if row.value is None]
+            by_node: defaultdict[str, list[Buffer]] = defaultdict(list)
+            for key, row in rows:
+                if row.value and row.anchor in anchors and (value := Compressed(key, row.value).decompress()):
+                    by_node[node_id_of(row.node)].append(value)
+            for node, values in by_node.items():
+                yield node, values
 
     async def keys_between(self, low: str, high: str, limit: int) -> list[str]:
         first = self._prefix + low
@@ -202,8 +225,21 @@ class PoolCache:
     async def remove(self, entry: Compressed) -> None:
         await self._writer.remove(entry.key)
 
+    def discard(self, keys: Iterable[str]) -> None:
+        """Delete these entries with the next write."""
+        self._writer.discard(self._prefix + key for key in keys)
+
     def count(self, *, hits: int = 0, misses: int = 0) -> None:
         self._writer.count(self.name, hits, misses)
+
+    async def _read(self, full_keys: Sequence[str]) -> Sequence[Stored | None]:
+        if pending := self._writer.pending_keys & set(full_keys):
+            await self._writer.flush(pending)
+        return await self._reader.get(full_keys)
+
+    def _is_source(self, label: str) -> bool:
+        source = self.state.sources.get(node_id_of(label))
+        return source is not None and source.label == label and label not in self.settings.purging
 
     async def _check(self, origins: Collection[tuple[str, str]]) -> None:
         """Add to `_sources` those pairs of nodes and anchor that are trusted, and on the pool's chain."""

@@ -58,6 +58,7 @@ class Witnesses:
         )
         self._failed_at: dict[tuple[str, str], float] = {}  # by node and method
         self._batch_failed_at: dict[str, float] = {}  # by node
+        self._seconds: dict[str, float] = {}  # by method: what its last request for evidence took
         self._comparing = asyncio.Lock()  # a parsed result takes many times its size
 
     def choose(self, nodes: Iterable[str], method: str) -> list[str]:
@@ -69,9 +70,14 @@ class Witnesses:
         count = 1 if method == logs.METHOD else MAX_WITNESSES
         return ordered[:count]
 
+    def usual_seconds(self, method: str) -> float:
+        """How long a second node takes for this method; 0 if that is unknown."""
+        return self._seconds.get(method, 0.0)
+
     async def ask(self, cache: PoolCache, node: str, candidates: Sequence[Candidate]) -> list[Testimony]:
         """What `node` says about each candidate. Several candidates go in one batch."""
-        takes_batches = self._batch_failed_at.get(node, -math.inf) < time.monotonic() - FAILURE_MEMORY
+        started = time.monotonic()
+        takes_batches = self._batch_failed_at.get(node, -math.inf) < started - FAILURE_MEMORY
         agreements = None
         if len(candidates) > 1 and takes_batches:
             agreements = await self._ask_in_batch(cache, node, candidates)
@@ -79,8 +85,11 @@ class Witnesses:
             agreements = [await self._ask_alone(cache, node, candidates[0])]
         if agreements is None:
             agreements = await asyncio.gather(*(self._ask_alone(cache, node, each) for each in candidates))
+        method = candidates[0].query.method
         if Testimony.NO_RESULT in agreements:
-            self._failed_at[node, candidates[0].query.method] = time.monotonic()
+            self._failed_at[node, method] = time.monotonic()
+        else:
+            self._seconds[method] = time.monotonic() - started
         return agreements
 
     async def fetch(self, cache: PoolCache, node: str, query: Query) -> bytes | None:

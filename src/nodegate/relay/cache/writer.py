@@ -71,10 +71,12 @@ def _last_deletion(directory: Path) -> float:
 
 @dataclass(slots=True)
 class _Group:
-    """`entries` has the origin and the value by key. Those in `uncompressed` are not frames yet."""
+    """`entries` has the origin and the value by key. Those in `uncompressed` are not frames yet. `discarded` are keys to
+    delete first."""
 
     entries: dict[str, tuple[Origin, bytes]] = field(default_factory=dict)
     uncompressed: set[str] = field(default_factory=set)
+    discarded: list[str] = field(default_factory=list)
     size: int = 0
     written: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -119,10 +121,19 @@ class Writer:
         for key, origin, value in rows:
             self._queue_entry(key, origin, value)
 
-    def _queue_entry(self, key: str, origin: Origin, value: bytes) -> None:
+    def discard(self, keys: Iterable[str]) -> None:
+        """Queue the deletion of entries that have been written."""
+        self._open_group().discarded += keys
+
+    def _open_group(self) -> _Group:
         if not self._queue or self._queue[-1].size >= MAX_GROUP_BYTES:
             self._queue.append(_Group())
-        group = self._queue[-1]
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write_groups())
+        return self._queue[-1]
+
+    def _queue_entry(self, key: str, origin: Origin, value: bytes) -> None:
+        group = self._open_group()
         if len(value) <= MAX_INLINE_BYTES:
             value = compress(key, value)
             group.uncompressed.discard(key)
@@ -135,8 +146,6 @@ class Writer:
         self._pending_bytes += size
         if group.size >= MAX_GROUP_BYTES:
             self._urgent.set()
-        if self._writing is None:
-            self._writing = asyncio.create_task(self._write_groups())
 
     async def flush(self, keys: Iterable[str]) -> None:
         """Write these pending entries now, and wait briefly for that. So a hit always comes from the backend, where
@@ -180,6 +189,8 @@ class Writer:
 
     def _write(self, group: _Group) -> None:
         """Runs in the thread. A deletion that began while an entry waited may be meant for it, and has missed it."""
+        if group.discarded:
+            self._backend.remove(group.discarded)
         deleted = set(self._older_than_deletion(group))
         rows = []
         for key, (origin, value) in group.entries.items():

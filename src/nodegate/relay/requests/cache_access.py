@@ -76,8 +76,10 @@ class CacheAccess(Struct):
         return self.result_in(entry, call)
 
     async def reserved_entry(self, key: str, reservation: Reservation) -> Compressed | None:
-        """The entry, if there is one, and memory for its value."""
+        """The entry, if there is one or a second node now confirms it, and memory for its value."""
         entry = await self.cache.get_one(key)
+        if entry is None and await self.admission.confirm(self.cache, [key]):
+            entry = await self.cache.get_one(key)
         if entry is not None and entry.size > SMALL_RESPONSE_BYTES:
             try:
                 await reservation.grow(entry.size)

@@ -82,12 +82,21 @@ class CachedBatch:
         if cache.state.jsonrpc_1:
             calls = [call for call in calls if self._access.can_hit(call)]
         keys = [call.key for call in calls]
-        await self._access.admission.wait_for(cache, keys)
-        if cache.settings.combine_log_ranges:
-            for call in calls:
+        admission = self._access.admission
+        await admission.wait_for(cache, keys)
+        hits = await self._find(calls)
+        if len(hits) < len(calls):
+            found = {call.key for call in hits}
+            if await admission.confirm(cache, [key for key in keys if key not in found]):
+                hits = await self._find(calls)
+        return hits
+
+    async def _find(self, calls: Sequence[CacheableCall]) -> list[CacheableCall]:
+        if self._access.cache.settings.combine_log_ranges:
+            for call in (each for each in calls if each.id not in self._logs):
                 if (found := await read_segments(self._access, call, self._sender.reservation)) is not None:
                     self._logs[call.id] = found
-        await self._load(keys)
+        await self._load([call.key for call in calls])
         return [call for call in calls if call.key in self._entries or call.id in self._logs]
 
     async def _load(self, keys: Sequence[str]) -> None:

@@ -69,6 +69,7 @@ class Dispatcher:
         ranges = BlockRanges()
         finality = FinalityTags()
         self._finalized = FinalizedRequests(paths, self._validator, ranges)
+        self.confirm_backlog = self._finalized.confirm_backlog
         batches = Batches(gateway, self._validator, self._finalized, ranges, finality)
         members = MembersFile(paths.members)
         self._broadcasts = Broadcasts(paths.reads_socket, members)

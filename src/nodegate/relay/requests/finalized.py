@@ -10,7 +10,7 @@ from http import HTTPStatus
 
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.relay.cache import logs
+from nodegate.relay.cache import backlog, logs
 from nodegate.relay.cache.admission import Admission
 from nodegate.relay.cache.anchors import Anchors
 from nodegate.relay.cache.calls import (
@@ -27,6 +27,7 @@ from nodegate.relay.cache.nodes import Nodes
 from nodegate.relay.cache.rechecks import Rechecks
 from nodegate.relay.cache.state import cache_directory
 from nodegate.relay.cache.store import Entry, Store
+from nodegate.relay.cache.unconfirmed import Markers
 from nodegate.relay.cache.witnesses import Candidate
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import Call, result_response
@@ -54,7 +55,8 @@ class FinalizedRequests:
         self._nodes = Nodes(paths.evidence_socket)
         self._anchors = Anchors(self._nodes)
         self._store = Store(directory, self._anchors)
-        self._admission = Admission(directory, self._nodes)
+        self._markers = Markers(directory)
+        self._admission = Admission(directory, self._nodes, self._markers)
         self._rechecks = Rechecks(directory, self._nodes)
         self._coalescer = Coalescer(self._admission)
         self._envelopes = Envelopes()
@@ -64,6 +66,10 @@ class FinalizedRequests:
     async def close(self) -> None:
         for part in (self._admission, self._rechecks, self._anchors, self._nodes, self._store):
             await part.close()
+
+    async def confirm_backlog(self) -> None:
+        """Runs until cancelled."""
+        await backlog.confirm_forever(self._store, self._admission, self._markers)
 
     async def handle(self, sender: Sender, request: ParsedRequest) -> None:
         if not request.calls:
@@ -219,6 +225,8 @@ async def _read_hit(sender: Sender, access: CacheAccess, call: CacheableCall) ->
     """The response to a call, if the cache has all of its result."""
     if access.cache.settings.combine_log_ranges and _is_range(call):
         parts = await read_segments(access, call, sender.reservation)
+        if parts is None and await access.admission.confirm(access.cache, [call.key]):
+            parts = await read_segments(access, call, sender.reservation)
         if parts is None:
             return None
         return result_response(call.id, *parts)
