@@ -1,4 +1,4 @@
-"""The pools that have third parties, as the daemon publishes them for the relay: their nodes, and whom to trust."""
+"""What the daemon publishes for the relay about pools of third parties or providers: their nodes, and whom to trust."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from nodegate.common.model.trust import Trust
 
 class Members(msgspec.Struct, frozen=True, kw_only=True):
     """One pool. `servers` has HAProxy's name for each node in service, by id, and `backups` are those of them on standby.
-    The default has no third parties."""
+    The default has no third parties. `spares_calls`: only providers serve it, so each call has a price."""
 
     trust: Trust = msgspec.field(default_factory=Trust)
     servers: dict[str, str] = {}
     backups: frozenset[str] = frozenset()
+    spares_calls: bool = False
 
     def node_of(self, server: str) -> str:
         """The id of the node that has this name in HAProxy; "" if it is not in service."""

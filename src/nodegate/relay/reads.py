@@ -195,6 +195,10 @@ class NodeClient:
             return Response(response.headers.get(NODE, ""), responder, bytes(content))
         return Response()
 
+    def server_of(self, node: int | str) -> int | str:
+        """The server that a number has last led to, or else `node` itself."""
+        return self._servers.get(node % NODE_NUMBERS, node) if isinstance(node, int) else node
+
     def _remember_server(self, number: int, server: str) -> None:
         self._servers[number % NODE_NUMBERS] = server
 

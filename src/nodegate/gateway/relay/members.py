@@ -1,23 +1,32 @@
-"""Publishes the pools that have third parties for the relay (`nodegate.relay.members`)."""
+"""Publishes the pools of third parties or providers for the relay (`nodegate.relay.members`)."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
 
 from nodegate.common.errors import Unavailable
-from nodegate.common.model import FleetHealth, Routing
+from nodegate.common.model import Node, Routing, by_pool
 from nodegate.common.model.lanes import backend_name
 from nodegate.common.systemfile.private import write_private
+from nodegate.core.facts import ReconcileFacts
 from nodegate.haproxy.config.backend.server_names import server_name
 from nodegate.relay.members import Members
 
 
-def members_of(health: FleetHealth, routing: Routing) -> dict[str, Members]:
-    pools = {}
-    for pool, view in health.pools.items():
+def members_of(facts: ReconcileFacts, routing: Routing) -> dict[str, Members]:
+    with_providers = {node.pool for node in facts.inventory.nodes if node.is_provider}
+    pools = {
+        pool: Members(spares_calls=True)
+        for pool, nodes in by_pool(
+            each for each in facts.inventory.nodes if each.pool in with_providers
+        ).items()
+        if _serve_only_providers(nodes, routing) and not facts.settings.pool(pool).check_log_index
+    }
+    for pool, view in facts.health.pools.items():
         trust = view.trust
         if trust.owners:
             # A safety check may keep a stalled node in service, but it must not be followed or believed.
@@ -32,6 +41,14 @@ def members_of(health: FleetHealth, routing: Routing) -> dict[str, Members]:
     return pools
 
 
+def _serve_only_providers(nodes: Iterable[Node], routing: Routing) -> bool:
+    tiers: dict[bool, list[Node]] = {False: [], True: []}
+    for node in nodes:
+        if (server := routing.servers.get((backend_name(node.pool), node.id))) and server.is_up:
+            tiers[server.backup].append(node)
+    return all(node.is_provider for node in tiers[False] or tiers[True])
+
+
 class MembersPublisher:
     """`faults` explains why the file cannot be written; the next call retries."""
 
@@ -40,9 +57,9 @@ class MembersPublisher:
         self._published: dict[str, Members] | None = None
         self.faults: tuple[str, ...] = ()
 
-    async def publish(self, health: FleetHealth, routing: Routing) -> None:
+    async def publish(self, facts: ReconcileFacts, routing: Routing) -> None:
         """Call this before HAProxy gets the `routing`, so that the relay never takes a new node for a trusted one."""
-        pools = members_of(health, routing)
+        pools = members_of(facts, routing)
         if pools == self._published:
             return
         try:

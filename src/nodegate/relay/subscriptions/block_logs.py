@@ -71,7 +71,7 @@ class BlockLogs:
         self._has_receipts = False  # any node has returned some
         # By third party's node: the height at which it was last found late.
         self._late_at: dict[str, int] = {}
-        self._no_receipts_until: dict[int | str, float] = {}
+        self._no_receipts_until: dict[int | str, float] = {}  # by server, since each poll has a new number
 
     async def complete(self, block: Block) -> list[Log]:
         """All logs of a block, from the first node that has them. Raises Unavailable."""
@@ -82,9 +82,19 @@ class BlockLogs:
         return logs
 
     async def _complete_at(self, block: Block, node: int) -> list[Log] | None:
-        indexed, (has_receipts, in_receipts) = await asyncio.gather(
-            self._logs({"blockHash": block.hash}, node), self._receipts(block, node)
-        )
+        fetching = self._logs({"blockHash": block.hash}, node)
+        if self._reads.spares_calls:
+            indexed = await fetching
+            if (
+                indexed is not None
+                and block.bloom
+                and not await asyncio.to_thread(contradicts_bloom, block, indexed)
+            ):
+                self._note(block, node, is_complete=True)
+                return indexed
+            has_receipts, in_receipts = await self._receipts(block, node)
+        else:
+            indexed, (has_receipts, in_receipts) = await asyncio.gather(fetching, self._receipts(block, node))
         if in_receipts is not None:
             # Some chains have logs outside of receipts, so those from eth_getLogs come first.
             return max(indexed or [], in_receipts, key=len)
@@ -148,7 +158,7 @@ class BlockLogs:
     async def _receipts(self, block: Block, node: int | str) -> tuple[bool, list[Log] | None]:
         """Whether a node offers the block's receipts, and their logs if it has all of them already."""
         now = asyncio.get_running_loop().time()
-        if not block.transactions or now < self._no_receipts_until.get(node, 0.0):
+        if not block.transactions or now < self._no_receipts_until.get(self._reads.server_of(node), 0.0):
             return False, None
         response = await self._reads.request("eth_getBlockReceipts", [block.hash], node)
         result = _result_of(response)
@@ -163,7 +173,7 @@ class BlockLogs:
             self._no_receipts_until = {
                 each: until for each, until in self._no_receipts_until.items() if until > now
             }
-            self._no_receipts_until[node] = now + NO_RECEIPTS_TTL
+            self._no_receipts_until[self._reads.server_of(node)] = now + NO_RECEIPTS_TTL
         has_failed = outcome is CallOutcome.INTERNAL
         return outcome in _NOT_YET or (has_failed and self._has_receipts), None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import islice
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model.blooms import parse_bloom
@@ -26,7 +27,7 @@ _BODY_FIELDS = frozenset({"transactions", "uncles", "withdrawals", "size", "tota
 class Block:
     """`header` is the JSON that `newHeads` subscribers get. `hashes` concatenates the `hash_prefix` of the
     block's hash and of its known transactions' hashes. `transactions` is their number, and like `bloom` None if unknown.
-    An unknown `timestamp` is 0."""
+    An unknown `timestamp` is 0. A header alone shows by `used_gas` whether there are any transactions."""
 
     hash: str
     parent: str
@@ -36,6 +37,7 @@ class Block:
     transactions: int | None = None
     bloom: int | None = None
     timestamp: int = 0
+    used_gas: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +80,7 @@ def parse_block(document: object) -> Block:
             transactions=transaction_count,
             bloom=parse_bloom(document.get("logsBloom")),
             timestamp=optional_quantity(document.get("timestamp")) or 0,
+            used_gas=optional_quantity(document.get("gasUsed")) != 0,
         )
     except (KeyError, TypeError, ValueError) as error:
         raise Malformed(f"a block has no usable hash, parentHash or number: {error}") from error
@@ -96,6 +99,10 @@ class Chain:
     def head(self) -> Block | None:
         """The newest block, None before the first one."""
         return next(reversed(self._blocks.values()), None)
+
+    def timestamps(self, count: int) -> list[int]:
+        """Those of the newest blocks."""
+        return [block.timestamp for block in islice(reversed(self._blocks.values()), count)]
 
     def __contains__(self, block: Block) -> bool:
         return block.hash in self._blocks

@@ -1,6 +1,9 @@
 """Follows a pool's chain, and publishes new blocks and logs to its feed. Each second it polls the next node for its
 head, so that a stalled node is not trusted for long. A node with a WebSocket also pushes its heads at once. A reorg
-is followed only when most nodes have it."""
+is followed only when most nodes have it.
+
+Where only providers serve, a block should cost two calls at most. So a poll waits until a block is due (`polling`), a
+pushed head is taken as it is, and a head that extends the chain gets no second opinion."""
 
 from __future__ import annotations
 
@@ -20,6 +23,7 @@ from nodegate.relay.announcements import announce_block
 from nodegate.relay.guards import Guards
 from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
+from nodegate.relay.subscriptions import polling
 from nodegate.relay.subscriptions.block_logs import BlockLogs
 from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
 from nodegate.relay.subscriptions.feed import Feed
@@ -27,7 +31,7 @@ from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
 from nodegate.relay.subscriptions.node_socket import NodeSocket, PendingPoller
 from nodegate.relay.subscriptions.sources import Sources
-from nodegate.relay.subscriptions.topics import Topic
+from nodegate.relay.subscriptions.topics import HEADS, Topic
 from nodegate.relay.tasks import cancel_all
 
 log = logging.getLogger("nodegate.subscriptions")
@@ -75,6 +79,7 @@ class Follower:
         self._turn = 0  # number of the node that was polled last
         self._jumps = 0  # consecutive heads that could not be linked to the chain
         self._unopposed_until = 0.0  # loop time
+        self._poll_due_at = 0.0  # loop time, where calls are spared
         self._offering = asyncio.Lock()
         self._first_poll = asyncio.Lock()
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
@@ -118,12 +123,23 @@ class Follower:
 
     async def _watch(self) -> None:
         while True:
-            await asyncio.sleep(POLL_INTERVAL)
+            await self._until_poll_is_due()
             if self.feed.has_subscribers:
                 with suppress(Unavailable):
                     await self._poll()
             elif not self._first_poll.locked() and not self._offering.locked():
                 self.chain = Chain()  # no subscriber needs the blocks in between
+
+    async def _until_poll_is_due(self) -> None:
+        await asyncio.sleep(POLL_INTERVAL)
+        clock = asyncio.get_running_loop().time
+        while (left := self._poll_due_at - clock()) > 0:
+            if not self.feed.has_subscribers or not self.reads.spares_calls:
+                return
+            await asyncio.sleep(min(left, POLL_INTERVAL))
+
+    def _block_time(self) -> float:
+        return polling.block_time(self.chain.timestamps(polling.RECENT_BLOCKS))
 
     async def _review_logs(self) -> None:
         while True:
@@ -132,22 +148,31 @@ class Follower:
 
     async def _poll(self) -> None:
         self._turn += 1
+        started = asyncio.get_running_loop().time()
         number, result = await self.reads.call("eth_getBlockByNumber", ["latest", False], self._turn)
         try:
             head = parse_block(result)
             self._jumps = self._jumps + 1 if self.chain.is_jump(head) else 0
-            if await self._offer(head, number):
-                self._socket.missed += 1
+            is_new = await self._offer(head, number)
         except Malformed as error:
             raise Unavailable(f"pool {self.reads.pool}: {error}") from error
+        self._socket.missed += is_new
+        # A head that is not on the chain yet needs further polls.
+        has_socket = self._socket.delivers(Topic(HEADS)) and head in self.chain and not self._socket.missed
+        delay = polling.delay_after_poll(self._block_time(), found_block=is_new, has_socket=has_socket)
+        self._poll_due_at = started + delay
 
     async def _on_pushed_head(self, head: Block, number: int) -> None:
         """Handle a head that node `number` pushed over its WebSocket. Raises like `_offer`."""
-        if head not in self.chain:
+        if self.reads.spares_calls:
+            head = replace(head, transactions=int(head.used_gas))  # a lower bound
+        elif head not in self.chain:
             number, result = await self._fetch_announced(head, number)
             full = parse_block(result)
             head = replace(head, hashes=full.hashes, transactions=full.transactions, bloom=full.bloom)
-        await self._offer(head, number)
+        if await self._offer(head, number):
+            now = asyncio.get_running_loop().time()
+            self._poll_due_at = now + polling.delay_after_push(self._block_time())
 
     async def _fetch_announced(self, head: Block, number: int) -> tuple[int, object]:
         """(node number, block) of an announced block, which some nodes serve a moment late. Raises Unavailable."""
@@ -256,7 +281,7 @@ class Follower:
             if published.number != first.number:  # one side has no block at the other's height
                 votes += await self._hashes_at(published.number)
             return votes[first.hash] <= votes[published.hash]
-        if not await self._is_contradicted(head, number):
+        if self.reads.spares_calls or not await self._is_contradicted(head, number):
             return False
         votes = await self._hashes_at(head.number)
         return votes[head.hash] < max(votes.values(), default=0)

@@ -27,6 +27,9 @@ RECONNECT_DELAY = 1.0
 REFUSED_RECONNECT_DELAY = 30.0
 """Seconds before reconnecting: normally, and after `MAX_ATTEMPTS` refusals."""
 
+SPARING_FACTOR = 120
+"""Where only providers serve, the latter is this many times as long: a provider may count each refusal as a call."""
+
 MAX_ATTEMPTS = 20
 """Nodes to try in turn. Some repeat, because HAProxy may map several numbers to one node."""
 
@@ -93,7 +96,10 @@ class NodeSocket:
                     delay = REFUSED_RECONNECT_DELAY if self._refused else 0.0
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
                 log.debug("pool %s: lost the WebSocket to a node: %s", self._reads.pool, error)
-            await asyncio.sleep(delay)
+            for _ in range(SPARING_FACTOR):
+                await asyncio.sleep(delay)
+                if not self._refused or not self._reads.spares_calls:
+                    break
             self._refused = False
 
     async def _receive(self, number: int) -> None:

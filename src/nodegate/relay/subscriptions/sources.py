@@ -49,6 +49,10 @@ class Sources(NodeClient):
     def trust(self) -> Trust:
         return self.members().trust
 
+    @property
+    def spares_calls(self) -> bool:
+        return self.members().spares_calls
+
     def third_party_at(self, node: int | str) -> str | None:
         """The id of the node with this server name, unless it is trusted. "" if it is not in service."""
         if isinstance(node, int):

@@ -153,3 +153,16 @@ async def test_a_bloom_for_logs_that_never_arrive_ends_subscriptions_once_and_ag
     await logs.review()
     assert pool.gaps == 2
     assert logs.trusts_evidence
+
+
+async def test_a_node_without_receipts_is_remembered_under_each_of_its_numbers(
+    pool: Pool, logs: BlockLogs
+) -> None:
+    pool.logs = LOGS
+    for number in (1, 2):
+        logs._reads._remember_server(number, "1 node")
+    logs._reads.best = 1
+    await logs.complete(BLOCK)
+    pool.receipts = {"result": None}  # which would make the logs incomplete
+    logs._reads.best = 2
+    assert await logs.complete(BLOCK) == LOGS
