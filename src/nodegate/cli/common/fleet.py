@@ -10,11 +10,11 @@ from rich.text import Text
 from nodegate.cli.common.output import Listing, ago, latency, number
 from nodegate.common.model import Intent, Source, Status
 from nodegate.common.settings.labels import format_labels
-from nodegate.core.views.formats import named_chain, owner_text, ownership_text, span
+from nodegate.core.views.formats import money, named_chain, owner_text, ownership_text, span
 
 if TYPE_CHECKING:
     from nodegate.core.views.costs import NodeCosts
-    from nodegate.core.views.models import NodeDetail, NodeRow, PoolRow
+    from nodegate.core.views.models import NodeDetail, NodeRow, PoolRow, UsageView
 
 STYLES: Mapping[Status, str] = {
     Status.UP: "green",
@@ -152,16 +152,23 @@ def _owner_facts(node: NodeDetail) -> dict[str, str]:
     return facts
 
 
+def _usage_facts(usage: UsageView) -> dict[str, str]:
+    facts = {}
+    for name, calls in (("calls", usage), ("clients' calls", usage.clients), ("gateway's calls", usage.own)):
+        if calls is not None:
+            facts[name] = f"{calls.today:,} today, {calls.this_month:,} this month"
+    _, _, cost_today, cost_this_month = usage.texts
+    facts["quota left"] = ", ".join(quota.text for quota in usage.quotas)
+    facts["cost"] = cost_today and f"{cost_today} today, {cost_this_month} this month"
+    if (month := usage.projection) is not None:
+        calls_text = f"{month.calls:,} calls this month ({month.own_calls:,} by the gateway)"
+        facts["projection"] = ", ".join(filter(None, (calls_text, money(month.cost, usage.currency))))
+    return facts
+
+
 def node_facts(node: NodeDetail) -> dict[str, object]:
     probe = node.observed
-    usage = {}
-    if node.usage is not None:
-        today, this_month, cost_today, cost_this_month = node.usage.texts
-        usage = {
-            "calls": f"{today} today, {this_month} this month",
-            "quota left": ", ".join(quota.text for quota in node.usage.quotas),
-            "cost": cost_today and f"{cost_today} today, {cost_this_month} this month",
-        }
+    usage = {} if node.usage is None else _usage_facts(node.usage)
     facts: dict[str, object] = {
         "id": node.id,
         **({} if node.alias is None else {"clients see": node.alias}),

@@ -157,7 +157,7 @@ class Snapshot:
     `inventory` is None until the first registry read. `registry_error` and `haproxy_error` describe current failures;
     the last good inventory and running state are kept meanwhile. `refused` lists the changes that HAProxy rejected in
     this reconciliation, `storage_faults` the current write errors. `websockets` counts connections to out-of-service
-    nodes, by node id. `usage` is provider usage, as in `ProviderState`. `ready` is True once a plan has been applied.
+    nodes, by node id. `usage` and `usage_rates` are as in `ProviderState`. `ready` is True once a plan has been applied.
     With `awaits_cluster`, HAProxy gets no nodes, because this gateway has never had the cluster's state.
     """
 
@@ -174,6 +174,7 @@ class Snapshot:
     running: Running | None = None
     websockets: Mapping[str, int] = field(default_factory=dict)
     usage: Mapping[str, Usage] = field(default_factory=dict)
+    usage_rates: Mapping[str, float] = field(default_factory=dict)
     calls: CallStats = field(default_factory=dict)
     rescues: Rescues = field(default_factory=Rescues)
     validator_registrations: Mapping[str, NodeRegistrations] = field(default_factory=dict)

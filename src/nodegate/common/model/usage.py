@@ -102,6 +102,14 @@ class Usage:
         return Usage(day=usage.day, today=usage.today + calls, this_month=usage.this_month + calls)
 
 
+OWN_CALLS = "(own)"
+"""In place of a method: the calls of any method that the gateway itself has made."""
+
+
+def own_calls_key(node_id: str) -> str:
+    return f"{node_id}/{OWN_CALLS}"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CallCounts:
     """Calls that HAProxy has sent to a node, and how many of them the provider refused without counting them."""
@@ -158,7 +166,7 @@ def quotas_of(provider: Provider | None, usage: Usage, now: Instant) -> tuple[Qu
     usage = usage.at(now)
     periods = (
         ("day", provider.requests_per_day, usage.today, (usage.day + 1) * DAY),
-        ("month", provider.requests_per_month, usage.this_month, _next_month(usage.day)),
+        ("month", provider.requests_per_month, usage.this_month, next_month(usage.day)),
     )
     return tuple(
         Quota(period=period, limit=limit, spent=spent, renews_at=Instant(float(renews_at)))
@@ -172,7 +180,8 @@ def _month(day: int) -> tuple[int, int]:
     return date.year, date.month
 
 
-def _next_month(day: int) -> int:
+def next_month(day: int) -> int:
+    """When the month after that of `day` begins."""
     year, month = _month(day)
     first = datetime(year + month // 12, month % 12 + 1, 1, tzinfo=UTC)
     return int(first.timestamp())
@@ -190,12 +199,14 @@ class Cooldown:
 class ProviderState:
     """Current usage, limits and cooldowns of provider nodes.
 
-    `usage` covers all gateways, by node (`NODE`) and by method (`NODE/METHOD`). For nodes with a quota, `limits` are
+    `usage` covers all gateways, by node (`NODE`) and by method (`NODE/METHOD`). `rates` are recent calls per second,
+    by node and `own_calls_key`. For nodes with a quota, `limits` are
     the counter values up to which the current HAProxy process lets calls pass. Nodes in `refusing` recently had a
     request refused.
     """
 
     usage: Mapping[str, Usage] = field(default_factory=dict)
+    rates: Mapping[str, float] = field(default_factory=dict)
     limits: Mapping[str, int] = field(default_factory=dict)
     cooldowns: Mapping[str, Cooldown] = field(default_factory=dict)
     refusing: frozenset[str] = frozenset()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from decimal import Decimal
 from typing import Any
 
 from pydantic import Field
 
-from nodegate.common.model import Instant, Node, Provider, Snapshot, Usage, quotas_of
+from nodegate.common.model import Node, Provider, Snapshot, Usage, quotas_of
+from nodegate.common.model.usage import OWN_CALLS, next_month, own_calls_key
 from nodegate.core.views.formats import iso
 from nodegate.core.views.models import CallsView, UsageView, View
 
@@ -42,7 +43,7 @@ def costs_document(snapshot: Snapshot) -> CostsDocument:
     methods: defaultdict[str, dict[str, Usage]] = defaultdict(dict)
     for key, usage in snapshot.usage.items():
         node_id, slash, method = key.partition("/")
-        if slash:
+        if slash and method != OWN_CALLS:
             methods[node_id][method] = usage.at(snapshot.at)
     return CostsDocument(
         nodes=tuple(
@@ -50,19 +51,31 @@ def costs_document(snapshot: Snapshot) -> CostsDocument:
                 id=node.id, pool=node.pool, methods=_methods(node, snapshot, methods[node.id]), **fields
             )
             for node in nodes
-            if (fields := usage_fields(node, snapshot.usage, snapshot.at)) is not None
+            if (fields := usage_fields(node, snapshot)) is not None
         )
     )
 
 
-def usage_fields(node: Node, usage: Mapping[str, Usage], now: Instant) -> dict[str, Any] | None:
+def usage_fields(node: Node, snapshot: Snapshot) -> dict[str, Any] | None:
     """The fields of a `UsageView`; None for a node without a provider."""
     provider = node.provider
     if provider is None:
         return None
-    own = usage.get(node.id, Usage()).at(now)
+    now = snapshot.at
+    total = snapshot.usage.get(node.id, Usage()).at(now)
+    own = snapshot.usage.get(own_calls_key(node.id), Usage()).at(now)
+    projected = _projected(node.id, total, snapshot)
     return {
-        **_calls(own, provider),
+        **_calls(total, provider),
+        "clients": _calls(_without(total, [own]), provider),
+        "own": _calls(own, provider),
+        "projection": None
+        if projected is None
+        else {
+            "calls": projected,
+            "own_calls": min(projected, _projected(own_calls_key(node.id), own, snapshot) or 0),
+            "cost": cost(projected, provider.price),
+        },
         "quotas": [
             {
                 "period": quota.period,
@@ -70,7 +83,7 @@ def usage_fields(node: Node, usage: Mapping[str, Usage], now: Instant) -> dict[s
                 "left": quota.left,
                 "renews_at": iso(quota.renews_at),
             }
-            for quota in quotas_of(provider, own, now)
+            for quota in quotas_of(provider, total, now)
         ],
     }
 
@@ -85,15 +98,27 @@ def cost(calls: int, price: Decimal | None) -> str | None:
 def _methods(node: Node, snapshot: Snapshot, by_method: Mapping[str, Usage]) -> tuple[MethodCosts, ...]:
     assert node.provider is not None
     total = snapshot.usage.get(node.id, Usage()).at(snapshot.at)
-    rest = Usage(
-        day=total.day,
-        today=max(0, total.today - sum(usage.today for usage in by_method.values())),
-        this_month=max(0, total.this_month - sum(usage.this_month for usage in by_method.values())),
-    )
+    rest = _without(total, by_method.values())
     return tuple(
         MethodCosts(method=method, **_calls(usage, node.provider))
         for method, usage in sorted({**by_method, OTHER: rest}.items(), key=lambda item: -item[1].this_month)
         if usage.this_month
+    )
+
+
+def _projected(key: str, usage: Usage, snapshot: Snapshot) -> int | None:
+    """The calls at the end of the month, if they go on at their recent rate."""
+    rate = snapshot.usage_rates.get(key)
+    if rate is None:
+        return None
+    return usage.this_month + round(rate * (next_month(usage.day) - snapshot.at))
+
+
+def _without(total: Usage, parts: Collection[Usage]) -> Usage:
+    return Usage(
+        day=total.day,
+        today=max(0, total.today - sum(usage.today for usage in parts)),
+        this_month=max(0, total.this_month - sum(usage.this_month for usage in parts)),
     )
 
 

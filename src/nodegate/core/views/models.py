@@ -59,10 +59,23 @@ class QuotaView(View):
         return f"{self.left:,} of {self.most:,} a {self.period}"
 
 
+class ProjectionView(View):
+    """The whole month's calls, if they go on as in the last 24 hours, or since the daemon's start."""
+
+    calls: int
+    own_calls: int = Field(description="the gateway's own among them")
+    cost: str | None = Field(description="decimal number; null: the node has no price")
+
+
 class UsageView(CallsView):
     """All gateways' usage of a node behind a provider. Probes and each call of a batch count."""
 
     quotas: tuple[QuotaView, ...]
+    clients: CallsView | None = Field(None, description="the calls that clients have sent")
+    own: CallsView | None = Field(
+        None, description="the gateway's own: checks, subscriptions, repeated calls"
+    )
+    projection: ProjectionView | None = Field(None, description="null for 30 seconds after a start")
 
 
 class NodeRow(View):

@@ -258,7 +258,7 @@ def _fields(node: Node, snapshot: Snapshot, by_node: Mapping[str, NodeServers]) 
         "suspended": suspension_of(node, snapshot) is not None,
         "alias": alias_of(snapshot, node.id),
         "provider": node.provider and ProviderSettings(**asdict(node.provider)).model_dump(mode="json"),
-        "usage": usage_fields(node, snapshot.usage, snapshot.at),
+        "usage": usage_fields(node, snapshot),
         "standby": standby,
         "websockets": snapshot.websockets.get(node.id, 0),
         **traffic,

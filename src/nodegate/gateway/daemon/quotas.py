@@ -27,8 +27,10 @@ from nodegate.common.model import (
     Usage,
 )
 from nodegate.common.model.runtime_maps import SECRETS
+from nodegate.common.model.usage import own_calls_key
 from nodegate.common.systemfile.private import read_private, set_aside, write_private
 from nodegate.core.planner.quotas import granted
+from nodegate.core.planner.usage_trend import UsageTrend
 from nodegate.haproxy.config.providers.quotas import calls_of
 from nodegate.haproxy.runtime.provider_counters import ProviderCounters
 
@@ -55,6 +57,7 @@ class Quotas:
         self._stored_at = Instant(-inf)
         self._storing: asyncio.Task[None] | None = None
         self._probes: Counter[str] = Counter()
+        self._trend = UsageTrend()
         self.faults: tuple[str, ...] = ()
         self.shared: Callable[[], SharedUsage] = SharedUsage
 
@@ -90,7 +93,8 @@ class Quotas:
         if any(self._probes[node.id] for node in nodes):
             self._stored_at = Instant(-inf)  # HAProxy's counters do not include probes, so write now
         for node in nodes:
-            self._ledger = self._ledger.plus(node.id, self._probes.pop(node.id, 0), now)
+            for key in (node.id, own_calls_key(node.id)):
+                self._ledger = self._ledger.plus(key, self._probes[node.id], now)
         self._probes.clear()
         suffix = f"|{running.pid}"
         counted = {
@@ -106,8 +110,11 @@ class Quotas:
         if any(_has_spent_much(node, stored_unsent, unsent) for node in nodes):
             self._stored_at = Instant(-inf)
         self._store(self._ledger, unsent, now)
+        keys = (key for node in nodes for key in (node.id, own_calls_key(node.id)))
         return replace(
-            found, refusing=frozenset(name for name, seconds in left.items() if seconds > -REFUSAL_WINDOW)
+            found,
+            rates=self._trend.rates({key: found.usage.get(key, Usage()) for key in keys}, now),
+            refusing=frozenset(name for name, seconds in left.items() if seconds > -REFUSAL_WINDOW),
         )
 
     def _load(self) -> UsageLedger:

@@ -34,6 +34,9 @@ ACCOUNT = "x-nodegate-account"
 POOL = "x-nodegate-pool"
 """The pool that the request is for."""
 
+OWN_CALL = "x-nodegate-own-call"
+"""On the way to a provider's node: the gateway has made this call, and no client."""
+
 RULE = "x-nodegate-rule"
 """The rule behind one of the gateway's own error responses. This header also goes to clients."""
 

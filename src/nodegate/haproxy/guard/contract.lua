@@ -195,6 +195,7 @@ local Header = {
   CLIENT_NETWORK = "x-nodegate-client-network",
   ACCOUNT = "x-nodegate-account",
   POOL = "x-nodegate-pool",
+  OWN_CALL = "x-nodegate-own-call",
   RULE = "x-nodegate-rule",
   NODE = "x-nodegate-node",
   ANNOUNCED = "x-nodegate-announced",

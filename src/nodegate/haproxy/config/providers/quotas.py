@@ -13,6 +13,7 @@ from enum import IntEnum
 
 from nodegate.common.model.node_errors import CodedError
 from nodegate.common.model.runtime_maps import GUARDED_POOL, NO_POLICY, QUOTA, SECRETS, TERMS, VOLUNTEER
+from nodegate.common.model.usage import OWN_CALLS
 from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
 from nodegate.haproxy.config.firewall.sharing import table_words
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -26,6 +27,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import Backend, Words, stick_table, words
 from nodegate.haproxy.contract.errors import Style, body, retry_after
+from nodegate.haproxy.contract.headers import OWN_CALL
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -62,6 +64,9 @@ _ACCESS_RULES = ("key-", "network-")
 """Prefixes of its other rules that concern this gateway's access, and so all calls."""
 
 IF_VOLUNTEER = cond(f"var({Var.NODE}),concat(/{VOLUNTEER}),map_str({map_reference(SECRETS)})", "-m", "found")
+
+_OWN_FRONTENDS = ("reads", "evidence")
+"""Those for the gateway's own calls."""
 
 _DECLINED = "x-nodegate-declined"
 """The response header with the original status of a declined call."""
@@ -105,7 +110,7 @@ def calls_of(key: str) -> Iterator[tuple[str, int]]:
     if not called:
         yield node, 1
         return
-    for part in called.split(","):
+    for part in filter(None, called.split(",")):
         method, _, times = part.partition("*")
         yield f"{node}/{method}", int(times or 1)
 
@@ -128,6 +133,13 @@ def request_lines(terms_map: str, *, has_lua: bool) -> tuple[Words, ...]:
         words("http-request", "track-sc1", f"var({Var.METER})", "table", CALLS, "if", *metered),
         *([words("http-request", "lua.nodegate_terms", "if", *metered)] if has_lua else []),
         set_var(Var.COUNTED, "int(1)", *metered, *unless_found(Var.COUNTED)),
+        set_var_fmt(
+            Var.CALLED,
+            f"%[var({Var.CALLED})],{OWN_CALLS}*%[{counted}]",
+            *metered,
+            *cond(f"req.hdr({OWN_CALL})", "-m", "found"),
+        ),
+        words("http-request", "del-header", OWN_CALL),
         set_var(Var.SPENT, "sc_get_gpc(1,1)", *metered),
         set_var(Var.SPENT, f"sc_get_gpc(0,1),add({Var.COUNTED}),sub({Var.SPENT})", *metered),
         set_var(
@@ -284,7 +296,8 @@ def _throttling_conditions(coded: Sequence[CodedError], *, has_lua: bool) -> Ite
 
 
 def pool_lines() -> tuple[Words, ...]:
-    """The pool backend's rules for the response to the client when no other node took the request either."""
+    """The pool backend's rules: they mark the gateway's own calls, and make the response to the client when no other
+    node took the request either."""
     last = cond("status", REFUSED)
     # Before the rule is recorded: that of a declined call is not this gateway's.
     declined = (
@@ -294,6 +307,10 @@ def pool_lines() -> tuple[Words, ...]:
         for status, original in ((200, ("eq", 200)), (503, ("ge", 429)), (403, ("ge", 400)))
     )
     return (
+        words("http-request", "del-header", OWN_CALL),  # the client's
+        words(
+            "http-request", "set-header", OWN_CALL, 1, "if", *cond("fe_name", "-m", "str", *_OWN_FRONTENDS)
+        ),
         *declined,
         words("http-response", f"set-var({Var.RULE})", "res.hdr(x-nodegate-rule)", "if", *last),
         words("http-response", "set-status", 200, "if", *last, *if_equals(Var.RULE, *PERMANENT_RULES)),
