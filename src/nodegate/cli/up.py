@@ -19,7 +19,6 @@ from typer import Argument, Option
 
 from nodegate.cli.common.options import DaemonOptions, JsonOptions, State
 from nodegate.cli.common.output import note
-from nodegate.cli.status import status
 from nodegate.common.addresses import host_port, split_host_port
 from nodegate.common.errors import Conflict, Unavailable
 from nodegate.common.redaction import shown_url
@@ -189,6 +188,7 @@ def install(
     again after an upgrade; HAProxy keeps serving meanwhile. It ends by showing the gateway's status, with exit code
     1 if there is a problem.
     """
+    from nodegate.cli.status import status
     from nodegate.tools.host.services import install as install_services
 
     install_services(

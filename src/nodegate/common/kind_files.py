@@ -11,10 +11,13 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from hashlib import sha256
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from nodegate.common.documents import Document, load
 from nodegate.common.errors import BadDocument
 from nodegate.common.systemfile.text import UnusableFile, read_text
+
+if TYPE_CHECKING:
+    from nodegate.common.documents import Document
 
 FOLDER = "kinds"
 """The folder beside nodegate.toml."""
@@ -40,7 +43,7 @@ class KindFiles:
         return {
             kind: sha256(json.dumps(each.data, sort_keys=True, default=str).encode()).hexdigest()[:8]
             for kind, each in self.documents.items()
-            if isinstance(each, Document)
+            if not isinstance(each, BadDocument)
         }
 
 
@@ -67,7 +70,7 @@ def kind_paths(folder: Path | None) -> dict[str, Path]:
 def _is_kind_file(path: Path) -> bool:
     """True if it has a table `probe`, even with errors. A folder of this name may also hold policies and other files."""
     try:
-        data = load(path).data
+        data = _load(path).data
     except BadDocument:
         try:
             return _PROBE_KEY.search(read_text(path)) is not None
@@ -84,7 +87,7 @@ def read_kind_files(folder: Path | None) -> KindFiles:
     documents: dict[str, Document | BadDocument] = {}
     for kind, path in kind_paths(folder).items():
         try:
-            documents[kind] = load(path)
+            documents[kind] = _load(path)
         except BadDocument as error:
             documents[kind] = error
     return KindFiles(folder, documents)
@@ -123,3 +126,9 @@ def kind_files_on_trial() -> Iterator[None]:
         yield
     finally:
         _slot.reset(token)
+
+
+def _load(path: Path) -> Document:
+    from nodegate.common.documents import load  # late, as in `nodegate.nodes.kinds`
+
+    return load(path)

@@ -26,9 +26,11 @@ from nodegate.web.api.app import api_router
 LONGEST = 200_000
 """Bytes of a request: mostly the environment."""
 LATE = (
+    "cryptography.x509",
     "httpcore",
     "nodegate.cli.common.detection",
     "nodegate.gateway.wiring.daemon",
+    "nodegate.web.portal.service",
     "openstack",
     "pydantic.v1",
     "uvicorn.protocols.http.auto",

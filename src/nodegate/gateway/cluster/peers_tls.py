@@ -12,10 +12,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-
 from nodegate.common.errors import NodegateError, Unavailable
 from nodegate.common.systemfile.private import read_private, write_private
 
@@ -26,6 +22,11 @@ CHECK_INTERVAL = 10.0
 
 def derive_pem(secret: bytes) -> bytes:
     """The certificate and its key. Gateways of different versions must derive the same bytes. Pure."""
+    # 7 MB that a gateway without a cluster does not need.
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(secret, b"HAProxy peers", "sha256"))
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "nodegate peers")])
     certificate = x509.CertificateBuilder(

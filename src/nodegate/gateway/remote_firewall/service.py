@@ -154,12 +154,10 @@ def _client(item: BlockAddress, index: int) -> str:
 
 
 @contextmanager
-def remote_firewall_jobs(context: GatewayContext) -> Iterator[Mapping[str, Callable[[], Awaitable[None]]]]:
-    """The server's job by name, if a listen address is set. Raises Conflict if the address is in use."""
-    address = context.settings.remote_firewall.listen
-    if address is None:
-        yield {}
-        return
+def remote_firewall_jobs(
+    context: GatewayContext, address: str
+) -> Iterator[Mapping[str, Callable[[], Awaitable[None]]]]:
+    """The server's job by name. Raises Conflict if the `address` is in use."""
     app = create_app(RemoteFirewall(context))
     with bind_listener(address, key="remote_firewall.listen", advice="choose another address") as listener:
         yield {"remote firewall": lambda: serve(app, listener, **PUBLIC_SERVER)}

@@ -10,15 +10,18 @@ from dataclasses import replace
 from functools import cache, lru_cache
 from importlib.metadata import EntryPoint
 from types import MappingProxyType
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
-from nodegate.common.documents import Document, parse
 from nodegate.common.errors import BadDocument, Malformed, NotFound
 from nodegate.common.kind_files import KindFiles, active_kind_files, built_in_kind_files
 from nodegate.common.kind_names import installed_plugins, package_name, package_of, unknown_kind_message
 from nodegate.common.model import Answer, Criteria, Node, Question, Reading, Traffic
 from nodegate.common.ports import Adapter, Conventions
-from nodegate.nodes.kinds.files.adapter import FileKind, file_kind
+
+if TYPE_CHECKING:
+    # Kind files need pydantic and all settings. The relay uses this package without them, which saves it 8 MB.
+    from nodegate.common.documents import Document
+    from nodegate.nodes.kinds.files.adapter import FileKind
 
 PACKAGE = "nodegate"
 
@@ -58,12 +61,17 @@ def adapters_with(files: KindFiles) -> Mapping[str, Adapter]:
 
 @cache
 def _built_in_kind(kind: str) -> FileKind:
+    from nodegate.common.documents import parse
+    from nodegate.nodes.kinds.files.adapter import file_kind
+
     path = built_in_kind_files()[kind]
     return file_kind(kind, parse(path.read_text(encoding="utf-8"), file=f"defaults/{path.name}"))
 
 
 def load_kind_file(kind: str, document: Document | BadDocument) -> FileKind:
     """The adapter for one of `KindFiles.documents`. Raises BadDocument."""
+    from nodegate.nodes.kinds.files.adapter import file_kind
+
     if isinstance(document, BadDocument):
         raise BadDocument(document.faults)
     if kind in installed_plugins():

@@ -33,13 +33,11 @@ class PortalService:
 
 
 @asynccontextmanager
-async def portal_jobs(context: GatewayContext) -> AsyncIterator[dict[str, Callable[[], Awaitable[None]]]]:
-    """The jobs of the portal by name, for the duration of the block; none if the settings have no portal. Raises Conflict when
-    its address is in use, Unavailable when its key cannot be read."""
-    address = context.settings.portal.listen
-    if address is None:
-        yield {}
-        return
+async def portal_jobs(
+    context: GatewayContext, address: str
+) -> AsyncIterator[dict[str, Callable[[], Awaitable[None]]]]:
+    """The jobs of the portal by name, for the duration of the block. Raises Conflict when its `address` is in use, Unavailable
+    when its key cannot be read."""
     service = PortalService(PortalParts(context))
     context.registrations = service.operator
     try:
