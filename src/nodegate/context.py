@@ -12,6 +12,7 @@ from nodegate import __version__
 from nodegate.common.errors import Refused
 from nodegate.common.model import Snapshot
 from nodegate.common.model.node_errors import UnmatchedErrors
+from nodegate.common.pace import Pace
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.core.access import Role
@@ -243,6 +244,7 @@ class GatewayContext:
     """Returns advice about clients' addresses."""
     haproxy_notes: Callable[[], tuple[str, ...]] = lambda: ()
     """Returns advice about the running HAProxy."""
+    pace: Pace = field(default_factory=Pace)
     conditions: ConditionCache = field(default_factory=ConditionCache)
 
     @property

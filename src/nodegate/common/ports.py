@@ -31,7 +31,8 @@ class Conventions:
 
     Three sets of probe options: `examination` for the thorough check when an owner registers a node; `single_question`
     to make the first request a sufficient liveness check, since Consul's checks send no other; `proof_of_work` to test
-    whether the node offers remote proof of work (None: not applicable).
+    whether the node offers remote proof of work (None: not applicable). A fourth, `brief_probe`, leaves out the node's
+    software, peers and sync flag, which an idle pool reads less often.
 
     `label` is the kind's name for owners (empty: the kind itself). `peers` shows operators where to manage peers if
     the node's API cannot. `closed` explains what it may mean when a node closes connections without a response.
@@ -50,6 +51,7 @@ class Conventions:
     peers: str = ""
     closed: str = ""
     finality_depth: int | None = None
+    brief_probe: Mapping[str, Scalar] = field(default_factory=dict)
 
 
 class Adapter(Protocol):

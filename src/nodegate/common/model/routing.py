@@ -126,12 +126,14 @@ class ServerTraffic:
 class Running:
     """The running routing, with HAProxy's process id, uptime in seconds and per-server counters. `connections` counts
     open client connections, limited to `max_connections` (0: unknown). `alias_key` derives the aliases that clients
-    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids. `votes` are by node id."""
+    see from node ids (`nodegate.haproxy.config.backend.server_names`); None: they see the ids. `votes` are by node id.
+    `requests` counts all that HAProxy has received from clients and from the relay."""
 
     routing: Routing
     pid: int
     uptime: float
     traffic: Mapping[tuple[str, str], ServerTraffic] = field(default_factory=dict)
+    requests: int = 0
     connections: int = 0
     max_connections: int = 0
     votes: Mapping[str, ClientVotes] = field(default_factory=dict)

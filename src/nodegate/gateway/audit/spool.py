@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from pydantic import TypeAdapter, ValidationError
 
+from nodegate.common.pace import Sleep
 from nodegate.common.systemfile.private import owner_for, set_aside, write_private
 from nodegate.monitoring.telemetry.events import Event
 
@@ -32,11 +33,11 @@ def spool(directory: Path, entry: Event) -> None:
     write_private(path, _EVENT.dump_json(entry), owner=owner_for(path))
 
 
-async def collect_forever(directory: Path, alerting: Alerting) -> None:
+async def collect_forever(directory: Path, alerting: Alerting, sleep: Sleep = asyncio.sleep) -> None:
     while True:
         if alerting.fault is None:  # a file is safer than the buffer for an unwritable event log
             alerting.emit(*collect(directory))
-        await asyncio.sleep(POLL_INTERVAL)
+        await sleep(POLL_INTERVAL)
 
 
 def collect(directory: Path) -> list[Event]:

@@ -20,6 +20,7 @@ from nodegate.common.model import (
     BlockReport,
     Check,
     Evidence,
+    Instant,
     Intent,
     LogAbsence,
     Mismatch,
@@ -33,7 +34,7 @@ from nodegate.common.systemfile.private import read_private, set_aside, write_pr
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health.consensus.block_parameter import recent_block
-from nodegate.core.health.consensus.capabilities import Capabilities, NodeCapabilities, max_steps
+from nodegate.core.health.consensus.capabilities import IDLE_DELAY, Capabilities, NodeCapabilities, max_steps
 from nodegate.core.health.consensus.disputes import Dispute, Disputes
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.log_retention import LogLimit
@@ -112,7 +113,8 @@ class ConsensusChecker:
     """Compares the nodes of each pool. The reconciler passes its facts through `apply`; `run` sends the requests.
 
     `subject` returns a node's probe target. `count_calls` gets the calls sent to a node, for its quota, and `wake`
-    requests a reconciliation. `faults` explains why the file cannot be written; the results stay active in memory."""
+    requests a reconciliation. The `idle_pools` are checked less often.
+    `faults` explains why the file cannot be written; the results stay active in memory."""
 
     def __init__(
         self,
@@ -124,6 +126,7 @@ class ConsensusChecker:
     ) -> None:
         self._settings = context.settings
         self._clock = context.clock
+        self._pace = context.pace
         self._file = context.directory / "consensus.json"
         self._subject = subject
         self._count_calls = count_calls
@@ -137,6 +140,7 @@ class ConsensusChecker:
             kind for kind, each in adapters().items() if isinstance(each, BlockReader)
         }
         self._failing_kinds: set[str] = set()
+        self.idle_pools: Collection[str] = ()
         self.faults: tuple[str, ...] = ()
 
     def load(self) -> None:
@@ -204,6 +208,9 @@ class ConsensusChecker:
         }
         return replace(facts, health=replace(facts.health, pools=views))
 
+    def unsettled_pools(self) -> set[str]:
+        return {name for name, pool in self._pools.items() if pool.candidates and not pool.state.is_settled}
+
     def _set_nodes(self, pool: _Pool, nodes: Sequence[Node]) -> None:
         idle = {
             node.id: node
@@ -230,10 +237,11 @@ class ConsensusChecker:
                 for name, pool in self._pools.items():
                     if name not in rounds and (planned := self._next_round(name, pool)) is not None:
                         rounds[name] = group.create_task(self._run_round(pool, planned, exchanger))
-                    for member in pool.capabilities.due(pool.candidates, probes.keys(), self._clock.now()):
+                    due_by = Instant(self._clock.now() - (IDLE_DELAY if name in self.idle_pools else 0.0))
+                    for member in pool.capabilities.due(pool.candidates, probes.keys(), due_by):
                         probes[member.node.id] = group.create_task(self._probe(pool, member, exchanger))
                 await self._save()
-                await asyncio.sleep(max(TICK_INTERVAL, TICK_INTERVAL_PER_NODE * len(self._addresses)))
+                await self._pace.sleep(max(TICK_INTERVAL, TICK_INTERVAL_PER_NODE * len(self._addresses)))
 
     def _next_round(self, name: str, pool: _Pool) -> Round | None:
         if not pool.is_probed:
@@ -243,7 +251,12 @@ class ConsensusChecker:
         if depth is None or "finality_depth" in settings.model_fields_set:
             depth = settings.finality_depth
         return pool.state.next_round(
-            pool.candidates, pool.view, unit=pool.unit, finality_depth=depth, now=self._clock.now()
+            pool.candidates,
+            pool.view,
+            unit=pool.unit,
+            finality_depth=depth,
+            now=self._clock.now(),
+            is_idle=name in self.idle_pools,
         )
 
     async def _run_round(self, pool: _Pool, planned: Round, exchanger: Exchanger) -> None:

@@ -28,6 +28,7 @@ from nodegate.common.model import (
     Snapshot,
 )
 from nodegate.common.offload import offload
+from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.haproxy.protocol.silence import (
@@ -80,7 +81,7 @@ class HangingNodes:
     _known: dict[str, int] = field(default_factory=dict)
     _probing: set[str] = field(default_factory=set)
 
-    async def run(self) -> None:
+    async def run(self, sleep: Sleep = asyncio.sleep) -> None:
         before: Mapping[str, NodeActivity] = {}
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -88,7 +89,7 @@ class HangingNodes:
                 for suspect, others in self._suspects(before, now):
                     tasks.create_task(self._probe(suspect, others))
                 before = now
-                await asyncio.sleep(max(POLL_INTERVAL, POLL_INTERVAL_PER_NODE * len(now)))
+                await sleep(max(POLL_INTERVAL, POLL_INTERVAL_PER_NODE * len(now)))
 
     async def _poll(self) -> dict[str, NodeActivity]:
         try:

@@ -26,6 +26,7 @@ from nodegate.common.model import (
 )
 from nodegate.common.model.call_stats import CallOutcome, CallStats, Rescues
 from nodegate.common.model.trust import Trust
+from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.common.redaction import without_secrets
 from nodegate.common.settings import Settings
@@ -100,12 +101,12 @@ class Outliers:
         self._urls = previous._urls
         self._next_test = dict(previous._next_test)
 
-    async def run(self) -> None:
+    async def run(self, sleep: Sleep = asyncio.sleep) -> None:
         async with asyncio.TaskGroup() as tests:
             while True:
                 for node, methods in await self.collect():
                     tests.create_task(self.test(node, methods))
-                await asyncio.sleep(POLL_INTERVAL)
+                await sleep(POLL_INTERVAL)
 
     async def collect(self) -> list[tuple[Node, Collection[str]]]:
         """Update `stats` and `rescues`. Returns the nodes to `test` now, each with the methods that it is suspected of failing."""

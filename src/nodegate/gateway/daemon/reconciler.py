@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from time import process_time
 
@@ -30,9 +31,11 @@ from nodegate.common.model.call_stats import CallStats, Rescues
 from nodegate.common.model.standby import idle_providers
 from nodegate.common.model.suspensions import Suspension
 from nodegate.common.model.validators import NodeRegistrations
+from nodegate.common.pace import IDLE_INTERVAL
 from nodegate.context import GatewayContext
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.health import evaluate_health, restore_since
+from nodegate.core.health.activity import Activity
 from nodegate.core.health.memory import with_memory_rules
 from nodegate.core.health.outliers import Ejection, with_ejections
 from nodegate.core.planner.diff import applied
@@ -74,7 +77,7 @@ from nodegate.nodes.registry.records.pools import enforce_pool_kinds
 log = logging.getLogger("nodegate.daemon")
 
 RECONCILE_INTERVAL = 1.0
-"""Seconds between idle reconciliations; servers that HAProxy itself marked down are noticed within this time."""
+"""Seconds between reconciliations without a change; servers that HAProxy itself marked down are noticed within this time."""
 MAX_CPU_SHARE = 0.25
 """Long-run CPU share for reconciling: thousands of changing nodes cost at most a quarter of a core. After a quiet period
 several reconciliations may run back to back, as a new node needs."""
@@ -124,6 +127,8 @@ class Reconciler:
         self._config_builder = DesiredConfigBuilder(self._settings, self.driver, self.policies)
         self._crowding: dict[str, Overflow] = {}
         self._slowness: dict[str, Slowness] = {}
+        self._activity = Activity()
+        self.heartbeats = 0  # grows while the loop is working, also if it finds nothing to reconcile
         self._started_at = self._probing_since = self._clock.now()
         self.prober = Prober(
             self._settings.probe,
@@ -213,7 +218,7 @@ class Reconciler:
                 await asyncio.sleep(REGISTRY_RETRY_INTERVAL)
 
     async def reconcile_forever(self) -> None:
-        """Reconcile until cancelled: immediately after a change, otherwise every `RECONCILE_INTERVAL` seconds."""
+        """Reconcile until cancelled: immediately after a change, otherwise at intervals."""
         clock = self._clock
         budget = CpuBudget(share=MAX_CPU_SHARE, max_delay=MAX_SLEEP)
         if not self.snapshot.ready:
@@ -224,11 +229,27 @@ class Reconciler:
             await self.reconcile()
             budget.spend(Seconds(process_time() - used), clock.now())
             await asyncio.sleep(max(MIN_SLEEP, budget.delay(clock.now())))
-            try:
+            await self._until_due()
+
+    async def _until_due(self) -> None:
+        """An idle gateway only looks for new requests in most intervals."""
+        idle_until = self._clock.now() + IDLE_INTERVAL - RECONCILE_INTERVAL
+        while True:
+            self.heartbeats += 1
+            with suppress(TimeoutError):
                 async with asyncio.timeout(RECONCILE_INTERVAL):
                     await self._wake.wait()
-            except TimeoutError:
-                continue
+                    return
+            if not self.context.pace.is_idle or self._clock.now() >= idle_until or await self._has_requests():
+                return
+
+    async def _has_requests(self) -> bool:
+        """Whether any has arrived since the last reconciliation. In doubt, it has."""
+        try:
+            running = self.snapshot.running
+            return running is None or await self.driver.count_requests() != running.requests
+        except NodegateError:
+            return True
 
     async def reconcile(self) -> None:
         """Evaluate health, plan, apply, publish. HAProxy errors are recorded in the snapshot, not raised."""
@@ -257,6 +278,8 @@ class Reconciler:
             suspensions=self.suspensions(),
             ready=before.ready or (after.haproxy_error is None and self._all_probed(after, facts.inventory)),
         )
+        is_settled = after.haproxy_error is None and not after.plan.changes
+        self.context.pace.set_idle(is_idle=is_settled and self._activity.is_idle)
         self.context.telemetry.in_flight.set(self.prober.stats().in_flight)
         for lateness in self.prober.take_lateness():
             self.context.telemetry.lateness.observe(max(0.0, lateness))
@@ -309,14 +332,14 @@ class Reconciler:
         self._crowding = update_overflow(self._crowding, facts)
         self._slowness = update_slowness(self._slowness, facts, running.votes)
         facts = assign_roles(facts, self._crowding, self._slowness)
-        self._pace_providers(facts)
+        self._pace_checks(facts, running)
         shared = assign_route_pools(facts.inventory, facts.health)
         static_config = self._config_builder.desired(shared, self.sharing(), running.routing)
         nodes = () if known.awaits_cluster else shared.inventory.nodes
         facts = replace(facts, inventory=replace(shared.inventory, nodes=nodes))
         plan = plan_changes(facts, static_config)
         outcome = applied(running.routing, plan.changes)
-        await self.members.publish(facts.health, outcome)
+        await self.members.publish(facts, outcome)
         refused = await driver.apply(plan, outcome, static_config)
         await driver.set_trust({name: view.trust for name, view in facts.health.pools.items()}, outcome)
         websockets = await driver.streams.run(outcome, facts.health, static_config, facts.now)
@@ -333,13 +356,16 @@ class Reconciler:
             running=running,
             websockets=websockets,
             usage=granted.usage,
+            usage_rates=granted.rates,
             refused=refused,
             missing_guarantees=static_config.missing_guarantees,
             haproxy_error=None,
         )
 
-    def _pace_providers(self, facts: ReconcileFacts) -> None:
-        """Check providers rarely while they are on standby."""
+    def _pace_checks(self, facts: ReconcileFacts, running: Running) -> None:
+        """Check idle pools less, and providers rarely while they are on standby."""
+        self._activity = self._activity.after(facts, running, self.consensus.unsettled_pools())
+        self.prober.idle_pools = self.consensus.idle_pools = self._activity.idle_pools
         pools = by_pool(facts.inventory.nodes).values()
         idle = [node for pool in pools for node in idle_providers(pool, facts.health.nodes)]
         self.prober.set_idle_providers(node.id for node in idle)

@@ -47,16 +47,26 @@ class Watch:
         """Update the charts every second and the facts every few seconds, until cancelled."""
         count = 0
         while True:
-            await self.update_charts()
-            if count % POINTS_PER_FACTS_UPDATE == 0:
+            are_facts_due = count % POINTS_PER_FACTS_UPDATE == 0
+            if are_facts_due or not self.context.pace.is_idle:
+                await self.update_charts()
+            else:  # there are no requests to read
+                self._chart_snapshot(self.context.clock.now())
+            if are_facts_due:
                 await self.update_facts()
             count += 1
             await asyncio.sleep(CHART_INTERVAL)
 
+    def _chart_snapshot(self, now: Instant) -> None:
+        snapshot = self.context.snapshot()
+        if self.context.pace.is_idle:  # its counters still hold, and the charts would have gaps
+            snapshot = replace(snapshot, at=now)
+        self.context.history.add_snapshot(snapshot, now)
+
     async def update_charts(self) -> None:
         context = self.context
         now = context.clock.now()
-        context.history.add_snapshot(context.snapshot(), now)
+        self._chart_snapshot(now)
         sample = None
         if self._tail is not None:
             sample = await asyncio.to_thread(self._tail.sample, self._jsonrpc_1_pools())

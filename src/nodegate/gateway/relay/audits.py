@@ -40,7 +40,7 @@ async def collect_findings(context: GatewayContext, socket: Path, report: Callab
             for pool, counts in findings.counts.items():
                 for outcome, count in counts.items():
                     context.telemetry.audits.labels(pool, outcome.value).inc(count)
-            await asyncio.sleep(POLL_INTERVAL if pools else IDLE_INTERVAL)
+            await context.pace.sleep(POLL_INTERVAL if pools else IDLE_INTERVAL)
 
 
 async def _exchange(relay: Client, pools: dict[str, AuditedPool]) -> Findings:

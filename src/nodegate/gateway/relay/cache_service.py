@@ -14,6 +14,7 @@ from pathlib import Path
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.model import Heights, Instant, Node, by_pool
+from nodegate.common.pace import Sleep
 from nodegate.common.settings import CacheSettings
 from nodegate.core.facts import ReconcileFacts
 from nodegate.core.policy.active import ActivePolicy
@@ -128,16 +129,16 @@ class CacheService:
             finalized = self._finalized()
         return {pool: replace(each, cacheable=finalized.get(pool)) for pool, each in heights.items()}
 
-    async def run(self) -> None:
+    async def run(self, sleep: Sleep = asyncio.sleep) -> None:
         while True:
             if self._pools or (self._settings.enabled and self._purging):
                 await self.maintain()
-            await asyncio.sleep(MAINTENANCE_INTERVAL)
+            await sleep(MAINTENANCE_INTERVAL)
 
-    async def run_disputes(self) -> None:
+    async def run_disputes(self, sleep: Sleep = asyncio.sleep) -> None:
         """Apart from `run`, because a slow node must not delay deletions."""
         while True:
-            await asyncio.sleep(MAINTENANCE_INTERVAL)
+            await sleep(MAINTENANCE_INTERVAL)
             if self._pools and self._now:
                 await self.settle()
 

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
 from nodegate.common.errors import Unavailable
+from nodegate.common.pace import Sleep
 from nodegate.core.views.models import OpenCounts, PoolSubscriptions, SubscriptionsView
 from nodegate.relay.subscriptions.topics import ALL
 
@@ -27,7 +28,7 @@ class RelayMonitor:
         """See `nodegate.context.Subscriptions`."""
         return self._view
 
-    async def run(self) -> None:
+    async def run(self, sleep: Sleep = asyncio.sleep) -> None:
         while True:
             view = None
             if pools := self._pools():
@@ -36,7 +37,7 @@ class RelayMonitor:
                 except Unavailable as error:
                     view = SubscriptionsView(ok=False, text=str(error))
             self._view = view
-            await asyncio.sleep(POLL_INTERVAL)
+            await sleep(POLL_INTERVAL)
 
     async def by_client(self) -> Mapping[tuple[str, str], OpenCounts]:
         """See `nodegate.context.Subscriptions`."""

@@ -21,6 +21,7 @@ from nodegate.common.model.validators import (
     NodeRegistrations,
     RegistrationState,
 )
+from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.core.planner.validators import validator_nodes
 from nodegate.relay.validators.formats import TOPICS, Topic, batches, error_message
@@ -92,11 +93,11 @@ class Replay:
         self.states: Mapping[str, NodeRegistrations] = {}
         self.faults: tuple[str, ...] = ()
 
-    async def run(self) -> None:
+    async def run(self, sleep: Sleep = asyncio.sleep) -> None:
         try:
             while True:
                 await self.reconcile()
-                await asyncio.sleep(POLL_INTERVAL if self.states else 1.0)
+                await sleep(POLL_INTERVAL if self.states else 1.0)
         finally:
             for node in self._nodes.values():
                 node.cancel()

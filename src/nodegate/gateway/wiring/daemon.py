@@ -43,7 +43,6 @@ from nodegate.gateway.relay.cache_service import CacheService
 from nodegate.gateway.relay.members import MembersPublisher
 from nodegate.gateway.relay.monitor import RelayMonitor
 from nodegate.gateway.relay.process import RelayProcess
-from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
 from nodegate.gateway.validators.replay import Replay
 from nodegate.gateway.validators.sharing import MAX_KUBERNETES_BYTES, MAX_TOTAL_BYTES, SharedRegistrations
 from nodegate.gateway.wiring.jobs import Run, watch_access_log, watch_certificate
@@ -71,7 +70,6 @@ from nodegate.nodes.sources.registry import SourcedRegistry
 from nodegate.nodes.sources.watch import SourceWatch
 from nodegate.relay.guards import Guards
 from nodegate.relay.validators.store import RegistrationStore
-from nodegate.web.portal.service import portal_jobs
 
 HAPROXY_START_TIMEOUT = 30.0
 """Seconds to wait for an HAProxy that runs as a separate service; both start at boot."""
@@ -162,15 +160,27 @@ class Daemon:
             stack.push_async_callback(self._validator_store.close)
             stack.callback(self.driver.release)
             stack.callback(self.cache.close)
-            portal = await stack.enter_async_context(portal_jobs(self.context))
-            remote_firewall = stack.enter_context(remote_firewall_jobs(self.context))
+            listeners = await self._open_listeners(stack)
             self.haproxy_state = await self._start()
             if self.cluster is not None:
                 await self.cluster.first_sync.attempt(self._fetch_cluster_state)
             if self._previous is not None:
                 await self._take_over(self._previous)
                 self._previous = None  # or each reload would keep all earlier daemons in memory
-            yield self._jobs({**portal, **remote_firewall})
+            yield self._jobs(listeners)
+
+    async def _open_listeners(self, stack: AsyncExitStack) -> dict[str, Run]:
+        """The jobs of the portal and the remote firewall. Their code is loaded only where they are configured."""
+        jobs: dict[str, Run] = {}
+        if (address := self.settings.portal.listen) is not None:
+            from nodegate.web.portal.service import portal_jobs
+
+            jobs |= await stack.enter_async_context(portal_jobs(self.context, address))
+        if (address := self.settings.remote_firewall.listen) is not None:
+            from nodegate.gateway.remote_firewall.service import remote_firewall_jobs
+
+            jobs |= stack.enter_context(remote_firewall_jobs(self.context, address))
+        return jobs
 
     # Creating the parts
 
@@ -263,6 +273,7 @@ class Daemon:
         if isinstance(self.inner, ReplicatedRegistry):
             self.inner.on_confirm = cluster.confirm
         if cluster.shared_probes is not None:
+            prober.shares_probes = True
             prober.may_skip = cluster.shared_probes.may_skip
             prober.record_own = cluster.shared_probes.record_own
         self.quotas.shared = cluster.shared_usage
@@ -420,17 +431,18 @@ class Daemon:
             observed=self.reconciler.prober.add_observation,
             suspected=self.driver.streams.suspect,
         )
+        sleep = self.context.pace.sleep
         jobs: dict[str, Run] = {
             "registry": self.reconciler.watch_registry,
             "probes": self.reconciler.prober.run,
             "passes": self.reconciler.reconcile_forever,
             "consensus": self.reconciler.consensus.run,
-            "hanging nodes": hanging.run,
-            "outliers": self.outliers.run,
-            "validator registrations": self.replay.run,
+            "hanging nodes": partial(hanging.run, sleep),
+            "outliers": partial(self.outliers.run, sleep),
+            "validator registrations": partial(self.replay.run, sleep),
             "history": self.watch.run,
-            "events": self.alerting.run,
-            "audit spool": lambda: collect_forever(self.directory.path, self.alerting),
+            "events": partial(self.alerting.run, self.context.pace),
+            "audit spool": lambda: collect_forever(self.directory.path, self.alerting, sleep),
             "alerts": self.alerting.outboxes.run,
             "certificate": lambda: watch_certificate(self.driver, self.alerting, self.clock),
             "old HAProxy workers": self.driver.old_workers.run,
@@ -443,14 +455,14 @@ class Daemon:
             "subscriptions": lambda: self.relay.run(
                 lambda why: self.alerting.emit(event(self.clock.now(), Kind.RELAY_RESTARTED, "gateway", why))
             ),
-            "persistent cache": self.cache.run,
-            "cache disputes": self.cache.run_disputes,
+            "persistent cache": partial(self.cache.run, sleep),
+            "cache disputes": partial(self.cache.run_disputes, sleep),
             "audits": lambda: collect_findings(
                 self.context, self.driver.paths.subscriptions_socket, self.suspensions.report
             ),
             "suspensions": self.suspensions.run,
-            "open subscriptions": self.relay_monitor.run,
-            "access log": lambda: watch_access_log(self.driver.access_log),
+            "open subscriptions": partial(self.relay_monitor.run, sleep),
+            "access log": lambda: watch_access_log(self.driver.access_log, sleep),
             **self.api_keys.jobs(),
         }
         if self.settings.sources:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from nodegate import __version__
 from nodegate.common.errors import BadDocument, NodegateError, Refused, Unavailable
+from nodegate.common.pace import Sleep
 from nodegate.common.ports import Clock
 from nodegate.common.settings import Settings
 from nodegate.gateway.daemon.state import StateDir
@@ -71,11 +72,11 @@ ACCESS_LOG_CHECK_INTERVAL = 1.0
 """Seconds between checks of the access log. If the writer dies, a busy gateway fills its pipe within seconds."""
 
 
-async def watch_access_log(access_log: AccessLog) -> None:
+async def watch_access_log(access_log: AccessLog, sleep: Sleep = asyncio.sleep) -> None:
     """Rotate the access log so that it does not fill the disk, and count lost lines. Raises Unavailable after restarting
     the log writer, so that this is reported as a task restart."""
     while True:
-        await asyncio.sleep(ACCESS_LOG_CHECK_INTERVAL)
+        await sleep(ACCESS_LOG_CHECK_INTERVAL)
         if await asyncio.to_thread(access_log.look):
             raise Unavailable("the log writer had exited or hung, and was restarted")
 

@@ -204,7 +204,7 @@ class Supervisor(Reloader):
             timeout=self._daemon.settings.gateway.watchdog_timeout,
             command=restart_command,
             # A restart during a rollback would read the configuration that has just failed.
-            progress=lambda: (self._context.snapshot().at, self._rollback_attempts),
+            progress=lambda: (self._daemon.reconciler.heartbeats, self._rollback_attempts),
             report=self._report_hang,
         )
         await run_all({"watchdog": watchdog.run}, self._ending, restarted=self._restarted)

@@ -304,3 +304,16 @@ def _positions(command: str, header: Sequence[str], wanted: Sequence[str]) -> tu
 def _count(text: str) -> int:
     """Parse a counter that is empty when it does not apply."""
     return int(text) if text else 0
+
+
+_FRONTEND_ROW = re.compile(r"^(?!exporter,)[^,\n]+,FRONTEND,.*", re.MULTILINE)
+"""The exporter's requests are the daemon's own."""
+
+
+def count_requests(stat: str) -> int:
+    """The requests of all frontends in the reply to `show stat`. Raises Malformed."""
+    try:
+        columns = stat.partition("\n")[0].split(",")
+        return sum(_count(row.split(",")[columns.index("req_tot")]) for row in _FRONTEND_ROW.findall(stat))
+    except (ValueError, IndexError) as error:
+        raise Malformed(f"cannot parse HAProxy's report of its frontends: {error}") from error

@@ -27,6 +27,7 @@ SHOW_LIBRARY_PATH = "show env LD_LIBRARY_PATH"
 SHOW_INFO = "show info"
 SHOW_SERVERS = "show servers state"
 SHOW_STAT = "show stat"
+SHOW_FRONTENDS = "show stat -1 1 -1"
 SHOW_PROCESSES = "show proc"
 RELOAD = "reload"
 

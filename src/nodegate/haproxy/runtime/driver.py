@@ -149,6 +149,11 @@ class HaproxyDriver:
         """Read the current state from HAProxy. Raises Unavailable if it does not respond."""
         return await self.outcomes.without_blameless(self._read_running)
 
+    async def count_requests(self) -> int:
+        """`Running.requests`, at a fraction of the cost of `running`. Raises NodegateError."""
+        (reply,) = await self._process.runtime.send([wire.SHOW_FRONTENDS])
+        return reports.count_requests(reply)
+
     async def _read_running(self) -> Running:
         names = tuple(dict.fromkeys((*MAPS, SECRETS, *self._static.maps)))
         commands = (
@@ -167,6 +172,7 @@ class HaproxyDriver:
             # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
             servers, traffic = await offload(len(stat), reports.parse_servers, state, stat)
             self._servers.ids = await offload(len(state), reports.parse_server_ids, state, servers)
+            requests = reports.count_requests(stat)
             maps = {
                 name: self._maps.read(name, reply)
                 for name, reply in zip(names, map_replies, strict=True)
@@ -185,6 +191,7 @@ class HaproxyDriver:
             pid=info.pid,
             uptime=info.uptime,
             traffic=traffic,
+            requests=requests,
             connections=min(info.connections, limit),
             max_connections=limit,
             alias_key=self._store.alias_key(),

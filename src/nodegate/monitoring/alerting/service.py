@@ -16,6 +16,7 @@ from nodegate.common.addresses import local_host_port
 from nodegate.common.errors import NotFound, Unavailable
 from nodegate.common.model import Instant, Seconds, Snapshot, Status
 from nodegate.common.model.actor import ActorType
+from nodegate.common.pace import IDLE_INTERVAL, Pace
 from nodegate.common.ports import Clock, clock_error
 from nodegate.common.settings import Settings
 from nodegate.common.settings.alerts import ALERT_EVENTS
@@ -143,7 +144,7 @@ class Alerting:
 
     # Work
 
-    async def run(self) -> None:
+    async def run(self, pace: Pace | None = None) -> None:
         """Store events, evaluate rules and queue notices until cancelled. While the file is unusable, `fault` is set
         and everything continues in memory, to be stored later."""
         while True:
@@ -155,6 +156,13 @@ class Alerting:
             await self._save_events()
             spent += await self._evaluate_rules()
             await self._save_events_for(max(EVALUATION_INTERVAL, IDLE_FACTOR * spent))
+            if pace is not None and pace.is_idle and not self._occurred:
+                await self._until_event(IDLE_INTERVAL - EVALUATION_INTERVAL)
+
+    async def _until_event(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._wake.wait()
 
     async def _resume(self) -> None:
         """Restore the previous run's state. Alerts notified before it was loaded are not notified again."""

@@ -57,6 +57,8 @@ _CACHED_METHODS = (_CHAIN_ID.method, "web3_clientVersion", _PEERS.method)
 CACHED_RESULTS = "known"
 """Learned option that caches slow-changing results for nodes with metered calls. Not allowed in a node's record."""
 
+_BRIEF = "brief"
+"""The option of `Conventions.brief_probe`: only the required calls are sent. Not allowed there either."""
 
 WASP_API = "/v1/chain/evm"
 """The JSON-RPC path of IOTA's wasp, after any proxy prefix. wasp always returns false for `eth_syncing` and 0 for
@@ -94,6 +96,7 @@ class Evm(KindAdapter):
         policy=("nodegate.nodes.kinds", "evm.toml"),
         guarded=True,
         single_question={"batch": False},  # some nodes refuse batches
+        brief_probe={_BRIEF: True},
         label="EVM (Ethereum and compatible)",
         peers="EVM nodes report only how many peers they have (`nodegate nodes show`). Change them in the node's "
         "own console (admin.peers, admin.addPeer), those of IOTA EVM with `wasp-cli peering`",
@@ -232,6 +235,8 @@ def _supports_batches(node: Node) -> bool:
 
 
 def _calls(node: Node) -> tuple[Call, ...]:
+    if is_on(node, _BRIEF, default=False):
+        return (_CHAIN_ID, _BLOCK)
     with_peers = is_on(node, "peers", default=not _is_wasp(node))
     if with_peers:
         return _CALLS

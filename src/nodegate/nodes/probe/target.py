@@ -122,6 +122,7 @@ class Subject:
     target: Target
     fault: str | None
     is_idle_provider: bool = False
+    brief_until: float = 0.0  # an idle pool needs no full probe before this time
     _learned: Mapping[str, Scalar] = field(default_factory=dict)
     _until: float = 0.0
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from nodegate.common.errors import Unavailable
 from nodegate.common.kind_names import package_of
@@ -22,9 +22,9 @@ from nodegate.common.model import (
     Seconds,
     probe_interval,
 )
-from nodegate.common.ports import Clock
+from nodegate.common.ports import Adapter, Clock
 from nodegate.common.settings import ProbeSettings
-from nodegate.nodes.kinds import PACKAGE
+from nodegate.nodes.kinds import PACKAGE, conventions_of
 from nodegate.nodes.probe.exchange import Exchanger
 from nodegate.nodes.probe.once import failed_observation, probe_once
 from nodegate.nodes.probe.schedule import Schedule, Start
@@ -43,6 +43,8 @@ MAX_STARTS_PER_TICK = 10
 LOG_REPEAT_INTERVAL = 60.0
 # Seconds until a node that rate limited a probe is probed again.
 RATE_LIMIT_BACKOFF = Seconds(5.0)
+# Seconds between the full probes of a healthy node in an idle pool. The others are brief.
+FULL_PROBE_INTERVAL = Seconds(60.0)
 # Maximum lateness samples kept until they are collected.
 MAX_SAMPLES = 20_000
 
@@ -61,7 +63,8 @@ class Prober:
 
     `on_observation` is called with each new observation. `upstreams` (by pool) define how nodes are reached.
     `max_interval` is as for `Schedule`. Where gateways share probes, `may_skip` returns True if another gateway covers
-    a due node, and `record_own` is called with each local observation."""
+    a due node, and `record_own` is called with each local observation. Unless they do, most probes in the `idle_pools`
+    are brief."""
 
     def __init__(
         self,
@@ -89,6 +92,8 @@ class Prober:
         self._urgent: set[str] = set()
         self.may_skip: Callable[[Node, Instant], bool] = lambda node, now: False
         self.record_own: Callable[[Node, Observation], None] = lambda node, observation: None
+        self.shares_probes = False
+        self.idle_pools: Collection[str] = ()
         self._throttled: frozenset[str] = frozenset()
         self._idle_providers: frozenset[str] = frozenset()
 
@@ -265,6 +270,9 @@ class Prober:
         if subject.adapter is None or subject.fault is not None:
             return failed_observation(node, self._clock, began, subject.fault or "no adapter")
         try:
+            if (known := self._reusable_reading(subject, began)) is not None:
+                return await self._probe_briefly(subject, subject.adapter, exchanger, known)
+            subject.brief_until = began + FULL_PROBE_INTERVAL
             return await probe_once(
                 subject.adapter,
                 subject.with_learned_options(began),
@@ -283,6 +291,32 @@ class Prober:
             self._log_internal_error(node, error, trace=True)
             text = f"the package {package} failed: {type(error).__name__}: {error}"
             return failed_observation(node, self._clock, began, text)
+
+    def _reusable_reading(self, subject: Subject, now: Instant) -> Reading | None:
+        """The node's last reading, if its next probe may be brief. Another gateway may have clients."""
+        node = subject.node
+        if node.pool not in self.idle_pools or self.shares_probes or now >= subject.brief_until:
+            return None
+        last = self._observations.get(node.id)
+        if last is None or not isinstance(last.outcome, Reading) or last.outcome.syncing:
+            return None
+        # A provider's probes are short already.
+        return last.outcome if conventions_of(node.kind).brief_probe and node.paid_plan is None else None
+
+    async def _probe_briefly(
+        self, subject: Subject, adapter: Adapter, exchanger: Exchanger, known: Reading
+    ) -> Observation:
+        node = subject.with_learned_options(self._clock.now())
+        node = replace(node, options={**node.options, **conventions_of(node.kind).brief_probe})
+        found = await probe_once(
+            adapter, node, self._settings, self._clock, exchanger=exchanger, target=subject.target
+        )
+        if not isinstance(found.outcome, Reading):
+            return found
+        reading = replace(
+            found.outcome, syncing=known.syncing, peers=known.peers, app=known.app, version=known.version
+        )
+        return replace(found, outcome=reading)
 
     def _store(self, subject: Subject, observation: Observation) -> None:
         """Store the observation, unless the node was changed or removed during the probe."""

@@ -62,6 +62,11 @@ class _Server(uvicorn.Server):
     def capture_signals(self):  # type: ignore[no-untyped-def]
         return nullcontext()
 
+    async def main_loop(self) -> None:
+        """uvicorn's own wakes ten times a second, to look for a signal. This one only updates the header `Date`."""
+        while not await self.on_tick(0):  # noqa: ASYNC110 -- it is a timer
+            await asyncio.sleep(1)
+
 
 MAX_CONCURRENT_REQUESTS = 200
 """Excess requests get 503, so that the daemon's own work continues."""

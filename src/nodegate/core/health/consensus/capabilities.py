@@ -21,6 +21,9 @@ from nodegate.core.health.consensus.schedule import (
 PROBE_INTERVAL = Seconds(8.0)
 """Seconds between the probes of a node. Like rounds, they reach at most `MAX_ROUND_NODES` nodes in that time."""
 
+IDLE_DELAY = Seconds(300.0)
+"""Seconds by which an idle pool postpones them."""
+
 SEARCH_INTERVAL = Seconds(600.0)
 """Seconds until a search that has found no logs at all is repeated, unless the chain has doubled its length before."""
 

@@ -37,6 +37,7 @@ from nodegate.core.health.consensus.disputes import (
 from nodegate.core.health.consensus.doubts import Doubts
 from nodegate.core.health.consensus.history import History
 from nodegate.core.health.consensus.schedule import (
+    IDLE_ROUND_INTERVAL,
     MAX_ROUND_NODES,
     MIN_ROUND_INTERVAL,
     ROUND_INTERVAL,
@@ -139,6 +140,11 @@ class PoolState:
             outvoted=self.doubts.outvoted,
         )
 
+    @property
+    def is_settled(self) -> bool:
+        """False while a further round may decide something."""
+        return self.history.is_current and not self.disputes.open and not self.doubts.pending
+
     def without(self, node_ids: Collection[str]) -> PoolState:
         """The state without the results of nodes that were removed or have a new address."""
         return replace(
@@ -149,7 +155,14 @@ class PoolState:
         )
 
     def next_round(
-        self, candidates: Sequence[Candidate], view: PoolView, *, unit: str, finality_depth: int, now: Instant
+        self,
+        candidates: Sequence[Candidate],
+        view: PoolView,
+        *,
+        unit: str,
+        finality_depth: int,
+        now: Instant,
+        is_idle: bool = False,
     ) -> Round | None:
         """The round to run now; None if none is due."""
         if now - self.round_at < MIN_ROUND_INTERVAL:
@@ -164,7 +177,8 @@ class PoolState:
             is_urgent = any(self.round_at < deadline <= now for deadline in deadlines)
             is_due = is_urgent or now - self.round_at >= RECHECK_DELAY
         else:
-            is_due = not conflicts <= self.conflicts or now - self.round_at >= ROUND_INTERVAL
+            interval = IDLE_ROUND_INTERVAL if is_idle else ROUND_INTERVAL
+            is_due = not conflicts <= self.conflicts or now - self.round_at >= interval
         suspects = {name for name, _ in pending} | {
             name for hashes in heads.values() for name in _minority(hashes)
         }

@@ -15,6 +15,9 @@ ROUND_INTERVAL = Seconds(3.0)
 """Seconds between rounds. With the recheck, a node that returns wrong data is out within ten seconds, even if a reorg
 spoils one round."""
 
+IDLE_ROUND_INTERVAL = Seconds(30.0)
+"""The same in an idle pool. Its first request starts a round."""
+
 MIN_ROUND_INTERVAL = Seconds(1.0)
 """Seconds between rounds if probes show conflicting hashes."""
 

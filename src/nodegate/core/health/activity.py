@@ -1,0 +1,59 @@
+"""Which pools are idle: they have no clients, and nothing has changed lately. Their nodes are checked less often."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from nodegate.common.model import Instant, Running, Seconds, Status
+from nodegate.common.model.lanes import pool_and_lane
+from nodegate.core.facts import ReconcileFacts
+
+AFTER_REQUEST = Seconds(3.0)
+"""How long a request keeps its pool busy: long enough for a round of comparisons."""
+
+AFTER_CHANGE = Seconds(30.0)
+"""The same for a start, and for a node that is new or has another status."""
+
+_GATEWAY = ""
+"""In place of a pool: all requests, also those that reach no node."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Activity:
+    """By pool: HAProxy's count of `requests`, and until when it is busy. `at` is the time of the last update."""
+
+    requests: Mapping[str, int] = field(default_factory=dict)
+    busy_until: Mapping[str, float] = field(default_factory=dict)
+    at: Instant = Instant(0.0)  # noqa: RUF009 -- a float
+
+    @property
+    def idle_pools(self) -> frozenset[str]:
+        return frozenset(pool for pool, until in self.busy_until.items() if until <= self.at) - {_GATEWAY}
+
+    @property
+    def is_idle(self) -> bool:
+        """True if the whole gateway is."""
+        return bool(self.busy_until) and max(self.busy_until.values()) <= self.at
+
+    def after(self, facts: ReconcileFacts, running: Running, unsettled: Collection[str]) -> Activity:
+        """The activity as of a reconciliation. The comparison of the `unsettled` pools has open questions."""
+        now = facts.now
+        requests = Counter({_GATEWAY: running.requests})
+        for (backend, _), traffic in running.traffic.items():
+            if traffic.requests:
+                requests[pool_and_lane(backend)[0]] += traffic.requests
+        busy_until = {}
+        for pool in (_GATEWAY, *facts.health.pools):
+            until = self.busy_until.get(pool, now + AFTER_CHANGE)
+            if requests[pool] != self.requests.get(pool, 0) or pool in unsettled:
+                until = max(until, now + AFTER_REQUEST)
+            busy_until[pool] = until
+        for node in facts.inventory.nodes:
+            health = facts.health.nodes.get(node.id)
+            if health is not None and node.pool in busy_until:
+                is_changing = health.streak or health.status is Status.UNKNOWN
+                changed_at = now if is_changing else min(now, health.since)
+                busy_until[node.pool] = max(busy_until[node.pool], changed_at + AFTER_CHANGE)
+        return Activity(requests=requests, busy_until=busy_until, at=now)
