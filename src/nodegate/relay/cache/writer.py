@@ -134,7 +134,8 @@ class Writer:
 
     def _queue_entry(self, key: str, origin: Origin, value: bytes) -> None:
         group = self._open_group()
-        if len(value) <= MAX_INLINE_BYTES:
+        # While the thread is behind, doing its work here slows the backfill down, which loses no entries.
+        if len(value) <= MAX_INLINE_BYTES or self._pending_bytes >= MAX_PENDING_BYTES // 2:
             value = compress(key, value)
             group.uncompressed.discard(key)
         else:
