@@ -336,7 +336,7 @@ class ApiKeyService:
 
     async def _collect_forever(self) -> None:
         while True:
-            await asyncio.sleep(UPDATE_INTERVAL)
+            await self._context.pace.sleep(UPDATE_INTERVAL)
             await self._attempt("the usage of API keys cannot be stored", self._collect)
             await self._attempt("old usage of API keys cannot be deleted", self._clean_up)
             with suppress(NodegateError):  # it is reported above, or by the reconciler

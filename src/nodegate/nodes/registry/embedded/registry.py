@@ -193,8 +193,8 @@ _ADVICE = {
 }
 
 
-POLL_INTERVAL = 0.2
-"""Seconds between polls for writes by other processes; reading one row takes microseconds."""
+POLL_INTERVAL = 1.0
+"""Seconds between polls for writes by other processes, which are rare: commands go through the daemon."""
 
 
 class SqliteRegistry(SqliteStore, Registry):
