@@ -49,6 +49,9 @@ BENCHMARKS = {
     "hotadd": Benchmark(module="hotadd", title="add 10,000 nodes to a running HAProxy under traffic"),
     "failover": Benchmark(module="failover", title="kill 2 of 5 nodes under 50 connections, freeze 1"),
     "peers": Benchmark(module="peers", title="nodegate beside other proxies", entry_point="run"),
+    "gateways": Benchmark(
+        module="gateways.compare", title="nodegate beside other gateways for EVM nodes", entry_point="run"
+    ),
     "mainnet": Benchmark(
         module="mainnet.compare", title="node load and tail latency at mainnet sizes", entry_point="run"
     ),
@@ -84,6 +87,9 @@ BENCHMARKS = {
     "doctor": Benchmark(module="doctor", title="audit Debian hosts over SSH"),
     "probing": Benchmark(module="probing", title="probe 10,000 nodes every 10 s for a minute"),
 }
+
+WITH_PEERS = ("peers", "gateways", "consistency")
+"""The benchmarks that take further proxies."""
 
 FORMER_NAMES = {"overhead": "firewall"}
 
@@ -136,7 +142,15 @@ def _arguments() -> tuple[list[str], Options]:
         default=[],
         dest="peers",
         metavar="NAME=COMMAND",
-        help="an additional proxy for `peers`",
+        help=f"an additional proxy for {', '.join(WITH_PEERS)}",
+    )
+    parser.add_argument(
+        "--path",
+        action="append",
+        default=[],
+        dest="paths",
+        metavar="NAME=PATH",
+        help="the path of that proxy's URL, for gateways and consistency",
     )
     defaults = Options()
     parser.add_argument(
@@ -165,11 +179,15 @@ def _arguments() -> tuple[list[str], Options]:
     if not all(name.strip() and command.strip() for name, command in peers.items()):
         parser.error("--with needs NAME=COMMAND")
     chosen = names or [name for name, benchmark in BENCHMARKS.items() if not benchmark.opt_in]
-    if peers and "peers" not in chosen:
-        parser.error("--with adds a proxy to the `peers` benchmark, which is not selected")
+    if peers and set(WITH_PEERS).isdisjoint(chosen):
+        parser.error(f"--with needs one of the benchmarks {', '.join(WITH_PEERS)}")
+    paths = dict(each.partition("=")[::2] for each in arguments.paths)
+    if not all(name in peers and path.startswith("/") for name, path in paths.items()):
+        parser.error("--path needs NAME=/PATH, with the NAME of a --with")
     return chosen, Options(
         quick=arguments.quick,
         peers=peers,
+        paths=paths,
         workloads=list(dict.fromkeys(arguments.workloads or defaults.workloads)),
         kinds=list(dict.fromkeys(arguments.kinds.split(","))),
         seeds=arguments.seeds,

@@ -1,8 +1,8 @@
 """Peers: the other proxies that the gateway is compared with, each in front of one node.
 
 A peer's command and configuration files may use these placeholders: `{port}`, its listen port on the loopback;
-`{node}`, the node's URL; `{node_port}`; `{dir}`, an empty directory; and `{config:FILE}`, the path of a copy of FILE
-with the placeholders filled in.
+`{spare_port}`, another free one; `{node}`, the node's URL; `{node_port}`; `{dir}`, an empty directory; and `{config:FILE}`,
+the path of a copy of FILE with the placeholders filled in. In front of several nodes, it also gets `node_placeholders`.
 """
 
 from __future__ import annotations
@@ -14,11 +14,12 @@ import shlex
 import shutil
 import socket
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
+from urllib.parse import urlsplit
 
 import psutil
 
@@ -85,6 +86,7 @@ class Proxy:
         directory.mkdir()
         values = {
             "{port}": str(self._port),
+            "{spare_port}": str(free_port()),
             "{node}": f"http://127.0.0.1:{node_port}",
             "{node_port}": str(node_port),
             "{dir}": str(directory),
@@ -156,6 +158,15 @@ class Proxy:
         except OSError:
             return False
         return True
+
+
+def node_placeholders(urls: Iterable[str]) -> dict[str, str]:
+    """`{node1}` is the first node's URL, and `{address1}` its host and port."""
+    placeholders = {}
+    for number, url in enumerate(urls, start=1):
+        placeholders[f"{{node{number}}}"] = url
+        placeholders[f"{{address{number}}}"] = urlsplit(url).netloc
+    return placeholders
 
 
 def is_installed(peer: Peer) -> bool:

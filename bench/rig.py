@@ -22,6 +22,8 @@ from nodegate.gateway.wiring import shut_down
 from nodegate.haproxy.protocol import wire
 from nodegate.haproxy.protocol.reports import parse_info
 from nodegate.haproxy.runtime.socket import RuntimeSocket
+from nodegate.relay.cache.state import cache_directory
+from nodegate.relay.cache.unconfirmed import Markers
 
 TRUSTING_POLICY = """\
 kind = "iri"
@@ -37,6 +39,9 @@ T = TypeVar("T")
 
 START_TIMEOUT = 180.0
 """Seconds; 10,000 nodes take a minute on a busy machine."""
+
+QUIET_SECONDS, QUIET_CORES = 0.2, 0.1
+"""A proxy has finished its background work once it uses less than this share of a core for that long."""
 
 NODEGATE = (sys.executable, "-m", "nodegate")
 
@@ -87,6 +92,26 @@ class Usage:
     def cores_since(self, before: Usage) -> float:
         """CPU seconds per second since `before`."""
         return (self.cpu - before.cpu) / (self.at - before.at)
+
+
+def proportional_memory(pid: int) -> int:
+    """The bytes of a process and its descendants, with each shared page divided among those that share it."""
+    process = psutil.Process(pid)
+    return sum(each.memory_full_info().pss for each in (process, *process.children(recursive=True)))
+
+
+async def until_quiet(pid: int) -> Usage:
+    """Wait until a process and its descendants have finished their background work, and return their usage."""
+
+    async def has_finished() -> Usage | None:
+        before = Usage.of_family(pid)
+        await asyncio.sleep(QUIET_SECONDS)
+        after = Usage.of_family(pid)
+        return after if after.cores_since(before) < QUIET_CORES else None
+
+    usage = await until(has_finished, what=f"process {pid} is idle", interval=0)
+    assert usage is not None
+    return usage
 
 
 def _cpu_seconds(process: psutil.Process) -> float:
@@ -241,6 +266,14 @@ class Daemon:
         return (
             sum(len(row) > 6 and (row[running], row[administrative]) == ("2", "0") for row in rows) >= count
         )
+
+    async def until_confirmed(self) -> None:
+        """Wait until a second node has had the calls of the last backfill."""
+
+        async def has_no_backlog() -> bool:
+            return not Markers(cache_directory(self.state)).pools()
+
+        await until(has_no_backlog, what="the cache's entries are confirmed")
 
     async def metrics(self) -> dict[str, float]:
         """The daemon's metrics, by name with labels as they are written."""

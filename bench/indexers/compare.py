@@ -19,7 +19,7 @@ from bench.mainnet.nodes import ADDRESSES, Nodes
 from bench.mainnet.workloads import Traffic, batches
 from bench.options import Options
 from bench.proxies import NGINX_CACHE, PLAIN_POOL, Proxy
-from bench.rig import Daemon, Usage, until
+from bench.rig import Daemon, Usage, until, until_quiet
 from nodegate.common.errors import NotFound
 from nodegate.relay.cache.state import cache_directory
 
@@ -34,9 +34,6 @@ IDLE_SECONDS = 3.0
 
 WRITE_DELAY = 1.2
 """Seconds. The cache records its counters, and which entries were used, once a second."""
-
-QUIET_SECONDS, QUIET_CORES = 0.1, 0.1
-"""A proxy has finished its background work once it uses less than this share of a core for that long."""
 
 SETTINGS = {
     UNCACHED: "[cache]\nenabled = false\n",
@@ -53,6 +50,7 @@ class Subject:
     url: str
     pid: int
     has_cache: bool
+    daemon: Daemon | None = None
     cache: Path | None = None
     idle_cores: float = 0.0
 
@@ -105,7 +103,7 @@ class Session:
         cpu = after.cpu - before.cpu - subject.idle_cores * (after.at - before.at)
         return Sample(
             requests=backfill.requests,
-            wrong=sent.wrong,
+            wrong=sent.count_wrong(),
             cpu=cpu / backfill.requests,
             calls_per_second=backfill.calls / sent.seconds,
             node_share=await self.nodes.take_calls() / backfill.calls,
@@ -116,20 +114,11 @@ class Session:
 
 async def _usage_when_quiet(subject: Subject) -> Usage:
     """The usage after the work behind the responses: evidence, rechecks and writes."""
-
-    async def has_finished() -> Usage | None:
-        before = Usage.of_family(subject.pid)
-        await asyncio.sleep(QUIET_SECONDS)
-        after = Usage.of_family(subject.pid)
-        return after if after.cores_since(before) < QUIET_CORES else None
-
-    wait = partial(until, has_finished, what=f"{subject.name} is idle", interval=0)
-    usage = await wait()
-    if subject.cache:
+    if subject.daemon and subject.cache:
+        await until_quiet(subject.pid)
+        await subject.daemon.until_confirmed()
         await asyncio.sleep(WRITE_DELAY)
-        usage = await wait()
-    assert usage is not None
-    return usage
+    return await until_quiet(subject.pid)
 
 
 async def run(options: Options) -> Outcome:
@@ -173,4 +162,6 @@ async def _start_gateway(stack: AsyncExitStack, name: str, nodes: Nodes, directo
     await batches(
         Traffic(gateway.url), 1
     )  # starts the relay, or with the cache off it would start during a measurement
-    return Subject(name=name, url=gateway.url, pid=gateway.pid, has_cache=bool(cache), cache=cache)
+    return Subject(
+        name=name, url=gateway.url, pid=gateway.pid, has_cache=bool(cache), daemon=gateway, cache=cache
+    )

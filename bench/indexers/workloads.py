@@ -7,7 +7,7 @@ import json
 import random
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -18,7 +18,7 @@ from bench.mainnet.workloads import TOKEN, call
 CONNECTIONS = 16
 BATCH_CALLS = 50
 
-_REQUEST = b"POST / HTTP/1.1\r\nHost: rpc\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%b"
+_REQUEST = b"POST %b HTTP/1.1\r\nHost: rpc\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%b"
 _CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)")
 
 
@@ -31,8 +31,8 @@ class Workload:
     build: Callable[[int], object]
     requests: int
     calls: int = 1
-    miss_target: float
-    hit_target: float
+    miss_target: float | None = None
+    hit_target: float | None = None
 
 
 def _balance(block: int, owner: int = 0) -> object:
@@ -63,20 +63,17 @@ WORKLOADS = {
 
 
 class Backfill:
-    """`count` requests of a workload, for the next of `blocks`, with the nodes' responses."""
+    """`count` requests of a workload, for the next of `blocks`."""
 
     def __init__(self, workload: Workload, blocks: Iterator[int], count: int) -> None:
         documents = [workload.build(next(blocks)) for _ in range(count)]
         self.requests = count
         self.calls = count * workload.calls
-        self._expected = {
-            json.dumps(document).encode(): chain.respond(document, chain.head()).encode()
-            for document in documents
-        }
+        self._bodies = [json.dumps(document).encode() for document in documents]
 
     async def send(self, url: str, *, shuffle: bool = False) -> Pass:
         """Send each request once, over `CONNECTIONS` connections. Raises OSError or EOFError if one breaks."""
-        bodies = list(self._expected)
+        bodies = list(self._bodies)
         if shuffle:
             random.shuffle(bodies)
         queue = iter(bodies)
@@ -86,19 +83,24 @@ class Backfill:
             while not await _send_until_closed(url, queue, responses):
                 pass
 
+        first_head = chain.head()
         start = time.perf_counter()
         await asyncio.gather(*(connection() for _ in range(CONNECTIONS)))
         seconds = time.perf_counter() - start
-        wrong = sum(not _is_same(responses[body], self._expected[body]) for body in bodies)
-        return Pass(seconds=seconds, wrong=wrong)
+        return Pass(seconds=seconds, responses=responses, heads=chain.heads_since(first_head))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pass:
-    """How long a backfill took, and how many of its responses differ from the nodes'."""
+    """How long a backfill took, its responses by request, and the `heads` that they may be from."""
 
     seconds: float
-    wrong: int
+    responses: Mapping[bytes, bytes]
+    heads: range
+
+    def count_wrong(self) -> int:
+        """The responses that no node has given."""
+        return sum(not chain.is_response(*each, self.heads) for each in self.responses.items())
 
 
 async def _send_until_closed(url: str, queue: Iterator[bytes], responses: dict[bytes, bytes]) -> bool:
@@ -107,7 +109,7 @@ async def _send_until_closed(url: str, queue: Iterator[bytes], responses: dict[b
     reader, writer = await asyncio.open_connection(address.hostname, address.port, limit=2**20)
     with closing(writer):
         for body in queue:
-            writer.write(_REQUEST % (len(body), body))
+            writer.write(_REQUEST % (address.path.encode() or b"/", len(body), body))
             head = (await reader.readuntil(b"\r\n\r\n")).lower()
             if length := _CONTENT_LENGTH.search(head):
                 responses[body] = await reader.readexactly(int(length[1]))
@@ -125,10 +127,3 @@ async def _read_chunks(reader: asyncio.StreamReader) -> bytes:
         await reader.readline()
     await reader.readline()
     return b"".join(chunks)
-
-
-def _is_same(response: bytes, expected: bytes) -> bool:
-    try:
-        return response == expected or json.loads(response) == json.loads(expected)
-    except ValueError:
-        return False

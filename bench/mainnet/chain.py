@@ -19,9 +19,12 @@ SMALLER_BLOCKS = range(10_000_000)
 SMALLER_TRANSACTIONS = 198
 """These early blocks have 170 kB with their transactions."""
 
+_CHAIN_ID = "0x539"
+"""As in the consistency checker, so that one configuration of another gateway serves for both."""
+
 _DEPTHS = {"latest": 0, "pending": 0, "safe": 32, "finalized": 64}
 _CONSTANTS = {
-    "eth_chainId": "0x1", "net_version": "1", "eth_syncing": False, "net_peerCount": "0x19",
+    "eth_chainId": _CHAIN_ID, "net_version": "1337", "eth_syncing": False, "net_peerCount": "0x19",
     "web3_clientVersion": "Bench/v1.0.0", "eth_gasPrice": "0x3b9aca00",
 }  # fmt: skip
 
@@ -41,10 +44,36 @@ def respond(request: Any, at: int) -> str:
     return f'{{"jsonrpc":"2.0","id":{json.dumps(request["id"])},{outcome}}}'
 
 
+def heads_since(first: int) -> range:
+    """The heads that a response may be from, if the head was `first` at the request. A gateway may lag a little."""
+    return range(first - 1, head() + 1)
+
+
+def is_response(request: bytes, response: bytes, heads: range) -> bool:
+    """Whether a node gives this response at one of the `heads`. Each call of a batch may have another one."""
+    calls = json.loads(request)
+    if response == respond(calls, heads[-1]).encode():
+        return True
+    try:
+        found = json.loads(response)
+    except ValueError:
+        return False
+    if not isinstance(calls, list):
+        calls, found = [calls], [found]
+    if not isinstance(found, list) or not all(isinstance(each, dict) for each in found):
+        return False
+    by_id = {each.get("id"): each for each in found}
+    return all(any(json.loads(respond(call, at)) == by_id.get(call["id"]) for at in heads) for call in calls)
+
+
 def _result(method: str, params: Sequence[Any], at: int) -> str | None:
     match method:
         case "eth_call" | "eth_getBalance" | "eth_getCode" | "eth_getStorageAt" | "eth_getTransactionCount":
-            return f'"0x1{_digest(params[0], _number(params[-1], at))[:63]}"'
+            # Some gateways leave out the block, or reorder a call's fields.
+            subject = sorted(params[0].items()) if isinstance(params[0], dict) else params[0]
+            position = 2 if method == "eth_getStorageAt" else 1
+            block = _number(params[position], at) if len(params) > position else at
+            return f'"0x1{_digest(subject, block)[:63]}"'
         case "eth_getBlockByNumber" | "eth_getBlockByHash":
             return _block(number, bool(params[1])) if (number := _number(params[0], at)) <= at else "null"
         case "eth_getBlockReceipts":
@@ -102,7 +131,7 @@ def _transaction(block: int, index: int) -> dict[str, str]:
         "gas": "0x186a0",
         "gasPrice": "0x3b9aca00",
         "type": "0x2",
-        "chainId": "0x1",
+        "chainId": _CHAIN_ID,
         "input": "0xa9059cbb" + noise[1][:40].zfill(64) * 4,
         "v": "0x1",
         "r": "0x" + noise[2],

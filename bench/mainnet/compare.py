@@ -148,6 +148,7 @@ async def run(options: Options) -> Outcome:
                 "batches", partial(workloads.batches, count=round(share * workloads.BATCHES))
             )
             await session.compare("first backfill", backfill)
+            await gateway.until_confirmed()
             await session.compare("backfill", backfill)
         async with _gateway(workdir, session.nodes) as gateway:
             await _join(session, gateway)

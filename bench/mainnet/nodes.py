@@ -36,16 +36,20 @@ class Nodes:
         self._child = Child("bench.mainnet.nodes", str(self.port))
 
     @property
+    def urls(self) -> list[str]:
+        return [f"http://{address}:{self.port}" for address in ADDRESSES]
+
+    @property
     def url(self) -> str:
         """Of the first node."""
-        return f"http://{ADDRESSES[0]}:{self.port}"
+        return self.urls[0]
 
     @property
     def settings(self) -> str:
         """Their declaration in nodegate.toml."""
         return "".join(
-            f'[[nodes]]\nid = "node{number}"\nkind = "evm"\nurl = "http://{address}:{self.port}"\n'
-            for number, address in enumerate(ADDRESSES, 1)
+            f'[[nodes]]\nid = "node{number}"\nkind = "evm"\nurl = "{url}"\n'
+            for number, url in enumerate(self.urls, 1)
         )
 
     async def __aenter__(self) -> Self:
@@ -62,9 +66,13 @@ class Nodes:
         """Set the seconds that the nodes take, or the last one if that differs, and the share of requests that stall."""
         await self._child.request(json.dumps([[latency, latency, last_latency or latency], stall_share]))
 
+    async def take_counts(self) -> tuple[int, int]:
+        """The calls since the last time: all but nodegate's probes, and those."""
+        calls, probes = map(int, (await self._child.request()).split())
+        return calls, probes
+
     async def take_calls(self) -> int:
-        """The calls since the last time, except for probes."""
-        return int(await self._child.request())
+        return (await self.take_counts())[0]
 
 
 @dataclass(slots=True)
@@ -72,6 +80,7 @@ class _State:
     latencies: Sequence[float] = (LATENCY,) * len(ADDRESSES)
     stall_share: float = 0.0
     calls: int = 0
+    probes: int = 0
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
         if request.method != "POST":
@@ -79,8 +88,11 @@ class _State:
         assert request.transport is not None
         node = ADDRESSES.index(request.transport.get_extra_info("sockname")[0])
         document = json.loads(await request.content.read())
-        if not _is_probe(request):
-            self.calls += len(document) if isinstance(document, list) else 1
+        count = len(document) if isinstance(document, list) else 1
+        if _is_probe(request):
+            self.probes += count
+        else:
+            self.calls += count
         await asyncio.sleep(self.latencies[node] + STALL * (random.random() < self.stall_share))
         return web.Response(
             body=chain.respond(document, chain.head()).encode(), content_type="application/json"
@@ -102,11 +114,11 @@ async def _serve(port: int) -> None:
     await loop.create_server(web.Server(state.handle, access_log=None), ADDRESSES, port, backlog=1024)
     print(flush=True)
     while line := await reader.readline():
-        print(state.calls, flush=True)
+        print(state.calls, state.probes, flush=True)
         if line.strip():
             state.latencies, state.stall_share = json.loads(line)
         else:
-            state.calls = 0
+            state.calls = state.probes = 0
 
 
 if __name__ == "__main__":

@@ -58,8 +58,7 @@ class Traffic:
         async with client.post(self.url, data=body) as response:
             content = await response.read()
         self.latencies.append(time.perf_counter() - start)
-        # A cache may serve the previous head for a moment.
-        self._exchanges.append(_Exchange(body, content, range(first - 1, chain.head() + 1)))
+        self._exchanges.append(_Exchange(body, content, chain.heads_since(first)))
 
     def percentile(self, percent: int) -> float:
         """In ms."""
@@ -67,16 +66,7 @@ class Traffic:
 
     def count_wrong(self) -> int:
         """The responses that no node has given. Checked afterwards, so that it delays no request."""
-        return sum(not _is_right(each) for each in self._exchanges)
-
-
-def _is_right(exchange: _Exchange) -> bool:
-    request = json.loads(exchange.request)
-    try:
-        response = json.loads(exchange.response)
-    except ValueError:
-        return False
-    return any(json.loads(chain.respond(request, at)) == response for at in reversed(exchange.heads))
+        return sum(not chain.is_response(*each) for each in self._exchanges)
 
 
 def call(method: str, *params: object, call_id: int = 1) -> dict[str, Any]:

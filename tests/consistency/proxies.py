@@ -11,7 +11,7 @@ from typing import ClassVar
 from urllib.parse import urlsplit
 
 from bench.environment import scratch
-from bench.proxies import NGINX, PLAIN, Peer, Proxy
+from bench.proxies import NGINX, PLAIN, Peer, Proxy, node_placeholders
 
 from consistency.history import Ejection
 from consistency.targets import Target
@@ -42,10 +42,7 @@ class CustomProxy(Target):
 
     @asynccontextmanager
     async def serve(self, pool: Pool) -> AsyncIterator[str]:
-        placeholders = {}
-        for number, url in enumerate(pool.nodes.values(), start=1):
-            placeholders[f"{{node{number}}}"] = url
-            placeholders[f"{{address{number}}}"] = urlsplit(url).netloc
+        placeholders = node_placeholders(pool.nodes.values())
         with scratch() as directory:
             async with Proxy(self._peer, 0, directory, placeholders) as proxy:
                 await asyncio.sleep(self._warm_up)
