@@ -12,6 +12,7 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -22,6 +23,8 @@ from nodegate.relay.cache.compression import Compressed
 from nodegate.relay.cache.sqlite import FILE_NAME, SqliteBackend
 from nodegate.relay.cache.writer import MAX_INLINE_BYTES, Writer, mark_deletion
 from support import until
+
+INCOMPRESSIBLE = Random(1).randbytes(2**20)
 
 
 class GatedBackend(SqliteBackend):
@@ -82,16 +85,23 @@ async def test_entries_that_wait_are_written_together_as_soon_as_one_is_needed(b
 
 async def test_a_stalled_backend_costs_entries_and_not_memory(backend: GatedBackend) -> None:
     for number in range(50):
-        backend.queue(f"{number:02}", bytes(2**20))
+        backend.queue(f"{number:02}", INCOMPRESSIBLE)
     assert len(await backend.stored_keys()) == writer.MAX_PENDING_BYTES // 2**20
     backend.queue("later")
     assert "later" in await backend.stored_keys()
 
 
+async def test_entries_that_the_thread_cannot_compress_in_time_are_not_dropped(backend: GatedBackend) -> None:
+    keys = [f"{number:02}" for number in range(50)]
+    for key in keys:
+        backend.queue(key, bytes(2**20))
+    assert await backend.stored_keys() == keys
+
+
 async def test_entries_that_wait_for_room_are_not_dropped(backend: GatedBackend) -> None:
     async def queue(key: str) -> None:
         await backend.writer.wait_for_room()
-        backend.queue(key, bytes(2**20))
+        backend.queue(key, INCOMPRESSIBLE)
 
     keys = [f"{number:02}" for number in range(50)]
     queuing = asyncio.gather(*map(queue, keys))
@@ -106,7 +116,7 @@ async def test_entries_that_are_queued_together_are_all_kept_when_they_fill_the_
     backend: GatedBackend,
 ) -> None:
     keys = [f"{number:02}" for number in range(writer.MAX_PENDING_BYTES // 2**20 + 2)]
-    backend.writer.put([(key, origin(), bytes(2**20)) for key in keys])
+    backend.writer.put([(key, origin(), INCOMPRESSIBLE) for key in keys])
     assert await backend.stored_keys() == keys
 
 
