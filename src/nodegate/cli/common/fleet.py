@@ -157,7 +157,7 @@ def _usage_facts(usage: UsageView) -> dict[str, str]:
     for name, calls in (("calls", usage), ("clients' calls", usage.clients), ("gateway's calls", usage.own)):
         if calls is not None:
             facts[name] = f"{calls.today:,} today, {calls.this_month:,} this month"
-    _, _, cost_today, cost_this_month = usage.texts
+    cost_today, cost_this_month = usage.texts[2:]
     facts["quota left"] = ", ".join(quota.text for quota in usage.quotas)
     facts["cost"] = cost_today and f"{cost_today} today, {cost_this_month} this month"
     if (month := usage.projection) is not None:

@@ -64,18 +64,11 @@ def usage_fields(node: Node, snapshot: Snapshot) -> dict[str, Any] | None:
     now = snapshot.at
     total = snapshot.usage.get(node.id, Usage()).at(now)
     own = snapshot.usage.get(own_calls_key(node.id), Usage()).at(now)
-    projected = _projected(node.id, total, snapshot)
     return {
         **_calls(total, provider),
         "clients": _calls(_without(total, [own]), provider),
         "own": _calls(own, provider),
-        "projection": None
-        if projected is None
-        else {
-            "calls": projected,
-            "own_calls": min(projected, _projected(own_calls_key(node.id), own, snapshot) or 0),
-            "cost": cost(projected, provider.price),
-        },
+        "projection": _projection(node.id, provider, snapshot),
         "quotas": [
             {
                 "period": quota.period,
@@ -106,12 +99,23 @@ def _methods(node: Node, snapshot: Snapshot, by_method: Mapping[str, Usage]) -> 
     )
 
 
-def _projected(key: str, usage: Usage, snapshot: Snapshot) -> int | None:
+def _projection(node_id: str, provider: Provider, snapshot: Snapshot) -> dict[str, Any] | None:
     """The calls at the end of the month, if they go on at their recent rate."""
-    rate = snapshot.usage_rates.get(key)
-    if rate is None:
+    if node_id not in snapshot.usage_rates:
         return None
-    return usage.this_month + round(rate * (next_month(usage.day) - snapshot.at))
+
+    def projected(key: str) -> int:
+        usage = snapshot.usage.get(key, Usage()).at(snapshot.at)
+        return usage.this_month + round(
+            snapshot.usage_rates.get(key, 0.0) * (next_month(usage.day) - snapshot.at)
+        )
+
+    calls = projected(node_id)
+    return {
+        "calls": calls,
+        "own_calls": min(calls, projected(own_calls_key(node_id))),
+        "cost": cost(calls, provider.price),
+    }
 
 
 def _without(total: Usage, parts: Collection[Usage]) -> Usage:

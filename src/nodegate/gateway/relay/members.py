@@ -19,11 +19,10 @@ from nodegate.relay.members import Members
 
 def members_of(facts: ReconcileFacts, routing: Routing) -> dict[str, Members]:
     with_providers = {node.pool for node in facts.inventory.nodes if node.is_provider}
+    candidates = by_pool(node for node in facts.inventory.nodes if node.pool in with_providers)
     pools = {
         pool: Members(spares_calls=True)
-        for pool, nodes in by_pool(
-            each for each in facts.inventory.nodes if each.pool in with_providers
-        ).items()
+        for pool, nodes in candidates.items()
         if _serve_only_providers(nodes, routing) and not facts.settings.pool(pool).check_log_index
     }
     for pool, view in facts.health.pools.items():

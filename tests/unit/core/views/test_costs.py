@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nodegate.common.model import Inventory, Provider, Snapshot, Usage
+from nodegate.common.model.usage import next_month
 from nodegate.core.views.costs import cost, costs_document
 from nodegate.core.views.formats import money
 from support.daemon.daemon_double import T0, an_iri
@@ -57,3 +58,22 @@ def test_calls_without_a_known_method_count_as_other_and_yesterdays_are_not_toda
         ("eth_chainId", 0, 10),
     ]
     assert [(quota.left, quota.most) for quota in row.quotas] == [(50, 100)]
+
+
+def test_the_gateways_own_calls_are_no_method_and_both_are_projected_to_the_end_of_the_month() -> None:
+    node = an_iri("p", provider=Provider(price=Decimal(1)))
+    snapshot = Snapshot(
+        at=T0,
+        started_at=T0,
+        inventory=Inventory(nodes=(node,), index=1, read_at=T0),
+        usage={
+            "p": Usage(day=DAY, today=50, this_month=90),
+            "p/(own)": Usage(day=DAY, today=20, this_month=25),
+        },
+        usage_rates={"p": 3.0, "p/(own)": 1.0},
+    )
+    (costs,) = costs_document(snapshot).nodes
+    seconds_left = next_month(DAY) - T0
+    assert [each.method for each in costs.methods] == ["other"]
+    assert (costs.clients.this_month, costs.own.this_month) == (65, 25)
+    assert (costs.projection.calls, costs.projection.own_calls) == (90 + 3 * seconds_left, 25 + seconds_left)
