@@ -46,7 +46,6 @@ def outcome(results: Results, idle_cores: Mapping[str, float]) -> Outcome:
     return Outcome(
         figures=(
             *(figure for workload in workloads for figure in _figures(results, workload)),
-            Figure(what="CPU without requests", value=100 * idle_cores[NODEGATE], unit="% of a core"),
             Figure(
                 what=f"wrong responses, of {total:,}", value=sum(each.wrong for each in samples), at_most=0
             ),

@@ -37,10 +37,15 @@ def respond(request: Any, at: int) -> str:
     """The response to a call or a batch when the head is `at`."""
     if isinstance(request, list):
         return "[" + ",".join(respond(call, at) for call in request) + "]"
-    result = _result(request["method"], request.get("params") or [], at)
-    outcome = (
-        f'"result":{result}' if result else '"error":{"code":-32601,"message":"the method does not exist"}'
-    )
+    try:
+        result = _result(request["method"], request.get("params") or [], at)
+        outcome = (
+            f'"result":{result}'
+            if result
+            else '"error":{"code":-32601,"message":"the method does not exist"}'
+        )
+    except IndexError:  # some gateways detect a method by calling it without arguments
+        outcome = '"error":{"code":-32602,"message":"missing value for required argument 0"}'
     return f'{{"jsonrpc":"2.0","id":{json.dumps(request["id"])},{outcome}}}'
 
 

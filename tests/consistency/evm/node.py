@@ -153,7 +153,12 @@ class Node:
             return self._read_state(method, params)
         if not method.startswith("eth_") or not hasattr(self, method):
             raise RpcError(f"the method {method} does not exist/is not available", -32601)
-        return getattr(self, method)(*params)
+        handler = getattr(self, method)
+        if not params and handler.__code__.co_argcount > 1 + len(handler.__defaults__ or ()):
+            raise RpcError(
+                "missing value for required argument 0", -32602
+            )  # so some gateways detect a method
+        return handler(*params)
 
     def dry_run(self, method: str, params: Sequence[Any]) -> Any:
         """The result of a read, which is not recorded. Raises RpcError also if it would be wrong or incomplete."""
