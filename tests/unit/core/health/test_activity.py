@@ -46,7 +46,9 @@ def after(
         health=FleetHealth(nodes=nodes, pools={pool: PoolView(pool=pool) for pool in POOLS}),
     )
     traffic = {(backend_name("one"), "one"): ServerTraffic(requests=requests)}
-    running = Running(routing=Routing(), pid=1, uptime=now, traffic=traffic, requests=requests + hits)
+    running = Running(
+        routing=Routing(config_hash=""), pid=1, uptime=now, traffic=traffic, requests=requests + hits
+    )
     return activity.after(facts, running, unsettled)
 
 
