@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from nodegate.relay.cache.store import Entry
 from nodegate.relay.cache.witnesses import Candidate
+from nodegate.relay.cache.writer import stamp
 from nodegate.relay.jsonrpc import Buffer
 
 KEY_PREFIX = "?"
@@ -58,9 +59,8 @@ class Sample:
     """Chooses the results that are confirmed at once. Pure."""
 
     def __init__(self) -> None:
-        self._backfills: dict[
-            tuple[str, str], tuple[int, float]
-        ] = {}  # results so far, and the last one's time
+        # By pool and method: the results so far, and the last one's time.
+        self._backfills: dict[tuple[str, str], tuple[int, float]] = {}
 
     def takes(self, pool: str, method: str, now: float) -> bool:
         count, last = self._backfills.get((pool, method), (0, -math.inf))
@@ -83,8 +83,7 @@ class Markers:
         if abs(now - self._marked_at.get(pool, 0.0)) >= MARK_INTERVAL:
             self._marked_at[pool] = now
             with suppress(OSError):  # the entries are then confirmed by their next read
-                self._path(pool).touch()
-                os.utime(self._path(pool), (now, now))  # the file system may have another clock
+                stamp(self._path(pool), now)
 
     def pools(self) -> list[str]:
         try:

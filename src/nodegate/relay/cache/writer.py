@@ -47,15 +47,17 @@ MAX_USED_KEYS = 200_000
 _DELETION_MARKER = "last-deletion"
 
 
+def stamp(marker: Path, now: float) -> None:
+    """Create a marker file or update its time, but not by the file system's clock, which is coarser. Raises OSError."""
+    marker.touch()
+    os.utime(marker, (now, now))
+
+
 def mark_deletion(directory: Path) -> None:
     """Announce that entries are about to be deleted, so that the relay drops those that it has yet to write."""
-    with suppress(
-        OSError
-    ):  # without a writable directory there is no state either, and the relay bypasses the cache
-        marker = directory / _DELETION_MARKER
-        marker.touch()
-        now = time.time()
-        os.utime(marker, (now, now))  # the file system's own clock is coarser
+    # Without a writable directory there is no state either, and the relay bypasses the cache.
+    with suppress(OSError):
+        stamp(directory / _DELETION_MARKER, time.time())
 
 
 def _last_deletion(directory: Path) -> float:
