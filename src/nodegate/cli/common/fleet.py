@@ -156,7 +156,8 @@ def _usage_facts(usage: UsageView) -> dict[str, str]:
     facts = {}
     for name, calls in (("calls", usage), ("clients' calls", usage.clients), ("gateway's calls", usage.own)):
         if calls is not None:
-            facts[name] = f"{calls.today:,} today, {calls.this_month:,} this month"
+            today, this_month = calls.texts[:2]
+            facts[name] = f"{today} today, {this_month} this month"
     cost_today, cost_this_month = usage.texts[2:]
     facts["quota left"] = ", ".join(quota.text for quota in usage.quotas)
     facts["cost"] = cost_today and f"{cost_today} today, {cost_this_month} this month"
