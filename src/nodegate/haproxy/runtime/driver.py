@@ -172,7 +172,7 @@ class HaproxyDriver:
             # Parsing 10,000 servers takes 0.1 s, which must not delay probes.
             servers, traffic = await offload(len(stat), reports.parse_servers, state, stat)
             self._servers.ids = await offload(len(state), reports.parse_server_ids, state, servers)
-            requests = reports.count_requests(stat)
+            requests = await offload(len(stat), reports.count_requests, stat)
             maps = {
                 name: self._maps.read(name, reply)
                 for name, reply in zip(names, map_replies, strict=True)
