@@ -67,6 +67,8 @@ def is_response(request: bytes, response: bytes, heads: range) -> bool:
         calls, found = [calls], [found]
     if not isinstance(found, list) or not all(isinstance(each, dict) for each in found):
         return False
+    if len(found) != len(calls):
+        return False
     by_id = {each.get("id"): each for each in found}
     return all(any(json.loads(respond(call, at)) == by_id.get(call["id"]) for at in heads) for call in calls)
 
