@@ -145,10 +145,10 @@ do
   local function server_with_id(backend, id)
     local servers, key = core.backends[backend].servers, backend .. " " .. id
     local known = names[key] and servers[names[key]]
-    if known and tonumber(known.puid) == id then return known end
+    if known and tonumber(known:get_puid()) == id then return known end
     names[key] = nil
     for name, server in pairs(servers) do
-      if tonumber(server.puid) == id then names[key] = name end
+      if tonumber(server:get_puid()) == id then names[key] = name end
     end
     return names[key] and servers[names[key]]
   end
@@ -157,7 +157,7 @@ do
     local server = server_with_id(backend, tonumber(id))
     if not server then return end
     local is_draining = server:is_draining()
-    if is_draining ~= true and is_draining ~= 1 then return server.name end -- its type depends on HAProxy's version
+    if is_draining ~= true and is_draining ~= 1 then return server:get_name() end -- its type depends on HAProxy's version
   end)
 
   -- A node that lacks the last block of a range would leave out its logs, and a provider may not offer the method.

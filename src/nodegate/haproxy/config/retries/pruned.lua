@@ -10,7 +10,7 @@ do
 
   local function node_of(backend, name)
     local server = core.backends[backend].servers[name]
-    return server and { id = tostring(server.puid), server = name }
+    return server and { id = tostring(server:get_puid()), server = name }
   end
 
   -- The least-pruned node whose "not found" is in doubt, if any, and the nodes that could not serve the call.

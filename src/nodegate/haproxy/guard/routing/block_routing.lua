@@ -71,7 +71,7 @@ do
     local now, lane = core.now().sec, lanes[backend]
     if lane and now - lane.at < LANE_SECONDS then return lane.ids end
     local ids = {}
-    for _, server in pairs(core.backends[backend].servers) do ids[#ids + 1] = string.pack("I4", tonumber(server.puid)) end
+    for _, server in pairs(core.backends[backend].servers) do ids[#ids + 1] = string.pack("I4", tonumber(server:get_puid())) end
     lanes[backend] = { at = now, ids = concat(ids) }
     return lanes[backend].ids
   end
