@@ -23,6 +23,7 @@ from nodegate.haproxy.contract.headers import (
     CLIENT_NETWORK,
     CONNECTION,
     EVENT_STREAM,
+    FILL,
     GRPC,
     HEIGHTS,
     LOG_INDEX,
@@ -137,7 +138,7 @@ class Server:
         )
 
     async def _handle(self, request: Request) -> None:
-        if HEIGHTS in request.headers:
+        if _is_for_dispatcher(request):
             await self._dispatcher.handle(request)
         elif _is_recheck(request):
             await request.respond(HTTPStatus.NO_CONTENT, {})
@@ -160,7 +161,7 @@ class Server:
         """aiohttp serves WebSockets and gRPC, for which HAProxy uses connections of their own."""
         headers = request.headers
         self._gateway.accept(headers)
-        if HEIGHTS in headers or EVENT_STREAM in headers or _is_recheck(request):
+        if _is_for_dispatcher(request) or EVENT_STREAM in headers or _is_recheck(request):
             return None
         if GRPC in headers or "upgrade" in headers:
             return self._streams()
@@ -428,6 +429,10 @@ async def serve_as_worker(directory: Path, listener: socket.socket, stop: asynci
     reporting.cancel()
     await asyncio.sleep(TAKEOVER_CHECK_INTERVAL)  # for the requests of connections that it has just accepted
     await server.close(WORKER_DRAIN_TIMEOUT)
+
+
+def _is_for_dispatcher(request: Request) -> bool:
+    return HEIGHTS in request.headers or FILL in request.headers
 
 
 def _is_recheck(request: Request) -> bool:

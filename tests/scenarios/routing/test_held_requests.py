@@ -1,4 +1,4 @@
-"""The executor gets log ranges and batches of chain data, but they depend on it for nothing else."""
+"""The executor gets log ranges, recent blocks and batches of chain data, but they depend on it for nothing else."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ import asyncio
 
 import pytest
 
+from nodegate.common.model import Heights, PoolView
+from nodegate.haproxy.config.caching.generations import PoolSnapshot
 from nodegate.haproxy.config.relay.held import MAX_IN_RELAY
 from nodegate.relay.memory.budget import Reservation
 from support import until
-from support.dataplane.rpc_nodes import MISSING, RpcPool, responding, rpc, rpc_pool
+from support.dataplane.dataplane_support import CutOff, http
+from support.dataplane.rpc_nodes import MISSING, RpcPool, encoded, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
 
@@ -27,6 +30,30 @@ async def test_an_error_after_a_large_block_fails_over() -> None:
         pool.reset(responding(lambda call: BLOCK if call["id"] == 1 else MISSING), CORRECT, CORRECT)
         await assert_is_served(pool)
         assert (pool.reached[0], sum(pool.reached)) == (1, 2)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        rpc("eth_getBlockByNumber", "latest", True),
+        rpc("eth_getBlockByNumber", "0x3e7", False),
+        rpc("eth_getBlockReceipts", "0x3e7"),
+    ],
+)
+async def test_a_recent_block_that_breaks_off_late_comes_from_another_node(call: dict[str, object]) -> None:
+    async with rpc_pool() as pool:
+        driver = pool.rig.driver
+        await driver.set_heights({"main": Heights(head=1000)})
+        await driver.set_pools({"main": PoolSnapshot(view=PoolView(pool="main", height=1000), level=True)})
+        pool.reset(responding(BLOCK, lambda body: CutOff(http(body)[:-100])), CORRECT, CORRECT)
+        response = await pool.rig.ask(encoded(call))
+        assert response.json["result"] == BLOCK["result"]
+        assert not {"x-nodegate-tried", "x-nodegate-answered", "x-nodegate-logged"} & set(response.headers)
+        assert pool.reached[0] == 1
+
+        await pool.rig.stop_relay()
+        pool.reset(CORRECT, CORRECT, CORRECT)
+        assert (await pool.call(call, Cache_Control="no-cache"))["result"] == BLOCK["result"]
 
 
 async def test_it_is_served_while_the_relay_is_full_or_down(monkeypatch: pytest.MonkeyPatch) -> None:

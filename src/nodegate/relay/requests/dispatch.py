@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from nodegate.common.model.bodies import MAX_UNSIZED_BODY_BYTES
 from nodegate.haproxy.contract.decision import Decision, Refusal, Route
 from nodegate.haproxy.contract.errors import LARGE_BODY_ERRORS
-from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK, SIZED
+from nodegate.haproxy.contract.headers import CACHED_CALLS, CLIENT_NETWORK, FILL, SIZED
 from nodegate.haproxy.contract.limits import MAX_PART_CALLS
 from nodegate.haproxy.contract.paths import Paths
 from nodegate.relay.billing import Bill
@@ -124,7 +124,7 @@ class Dispatcher:
     async def _dispatch(self, sender: Sender) -> None:
         request = sender.request
         attached = attached_decision(request)
-        if attached is not None and attached.route is Route.HELD:
+        if attached is not None and (attached.route is Route.HELD or FILL in request.headers):
             return await _hold(sender, attached)
         await sender.reservation.grow(REQUEST_BYTES)
         body = request.content.read_if_complete(_SMALL_BODY_BYTES)
@@ -176,7 +176,9 @@ async def _hold(sender: Sender, decision: Decision) -> None:
     body = b""
     while chunk := await sender.request.content.readany():
         body += chunk
-    await sender.forward(for_nodes(decision, sender, body).as_second_trip(), body, cached=True)
+    if FILL not in sender.request.headers:  # that route has prepared the decision itself
+        decision = for_nodes(decision, sender, body).as_second_trip()
+    await sender.forward(decision, body, cached=True)
 
 
 async def _notify(sender: Sender, request: ParsedRequest) -> None:

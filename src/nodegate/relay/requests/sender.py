@@ -16,6 +16,7 @@ from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
     CONNECTION,
+    FILL,
     HEIGHTS,
     HITS,
     ID,
@@ -193,6 +194,8 @@ class Sender:
         dropped = _HOP_HEADERS | identity.keys()
         fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
         fields += identity.items()
+        if FILL in request.headers:
+            fields.append((FILL, request.headers[FILL]))
         if not cached:
             decision = decision.uncached()
         with await self._exchange(request.method, fields, body, decision, Read.HEAD) as response:

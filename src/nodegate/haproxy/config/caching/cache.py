@@ -5,7 +5,8 @@ later travels with the request, in a variable.
 
 HAProxy's rules see only what fits into its buffer. So a large hit is sent by a Lua applet, and a miss whose response is expected
 to be large takes the *fill* route: a backend with a Lua filter, and from there a second trip through HAProxy to a node. A filter
-in the lanes would slow down every request. See docs/decisions/caching.md.
+in the lanes would slow down every request. The relay's executor makes that trip, because a lane could not replace such a
+response. See docs/decisions/caching.md.
 
 An entry is valid for one head, unless its method's responses are final: a higher block ends it, and so does a reorg
 (`generations`). It records its node and when its request started, so monotonic reads apply to a hit as to a fresh
@@ -23,7 +24,14 @@ from nodegate.haproxy.config.firewall.counters import (
     TRACK_SHORT,
 )
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard, set_var, unless_found
+from nodegate.haproxy.config.language.conditions import (
+    cond,
+    from_guard,
+    if_found,
+    if_guard,
+    set_var,
+    unless_found,
+)
 from nodegate.haproxy.config.language.syntax import (
     CACHE_LOOKUP,
     CACHE_SPLIT,
@@ -36,12 +44,14 @@ from nodegate.haproxy.config.language.syntax import (
 from nodegate.haproxy.config.relay.handover import (
     CALLS,
     COMPRESSION,
+    FALLBACK,
+    fallback_lines,
     identity_headers,
     peer_line,
     unbilled_error_line,
 )
-from nodegate.haproxy.contract.decision import Outcome
-from nodegate.haproxy.contract.headers import ANSWERED, DECISION, FILL, SOURCE, TRIED
+from nodegate.haproxy.contract.decision import Outcome, Part
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT_NETWORK, DECISION, FILL, LOGGED, SOURCE, TRIED
 from nodegate.haproxy.contract.limits import HITS_PER_UNIT
 from nodegate.haproxy.contract.variables import Var
 
@@ -147,6 +157,7 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
     # The request has passed its account's limits, and must not be refused for being in flight twice.
     unlimited = f'regsub("^(..)[0-9]{{30}}","\\1{"9" * 30}")'
     headers = identity_headers(gateway) | {
+        CLIENT_NETWORK: f"%[{from_guard(Part.CLIENT_ID)}]",
         DECISION: f"%[var({Var.DECISION}),{unlimited},base64]",
         FILL: f"%[var({Var.CACHE}),field(1,|,3)]||%[{_lookup_field(5)}]",  # all but the route
     }
@@ -168,12 +179,13 @@ def _fill_backend(gateway: GatewaySpec) -> Backend:
         # From here on, waiters depend on how fast the leader's client reads.
         words("http-response", f"sc-inc-gpc0({TRACK_FIRST})", "if", *first),
         words("http-response", f"set-var({Var.RESPONDER})", f"res.fhdr({ANSWERED})"),
+        words("http-response", "del-header", LOGGED),
         *(
             words("http-response", "del-header", name, "unless", *for_relay)
             for name in (ANSWERED, SOURCE, TRIED)
         ),
-        # `server-template`, because `server` lines are reserved for nodes.
-        words("server-template", "calls", 1, f"unix@{gateway.paths.calls_socket}"),
+        words("use-server", f"{FALLBACK}1", "if", *for_relay),  # it has an executor already
+        *fallback_lines(gateway, gateway.paths.ready_socket),
     )
     return Backend(name=FILL_BACKEND, lines=lines)
 

@@ -22,7 +22,13 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.relay.handover import charge_hit_lines, stopping_lines, unbilled_error_line
+from nodegate.haproxy.config.relay.handover import (
+    FALLBACK,
+    charge_hit_lines,
+    fallback_lines,
+    stopping_lines,
+    unbilled_error_line,
+)
 from nodegate.haproxy.contract.decision import Outcome, Part, Route, internal_call_line
 from nodegate.haproxy.contract.headers import DECISION, HITS, POOL, SERVER, SOURCE, UNFINALIZED, UNITS
 from nodegate.haproxy.contract.limits import EVIDENCE_TIMEOUT
@@ -40,8 +46,6 @@ MIN_FREE_BYTES = 3400
 IF_ROOM = cond("internal.htx.free", "ge", MIN_FREE_BYTES)
 
 MAX_EVIDENCE_CONNECTIONS = 1000
-
-_FALLBACK = "direct"
 
 
 def if_finalized() -> Words:
@@ -104,15 +108,14 @@ def reports_backend() -> Backend:
 def with_fallback(
     gateway: GatewaySpec, policy: EnforcedPolicy, relay: Backend, socket: Path | None = None
 ) -> Backend:
-    """The `relay` backend with a second server. If the relay refuses the connection or dies, the request is retried
-    through `calls`, with a decision that leads to a node. That needs no health check, so no request fails.
+    """The `relay` backend with `fallback_lines`, and a decision that leads to a node.
 
-    That retry also covers a connection that the relay closes while it is idle, so connections are reused. A REST
+    Their retry also covers a connection that the relay closes while it is idle, so connections are reused. A REST
     policy's are not: its broadcasts come here too, and may be too large for a retry. `socket` replaces the one that the
     relay shares with its workers."""
     direct = f"%[var({Var.DECISION}),regsub(^..,{Outcome.EXTRA_RULES}),base64]"
     replaced = [words("timeout", "connect"), words("server-template", "service")]
-    is_direct = cond("srv_name", "-m", "beg", _FALLBACK)
+    is_direct = cond("srv_name", "-m", "beg", FALLBACK)
     reuse: tuple[Words, ...] = ()
     if not policy.is_rest:
         replaced += [words("http-reuse", "never"), words("option", "http-server-close")]
@@ -120,17 +123,13 @@ def with_fallback(
     lines = (
         *(line for line in relay.lines if line[:2] not in replaced),
         *reuse,
-        words("balance", "first"),
-        words("retry-on", "conn-failure", "empty-response"),
-        words("timeout", "connect", "100ms"),  # also the pause before a retry
         # A large broadcast may leave no room for these headers. It then fails only if the relay does.
         words("http-request", "strict-mode", "off"),
         words("http-request", "set-header", DECISION, direct),
         words("http-request", "set-header", UNITS, f"%[sc_gpc_rate(0,{TRACK_SHORT})]"),
         words("http-response", "set-log-level", "silent", "if", *is_direct),
         unbilled_error_line(*is_direct),
-        words("server-template", "service", 1, f"unix@{socket or gateway.paths.ready_socket}"),
-        words("server-template", _FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
+        *fallback_lines(gateway, socket or gateway.paths.ready_socket),
     )
     return Backend(name=BACKEND + policy.name, lines=lines)
 

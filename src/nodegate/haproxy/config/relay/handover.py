@@ -7,6 +7,7 @@ headers identify. Only the gateway can connect to those listeners.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 
 from nodegate.haproxy.config.firewall.counters import METHODS, TRACK_LONG, TRACK_METHOD, TRACK_SHORT
 from nodegate.haproxy.config.gateway import GatewaySpec
@@ -19,6 +20,7 @@ from nodegate.haproxy.contract.headers import (
     CHARGED,
     CLIENT,
     CONNECTION,
+    DECISION,
     ID,
     PEER,
     POOLED,
@@ -31,6 +33,9 @@ from nodegate.haproxy.contract.variables import Var
 
 CALLS = "calls"
 """The frontend for returning requests."""
+
+FALLBACK = "direct"
+"""The name prefix of the server that leads to `CALLS` without the relay."""
 
 COMPRESSION = (words("compression", "algo", "gzip"), words("compression", "type", "application/json"))
 """Compresses JSON for clients that accept gzip, unless it is compressed already. Lanes leave that to the nodes, because
@@ -66,10 +71,22 @@ def relay_backend(
             ),
             *lines,
             *COMPRESSION,
-            words("http-response", "del-header", "Server"),
+            *(words("http-response", "del-header", name) for name in ("Server", DECISION)),
             # `server-template`, because `server` lines are reserved for nodes.
             words("server-template", "service", 1, f"unix@{socket}"),
         ),
+    )
+
+
+def fallback_lines(gateway: GatewaySpec, socket: Path) -> tuple[Words, ...]:
+    """A backend's servers: the relay at `socket`, and `CALLS` if that refuses the connection or dies. That needs no health
+    check, so no request fails."""
+    return (
+        words("balance", "first"),
+        words("retry-on", "conn-failure", "empty-response"),
+        words("timeout", "connect", "100ms"),  # also the pause before a retry
+        words("server-template", "service", 1, f"unix@{socket}"),
+        words("server-template", FALLBACK, 1, f"unix@{gateway.paths.calls_socket}", "pool-max-conn", 0),
     )
 
 

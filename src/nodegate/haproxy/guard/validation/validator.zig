@@ -102,7 +102,10 @@ pub const Totals = struct {
     fn isHeld(self: *const Totals) bool {
         if (!self.may_be_large or !self.idempotent) return false;
         if (self.all_cached) return self.count > max_polling_calls;
-        return self.count > 1 or self.lead.?.method.range != null;
+        const method = self.lead.?.method;
+        if (self.count > 1 or method.range != null) return true;
+        // A recent block, or its receipts. All nodes have an old one, so HAProxy's own retry serves that.
+        return method.height != null and method.null_is_missing == .@"known-block" and self.blocks.newest > 0;
     }
 
     /// Calls with a route of their own are never added to a batch, so the lead's route is that of all.
