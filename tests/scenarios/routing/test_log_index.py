@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from ipaddress import ip_address
 from typing import Any
 from unittest.mock import Mock
 
+import aiohttp
 import pytest
 
 from nodegate.common.model import Heights
@@ -273,6 +275,35 @@ async def test_a_range_up_to_latest_is_repeated_if_its_last_block_is_new_althoug
         pool.reset(importing)
         call = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
         assert (await call_as_new_client(pool, call))["result"] == new_logs
+
+
+@pytest.mark.parametrize("over_websocket", [False, True])
+async def test_a_range_up_to_latest_succeeds_on_a_chain_that_is_faster_than_the_checks(
+    over_websocket: bool,
+) -> None:
+    head = HEAD
+
+    def growing(request: Request) -> bytes | None:
+        """Each range up to `latest` meets another block that is not fully indexed yet."""
+        nonlocal head
+        if hex(HEAD - 5).encode() not in request.body:
+            return node_with(4, head=head)(request)
+        is_open = json.loads(request.body)["params"][0]["toBlock"] == "latest"
+        head += is_open
+        logs = [{**log, "blockNumber": hex(head)} for log in LOGS]
+        return responding({"result": logs[:1] if is_open else logs})(request)
+
+    call = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": "latest"})
+    async with rpc_pool(size=1) as pool, aiohttp.ClientSession() as session:
+        await set_heights(pool)
+        pool.reset(growing)
+        if over_websocket:
+            async with session.ws_connect(f"ws://127.0.0.1:{pool.rig.port}") as socket:
+                await socket.send_json(call)
+                response = await socket.receive_json()
+        else:
+            response = await call_as_new_client(pool, call)
+        assert response["result"] == [{**log, "blockNumber": hex(HEAD + 1)} for log in LOGS]
 
 
 async def test_in_a_large_pool_a_node_is_checked_before_it_gets_the_call() -> None:

@@ -23,5 +23,12 @@ def parse_attempts(text: str) -> tuple[Attempt, ...]:
     return tuple(Attempt(server, RetryReason(reason)) for server, reason in _WORD.findall(text))
 
 
+def parse_new_head(text: str) -> int:
+    """The number that may end a lane's header, or 0: a log range up to `latest` was discarded, because its node had
+    reached this block since its check."""
+    last = text.rpartition(" ")[2]
+    return int(last) if last.isdecimal() else 0
+
+
 def format_attempts(attempts: Iterable[Attempt]) -> str:
     return " ".join(f"{server}={reason}" for server, reason in attempts)

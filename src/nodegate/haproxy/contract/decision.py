@@ -340,6 +340,13 @@ class Decision(Struct, frozen=True, kw_only=True):
             self._without_rates(), call=replace(self.call, calls="" if self.key == "-" else "-", cost=0)
         )
 
+    def requiring(self, height: int) -> Self:
+        """Let only a node that has block `height` serve an allowed call. HAProxy waits briefly for one."""
+        if self.allowed is None or not height:
+            return self
+        newest = max(self.allowed.newest_block, REQUIRED_BLOCK + height)
+        return replace(self, allowed=replace(self.allowed, newest_block=newest))
+
     def in_lane(self, lane: str) -> Self:
         """Route the request to `lane`, which is not the pool's main lane."""
         allowed = self.allowed and replace(self.allowed, other_lane=True)

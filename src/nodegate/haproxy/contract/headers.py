@@ -88,7 +88,8 @@ SOURCE = "x-nodegate-source"
 """To the relay: the id of the node that responded. The header for clients may be disabled, or show an alias."""
 
 DECISION = "x-nodegate-decision"
-"""The guard's decision on a returning request, in base64. Without it, HAProxy validates the request again."""
+"""The guard's decision on a returning request, in base64. Without it, HAProxy validates the request again, and its
+response has this header."""
 
 RATED = "x-nodegate-rated"
 """Not empty if the request has already been counted for its method's rate limits."""

@@ -131,6 +131,7 @@ class Var(StrEnum):
     INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
     NOT_INDEXED = "txn.not_indexed"  # the error response if a reorg replaces such a block
     UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
+    NEW_HEAD = "txn.new_head"  # the block that the node has imported since its logs were checked
     NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
     # `pruned`.

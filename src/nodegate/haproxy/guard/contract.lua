@@ -127,6 +127,7 @@ local Var = {
   INDEXED = "txn.indexed",
   NOT_INDEXED = "txn.not_indexed",
   UNINDEXED = "txn.unindexed",
+  NEW_HEAD = "txn.new_head",
   NO_BLOCK = "txn.no_block",
   HISTORY_LANE = "txn.history_lane",
   NO_HISTORY = "txn.no_history",

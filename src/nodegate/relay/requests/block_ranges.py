@@ -7,18 +7,18 @@ from __future__ import annotations
 import asyncio
 import time
 import zlib
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from http import HTTPStatus
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 from nodegate.common.errors import Malformed
 from nodegate.common.model import BlockRef, Heights
 from nodegate.common.model.node_errors import Classification, ErrorClass
 from nodegate.common.model.refusals import INTERNAL_ERROR, LIMIT_EXCEEDED
 from nodegate.haproxy.contract.decision import Decision
-from nodegate.relay.block_ids import LATEST, PENDING, range_bound
+from nodegate.relay.block_ids import LATEST, PENDING
 from nodegate.relay.jsonrpc import (
     Call,
     CallFailed,
@@ -29,9 +29,10 @@ from nodegate.relay.jsonrpc import (
     result_start,
 )
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.blocks import fetch_block, requiring
+from nodegate.relay.requests.blocks import fetch_block
 from nodegate.relay.requests.bodies import CHUNK_BYTES, HttpResponse, failure
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
+from nodegate.relay.requests.ranges import Range, parse_range, with_range
 from nodegate.relay.requests.responses import MISSING_RESPONSE, as_response_to
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender, heights_of
 
@@ -146,9 +147,9 @@ async def _fetch_parts(
             return await _RangeFetcher(ranges, call, decision).fetch(requested, blocks, refusal)
         height = last.height if requested.end == LATEST else requested.last
         pinned = replace(requested, last=height, end=hex(height))
-        fetcher = _RangeFetcher(ranges, call, requiring(decision, height))
+        fetcher = _RangeFetcher(ranges, call, decision.requiring(height))
         items = await fetcher.fetch(pinned, blocks, refusal)
-        if await fetch_block(sender, requiring(decision, height), pinned.end) == last:
+        if await fetch_block(sender, decision.requiring(height), pinned.end) == last:
             return items
         items.clear()
         sender.reservation.try_resize(reserved)
@@ -244,38 +245,3 @@ def block_limit(error: Classification) -> int | None:
 
 def _classify(sender: Sender, response: HttpResponse) -> Classification:
     return sender.guard.classify(response.status, bytes(response.body[:CHUNK_BYTES]))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Range:
-    """The blocks from `first` to `last`. `end` is the call's own `toBlock`: "latest" may have moved on meanwhile."""
-
-    first: int
-    last: int
-    end: str
-
-    def __len__(self) -> int:
-        return self.last - self.first + 1
-
-    def parts(self, blocks: int) -> Iterator[Self]:
-        for first in range(self.first, self.last + 1, blocks):
-            last = min(self.last, first + blocks - 1)
-            yield replace(self, first=first, last=last, end=self.end if last == self.last else hex(last))
-
-
-def parse_range(call: Call, head: int | None) -> Range:
-    """Parse the range of a call like eth_getLogs. Raises Malformed unless its ends are numbers or the newest block."""
-    criteria = call.params[0] if isinstance(call.params, list) and call.params else None
-    if not isinstance(criteria, dict):
-        raise Malformed("the call has no filter")
-    end = criteria.get("toBlock") or LATEST
-    first = range_bound(criteria.get("fromBlock"))
-    last = head if end in (LATEST, PENDING) else range_bound(end)
-    if first is None or last is None or first > last:
-        raise Malformed("the blocks of the range are not known")
-    return Range(first=first, last=last, end=end)
-
-
-def with_range(call: Call, part: Range) -> Call:
-    criteria, *others = call.params
-    return call.with_params([{**criteria, "fromBlock": hex(part.first), "toBlock": part.end}, *others])

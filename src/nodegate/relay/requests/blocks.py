@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from msgspec.structs import replace
-
 from nodegate.common.model import BlockRef
 from nodegate.common.offload import offload
-from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import FLOOR
 from nodegate.nodes.kinds.fields import optional_hash, optional_quantity
 from nodegate.relay.http.server import Request
@@ -20,14 +18,6 @@ from nodegate.relay.requests.sender import Sender
 def floor_of(request: Request) -> int:
     """The newest block that the request's client is known to have seen; 0 if none."""
     return int(request.headers.get(FLOOR) or 0)
-
-
-def requiring(decision: Decision, height: int) -> Decision:
-    """Let only a node that has block `height` serve an allowed call. HAProxy waits briefly for one."""
-    if decision.allowed is None or not height:
-        return decision
-    newest = max(decision.allowed.newest_block, REQUIRED_BLOCK + height)
-    return replace(decision, allowed=replace(decision.allowed, newest_block=newest))
 
 
 async def fetch_block(

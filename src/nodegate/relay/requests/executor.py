@@ -10,6 +10,7 @@ import base64
 import time
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from nodegate.relay.http.messages import Fields
 from nodegate.relay.memory.budget import Reservation
 from nodegate.relay.requests.acceptance import Rejection, Spent, rejection_of
 from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse, Read, hold_back, receive
+from nodegate.relay.requests.ranges import ending_at
 from nodegate.relay.requests.scanner import is_array
 
 _GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
@@ -52,6 +54,13 @@ def decision_header(decision: Decision | None) -> dict[str, str]:
     return {DECISION: base64.b64encode(decision.serialize().encode()).decode()}
 
 
+def decision_in(header: str) -> Decision | None:
+    """The reverse of `decision_header`. None also for that of an earlier release, which names no route."""
+    with suppress(ValueError):
+        return Decision.parse(base64.b64decode(header).decode())
+    return None
+
+
 class Executor:
     """Runs one job. Responses count against `reservation`, and the receipt goes on `bill`. `guard` returns the guard of
     the request's pool, if that is available."""
@@ -64,6 +73,7 @@ class Executor:
         self._bill = bill
         self._guard = guard
         self._has_receipt = False
+        self._lanes_decision = ""  # the header, for a job that has none
 
     async def run(self, job: Job, clock: Callable[[], float] = time.monotonic) -> HttpResponse:
         """The accepted response, or else the last one. Raises OverBudget, and OSError if there is none."""
@@ -100,6 +110,7 @@ class Executor:
             return None, Rejection()
         self._has_receipt = True
         self._bill.add(reply.headers.pop(CHARGED, ""))
+        self._lanes_decision = reply.headers.pop(DECISION, "")
         try:
             response = await receive(reply, self._reservation, job.read)
             if response.rest is not None:
@@ -128,8 +139,8 @@ class Executor:
         guard = self._guard()
         decision = job.decision
         # Without a decision, a request may have returned to the relay, where it has had an executor of its own.
-        if decision is None and rejection.attempts and guard is not None:
-            decision = guard.validate_body(job.body)
+        if decision is None and rejection.attempts:
+            decision = decision_in(self._lanes_decision)
         if decision is None or decision.allowed is None:
             return None
         if not spent.allows_another(decision.allowed.timeout_ms / 1000):
@@ -142,7 +153,7 @@ class Executor:
                 return None
             if rejection.may_have_arrived:
                 headers[RESENT] = transaction
-        return self._free(job, headers)
+        return self._free(_pinned(job, rejection.new_head), headers)
 
     def _free(self, job: Job, headers: dict[str, str]) -> Job:
         """The job with these headers, and without its cost. An API key's receipt comes only with a reply."""
@@ -155,6 +166,13 @@ class Executor:
             decision = billed_only(decision)
         fields = [field for field in job.fields if field[0] not in headers]
         return replace(job, fields=[*fields, *headers.items()], decision=decision, reuse=False)
+
+
+def _pinned(job: Job, head: int) -> Job:
+    """On a fast chain, each repeat of a range up to `latest` could end in another unchecked block. So it ends at `head`."""
+    if not head or (body := ending_at(job.body, head)) is None:
+        return job
+    return replace(job, body=body, decision=job.decision and job.decision.requiring(head))
 
 
 def _decoded(response: HttpResponse) -> bytes | bytearray:

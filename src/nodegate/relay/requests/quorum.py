@@ -20,7 +20,7 @@ from nodegate.relay.block_ids import LATEST
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import OverBudget
-from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of, requiring
+from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
 from nodegate.relay.requests.sender import RESPONSE_HEADERS, Sender
@@ -191,8 +191,8 @@ def _no_older_than(decision: Decision, floor: int, *, at_latest: bool) -> Decisi
     assert decision.allowed is not None
     named = decision.allowed.newest_block
     if at_latest or ANY_BLOCK <= named < REQUIRED_BLOCK:
-        return requiring(decision, floor)
-    return requiring(decision, min(named % REQUIRED_BLOCK, floor))
+        return decision.requiring(floor)
+    return decision.requiring(min(named % REQUIRED_BLOCK, floor))
 
 
 async def _heads(sender: Sender, decision: Decision, picks: Collection[str]) -> dict[str, BlockRef]:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import base64
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
 from nodegate.common.offload import offload
@@ -17,6 +15,7 @@ from nodegate.relay.guards import Guards
 from nodegate.relay.http.messages import encode
 from nodegate.relay.http.server import Request
 from nodegate.relay.jsonrpc import parsed_size
+from nodegate.relay.requests.executor import decision_in
 from nodegate.relay.requests.sender import Sender, client_headers, heights_of, policy_of
 
 _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.IGNORECASE)
@@ -25,10 +24,8 @@ _OWN_FORWARDING_HEADERS = re.compile(r"forwarded$|x-forwarded-|x-real-ip$", re.I
 
 def attached_decision(request: Request) -> Decision | None:
     """HAProxy's decision on a client's request, if it has attached that."""
-    if attached := request.headers.get(DECISION):
-        with suppress(ValueError):  # a worker of an earlier release names no route
-            return Decision.parse(base64.b64decode(attached).decode())
-    return None
+    attached = request.headers.get(DECISION)
+    return decision_in(attached) if attached else None
 
 
 class Validator:

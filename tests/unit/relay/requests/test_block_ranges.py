@@ -12,9 +12,8 @@ from nodegate.relay.jsonrpc import Call, items_of
 from nodegate.relay.requests.block_ranges import (
     Range,
     block_limit,
-    parse_range,
-    with_range,
 )
+from nodegate.relay.requests.ranges import parse_range, with_range
 from support.dataplane.error_tables import error_response, evm_guard
 
 

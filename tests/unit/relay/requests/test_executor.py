@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 from dataclasses import dataclass, field
 from typing import Any
 from unittest.mock import Mock
@@ -10,14 +11,21 @@ from unittest.mock import Mock
 import pytest
 from multidict import CIMultiDict
 
-from nodegate.haproxy.contract.decision import AccountLimits, AllowedCall, CallSummary, Decision, Outcome
+from nodegate.haproxy.contract.decision import (
+    REQUIRED_BLOCK,
+    AccountLimits,
+    AllowedCall,
+    CallSummary,
+    Decision,
+    Outcome,
+)
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, RULE, TRIED
 from nodegate.relay.billing import Bill
 from nodegate.relay.http.client import Reply
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.requests.acceptance import MAX_SENDS
 from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse
-from nodegate.relay.requests.executor import Executor, Job
+from nodegate.relay.requests.executor import Executor, Job, decision_header
 
 READ = Decision(
     outcome=Outcome.ALLOWED,
@@ -44,15 +52,17 @@ class Lane:
     replies: list[Reply]
     delay: float = 0.0
     sent: list[dict[str, str]] = field(default_factory=list)
+    bodies: list[bytes] = field(default_factory=list)
     budget: MemoryBudget = field(default_factory=MemoryBudget)
 
-    async def request(self, _method: str, _target: str, fields: Any, _body: bytes, **_: Any) -> Reply:
+    async def request(self, _method: str, _target: str, fields: Any, body: bytes, **_: Any) -> Reply:
         self.sent.append(dict(fields))
+        self.bodies.append(body)
         return self.replies.pop(0)
 
-    async def run(self, decision: Decision = READ) -> HttpResponse:
+    async def run(self, decision: Decision | None = READ, body: bytes = b" " * 40_000) -> HttpResponse:
         executor = Executor(self, self.budget.reserve("client"), Bill("main"), lambda: None)
-        job = Job(target="/", fields=(), body=b" " * 40_000, decision=decision)
+        job = Job(target="/", fields=(), body=body, decision=decision)
         return await executor.run(job, clock=lambda: self.delay * len(self.sent))
 
 
@@ -116,3 +126,34 @@ async def test_a_response_is_streamed_if_it_is_too_large_or_memory_is_short(size
         assert response.rest is not None
         assert len(response.body) + len(await response.rest.readany()) == size
     assert lane.budget.used == in_use
+
+
+@pytest.mark.parametrize(("decision", "sends"), [(READ, 2), (READ.without_retries(), 1)])
+async def test_a_job_without_a_decision_is_repeated_if_that_of_its_lane_allows_it(
+    decision: Decision, sends: int
+) -> None:
+    rejected = reply({TRIED: "a=older", **decision_header(decision)})
+    lane = Lane([rejected, reply(decision_header(decision))])
+    assert DECISION not in (await lane.run(None)).headers
+    assert len(lane.sent) == sends
+
+
+@pytest.mark.parametrize(
+    ("criteria", "tried", "end"),
+    [
+        ({"fromBlock": "0x5", "toBlock": "latest"}, "a=older 9", "0x9"),
+        ({"fromBlock": "0x5"}, "a=older 9", "0x9"),
+        ({"fromBlock": "0x5", "toBlock": "latest"}, "a=older", "latest"),
+        ({"fromBlock": "0xa", "toBlock": "latest"}, "a=older 9", "latest"),
+        ({"fromBlock": "0x5", "toBlock": "pending"}, "a=older 9", "pending"),
+    ],
+)
+async def test_the_repeat_of_a_range_up_to_latest_ends_at_the_block_that_its_node_has_reached(
+    criteria: dict[str, str], tried: str, end: str
+) -> None:
+    call = {"jsonrpc": "2.0", "id": "x", "method": "eth_getLogs", "params": [{"topics": [], **criteria}]}
+    lane = Lane([reply({TRIED: tried}), reply({})])
+    await lane.run(body=json.dumps(call).encode())
+    assert json.loads(lane.bodies[1]) == {**call, "params": [{"topics": [], **criteria, "toBlock": end}]}
+    required = Decision.parse(base64.b64decode(lane.sent[1][DECISION]).decode()).allowed.newest_block
+    assert required == (REQUIRED_BLOCK + 9 if end == "0x9" else 0)

@@ -19,7 +19,7 @@ from nodegate.haproxy.config.providers.quotas import REFUSED
 from nodegate.haproxy.config.retries import pruned
 from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
-from nodegate.haproxy.contract.headers import ANSWERED, PICK, QUORUM, RESENT, TRIED
+from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, QUORUM, RESENT, TRIED
 from nodegate.haproxy.contract.variables import Var
 
 INSPECTED = Expanded("${NODEGATE_INSPECTED-status}")
@@ -183,12 +183,15 @@ def header_lines() -> tuple[Words, ...]:
     is_named = (*from_lane, *unless_found(Var.PICK))
     answered = words("http-after-response", "set-header", ANSWERED)
     tried = f"%[var({Var.TRIED})]"
+    rejection = f"{tried} %[var({Var.NEW_HEAD})]"
+    decision = f"%[var({Var.DECISION}),base64]"
     return (
         (*answered, f"%[srv_id] %[srv_name] {tried}", "if", *is_named),
         # The cache learns heights from a response. Credited to the lagging first node, they would end its clients' floors.
         (*answered, f"%[var({Var.RESPONDER})] {tried}", "if", *if_found(Var.RESPONDER), *is_named),
         words("http-response", "del-header", TRIED, "if", *from_lane),  # a node's
-        words("http-after-response", "set-header", TRIED, tried, "if", *if_found(Var.REJECTED)),
+        words("http-after-response", "set-header", TRIED, rejection, "if", *if_found(Var.REJECTED)),
+        words("http-after-response", "set-header", DECISION, decision, "if", *unless_found(Var.DECIDED)),
         set_var(Var.PICK, f"req.hdr({PICK})"),
         set_var(Var.TRIED, f"req.fhdr({TRIED})"),
         set_var(Var.RESENT, f"req.hdr({RESENT})"),

@@ -79,7 +79,7 @@ do
     if guard.is_trusted(pool, 0) then return true end
     local servers = core.backends["pool_" .. pool].servers
     for state, _, _, server in string.gmatch(lines, STATE_LINE) do
-      if state == "late" and servers[server] and guard.is_trusted(pool, tonumber(servers[server].puid)) then return true end
+      if state == "late" and servers[server] and guard.is_trusted(pool, tonumber(servers[server]:get_puid())) then return true end
     end
     return false
   end
@@ -250,8 +250,10 @@ do
     local lines = ask_relay(pool, "latest " .. node.server)
     if not lines then return true end -- the relay has died, perhaps before it could find the first late node
     local _, head = match(lines, STATE_LINE)
+    if tonumber(head) == height then return false end
+    if (tonumber(head) or 0) >= seen then txn:set_var(Var.NEW_HEAD, head or "") end
     -- The first late index may be complete again by now, and so stay unknown.
-    return (has_late_nodes(pool) or is_first_of_executor(txn)) and tonumber(head) ~= height
+    return has_late_nodes(pool) or is_first_of_executor(txn)
   end
 
   -- For a call by hash, of which only the heads were checked. True if the node may have been behind at `height`, and have
