@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
-from collections.abc import Container, Iterable
+from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from nodegate.common.errors import Malformed, NodegateError
+from nodegate.common.errors import NodegateError
 from nodegate.common.model import Instant
 from nodegate.common.settings import CertificateSettings
 from nodegate.common.systemfile.pem import read_pem
 from nodegate.common.systemfile.text import UnusableFile
 from nodegate.context import GatewayContext
-from nodegate.core.access_line import AccessLine, parse_line
 from nodegate.core.views.cluster import SCALED_AWAY
 from nodegate.gateway.daemon.dominant_client import DominantClient
+from nodegate.gateway.daemon.log_sample import LogTail, Sample
 from nodegate.gateway.daemon.policies import Policies
 from nodegate.haproxy.runtime.certificate import certificate_expiry
 from nodegate.monitoring.key_activity import digest
-from nodegate.monitoring.telemetry.access_log import without_repeated_failures
 
 CHART_INTERVAL = 1.0
 """Seconds between two points of a chart."""
@@ -137,69 +136,3 @@ def _certificate_expiry(path: Path) -> Instant | None:
     with suppress(UnusableFile):  # `watch_certificate` reports what is wrong with the file
         return certificate_expiry(read_pem(path))
     return None
-
-
-MAX_SAMPLE_BYTES = 65_536
-"""Maximum bytes read per sample: about the newest 130 requests."""
-
-
-@dataclass(slots=True)
-class Sample:
-    """Finished requests: latencies of the served ones in seconds; by pool, how many went to nodes and how many failed."""
-
-    latencies: list[float] = field(default_factory=list)
-    ended: Counter[str] = field(default_factory=Counter)
-    failed: Counter[str] = field(default_factory=Counter)
-    clients: list[str] = field(default_factory=list)
-    """The client of each request, except for health checks."""
-    pool_latencies: defaultdict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
-    refused: defaultdict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
-    """By pool and rule."""
-    weight: float = 1.0
-    """How many requests each sampled one stands for."""
-
-    def add(self, line: AccessLine, jsonrpc_1_pools: Container[str]) -> None:
-        """Nodes in `jsonrpc_1_pools` return status 500 for any error, including a client's mistake."""
-        if line.http is not None and (line.http not in {"GET", "HEAD"} or line.path != "/"):
-            self.clients.append(line.client)
-        if line.verdict == "served" and line.total_ms is not None:
-            self.latencies.append(line.total_ms / 1000)
-            self.pool_latencies[line.pool or ""].append(line.total_ms / 1000)
-        if line.verdict == "refused" and line.rule is not None:
-            self.refused[line.pool or ""][line.rule] += 1
-        aborted = (line.termination or "").startswith("C")  # a client abort is not a node failure
-        if line.pool is not None and line.verdict != "refused" and not aborted:
-            self.ended[line.pool] += 1
-            is_rpc_error = line.status == 500 and line.pool in jsonrpc_1_pools
-            is_server_error = (line.status or 0) >= 500 and not is_rpc_error
-            self.failed[line.pool] += line.verdict == "failed" or is_server_error
-
-
-class LogTail:
-    """Reads the end of the access log at `path`. HAProxy appends to it, and it is truncated when it is rotated."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._offset: int | None = None
-
-    def sample(self, jsonrpc_1_pools: Container[str] = ()) -> Sample | None:
-        """Sample the requests since the last call, only the newest if there are many. None without a log. Blocks."""
-        try:
-            with self._path.open("rb") as file:
-                size = file.seek(0, 2)
-                unread = size if self._offset is None else self._offset
-                if size < unread:  # it was rotated
-                    unread = 0
-                begin = max(unread, size - MAX_SAMPLE_BYTES)
-                file.seek(begin)
-                data = file.read(size - begin)
-        except OSError:
-            self._offset = None
-            return None
-        whole, newline, partial = data.rpartition(b"\n")
-        self._offset = size - len(partial) if newline else begin
-        found = Sample(weight=max(1.0, (size - unread) / MAX_SAMPLE_BYTES))
-        for line in without_repeated_failures(whole.split(b"\n")):
-            with suppress(Malformed):  # such as a partial first line
-                found.add(parse_line(line), jsonrpc_1_pools)
-        return found

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from nodegate.common.model import Instant, Snapshot
 from nodegate.core.views.cluster import GatewayRow, GatewaysDocument
-from nodegate.gateway.daemon.watch import MAX_SAMPLE_BYTES, LogTail, Watch
+from nodegate.gateway.daemon.log_sample import MAX_SAMPLE_BYTES, LogTail
+from nodegate.gateway.daemon.watch import Watch
 from nodegate.monitoring.alerting.facts import AlertFacts
 from support.daemon.daemon_double import T0, DaemonDouble, a_verdict, an_iri, running
 
