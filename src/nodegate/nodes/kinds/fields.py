@@ -9,8 +9,6 @@ import re
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
-from pydantic_core import from_json
-
 from nodegate.common.errors import Malformed
 from nodegate.common.model import Answer
 
@@ -41,6 +39,8 @@ def parse(body: bytes) -> Any:
 
 def parse_truncated(body: bytes) -> Any:
     """Parse truncated JSON, dropping the incomplete tail. Raises Malformed for invalid JSON."""
+    from pydantic_core import from_json
+
     try:
         # A trailing number may be truncated.
         return from_json(body.rstrip(b"0123456789+-.eE"), allow_inf_nan=False, allow_partial=True)
