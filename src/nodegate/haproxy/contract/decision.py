@@ -131,7 +131,7 @@ class Rules(StrEnum):
     """Which of HAProxy's optional rules an allowed request needs."""
 
     BY_OUTCOME = "0"  # none, or with `Outcome.EXTRA_RULES` all but the rate limits
-    NONE = "n"  # none, although it is for the relay: only with `Route.FINALIZED`
+    NONE = "n"  # none, if the relay gets it: only with `Route.FINALIZED` or `Route.HELD`
     RATE_LIMITS = "1"  # all: the method has its own rate limits
     KEY = "k"  # only those for an API key
     ENCODING = "e"  # only those for an Accept-Encoding that the guard cannot inflate

@@ -201,7 +201,11 @@ class Sender:
         with await self._exchange(request.method, fields, body, decision, Read.HEAD) as response:
             length = response.headers.get("content-length")
             self.bill.check(response.status, response.headers)
-            request.start(response.status, _relayed_headers(response), int(length) if length else None)
+            headers = _relayed_headers(response)
+            if response.rest is None and request.method != "HEAD":  # one write wakes HAProxy only once
+                await request.respond(response.status, headers, response.body)
+                return
+            request.start(response.status, headers, int(length) if length else None)
             await self._copy(response)
 
     async def relay(self, response: HttpResponse, call_id: str = "") -> None:

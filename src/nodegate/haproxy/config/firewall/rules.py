@@ -83,8 +83,8 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from failover.encoding_lines(gateway, "!", *cache.if_state("hit"))
     yield words("http-request", "allow", "if", *if_guard("plain"))
     if not returned:
-        yield words("http-request", "allow", "if", *_IF_PLAIN_FINALIZED)
         yield from held.handover_lines(gateway)
+        yield words("http-request", "allow", "if", *_IF_PLAIN_FOR_RELAY)
         yield from api_keys.extraction_lines()
     yield from _keyed_exit(gateway, returned=returned)
     if not returned:
@@ -109,7 +109,7 @@ def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     yield from cache.lookup_lines(gateway, *further, *_IF_CACHEABLE)
 
 
-_IF_PLAIN_FINALIZED = (
+_IF_PLAIN_FOR_RELAY = (
     *if_outcome(Outcome.FAN_OUT),
     *cond(guard_flag(DecisionField.RULES), "-m", "str", Rules.NONE),
 )

@@ -489,7 +489,7 @@ pub const Validator = struct {
         if (needs_rules) return .by_outcome;
         const opaque_encoding = self.policy.form == .jsonrpc and self.headers.acceptsOpaqueEncoding();
         if (self.client.key != null) return if (opaque_encoding) .key_and_encoding else .key;
-        if (route == .finalized) return .none;
+        if (route == .finalized or (route == .held and !opaque_encoding)) return .none;
         return if (opaque_encoding) .encoding else .by_outcome;
     }
 
