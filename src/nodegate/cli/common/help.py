@@ -42,7 +42,7 @@ def _option_metavar(option: Any) -> str:
     if described.choices:
         return "|".join(str(_plain(choice)) for choice in described.choices)
     word = str(max(option.opts, key=len)).rpartition("-")[2].upper()
-    if described.is_list:
+    if option.multiple:
         value_type = get_args(described.annotation)[0]
     else:
         value_type = described.annotation
