@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
+from urllib.parse import urlsplit
 
 import aiohttp
 import grpc
@@ -18,10 +19,10 @@ from bench.figures import Figure, Outcome, ratio
 from bench.options import Options
 from bench.proxies import PLAIN_GRPC, Proxy
 from bench.rig import Daemon, Usage, until
-from nodegate.common.model import Seconds
+from nodegate.common.errors import Refused
 from nodegate.gateway.relay.process import RelayProcess
 from nodegate.haproxy.contract.paths import Paths
-from nodegate.tools.lab.lab import Lab, LabOptions
+from nodegate.tools.lab.remote import LabProcess
 
 STREAMS, CALLS = 1000, 2000
 """Concurrent streams, and calls per second."""
@@ -46,10 +47,15 @@ async def run(options: Options) -> Outcome:
     """`quick` uses a tenth of the load. Raises NodegateError if a gateway does not start."""
     streams, calls = (STREAMS // 10, CALLS // 10) if options.quick else (STREAMS, CALLS)
     async with AsyncExitStack() as stack:
-        lab = await stack.enter_async_context(Lab(LabOptions(interval=Seconds(1.0), spread=Seconds(0.0))))
-        nodes = await lab.start(3, "rebased-grpc")
+        # In the clients' event loop, the nodes would be too slow for HAProxy's connect timeout.
+        lab = await stack.enter_async_context(
+            await LabProcess.start(3, "rebased-grpc", arguments=("--interval", "1"))
+        )
+        nodes = lab.nodes
+        port = urlsplit(nodes[0].url).port
+        assert port is not None
         workdir = stack.enter_context(scratch())
-        plain = await stack.enter_async_context(Proxy(PLAIN_GRPC, nodes[0].port, workdir))
+        plain = await stack.enter_async_context(Proxy(PLAIN_GRPC, port, workdir))
         async with Clients(plain.url, streams) as clients:
             baseline = await clients.cost(calls, plain.pid)
         (workdir / "policy.toml").write_text(POLICY)
@@ -62,8 +68,8 @@ async def run(options: Options) -> Outcome:
             relay = await RelayProcess(Paths(directory=daemon.state / "haproxy"), lambda: True).state()
             assert relay is not None
             ours = await clients.cost(calls, await daemon.haproxy_pid(), relay["pid"])
-            late = await clients.ended(lambda: lab.fault(nodes[0].id, "refuse"))
-            await lab.heal(nodes[0].id)
+            late = await clients.ended(lambda: lab.remote.fault(nodes[0].id, "refuse"))
+            await lab.remote.heal(nodes[0].id)
         added = await _web(daemon.url) - await _single(daemon.url)
     size = f"{streams:,} streams, {ours['calls']:,.0f} calls and {ours['messages']:,.0f} checkpoints a second"
     return Outcome(
@@ -90,6 +96,7 @@ class Clients:
         self._channels = [_channel(url) for _ in range(-(-streams // STREAMS_PER_CONNECTION))]
         self._streams = streams
         self._tasks: list[asyncio.Task[None]] = []
+        self._refusals: list[str] = []
         self.messages = self.begun = 0
         self.ends: list[float] = []
 
@@ -108,15 +115,20 @@ class Clients:
         await asyncio.gather(*(channel.close() for channel in self._channels))
 
     async def _all_begun(self) -> bool:
+        if self._refusals:
+            raise Refused(f"{len(self._refusals)} streams did not begin: {self._refusals[0]}")
         return self.begun == self._streams
 
     async def _follow(self, channel: Any) -> None:
         is_first = True
-        with suppress(grpc.aio.AioRpcError):
+        try:
             async for _ in channel.unary_stream(f"{LEDGER}/StreamCheckpoints")(b""):
                 self.messages += 1
                 self.begun += is_first
                 is_first = False
+        except grpc.aio.AioRpcError as error:
+            if is_first:
+                self._refusals.append(f"{error.code().name}: {error.details()}")
         self.ends.append(time.monotonic())
 
     async def cost(self, calls: int, *pids: int) -> dict[str, float]:
