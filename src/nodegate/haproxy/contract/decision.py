@@ -215,6 +215,8 @@ class AllowedCall(Struct, frozen=True, kw_only=True):
     idempotent: bool
     cached_for: CachedFor = CachedFor.NOTHING
     rate_limited: bool = False
+    skips_rules: bool = False
+    """`Rules.NONE`, which HAProxy reads only on a request's first trip."""
     other_lane: bool = False
     newest_block: int = 0
     timeout_ms: int
@@ -408,6 +410,7 @@ def _parse_allowed(line: str) -> AllowedCall:
         idempotent=DecisionField.IDEMPOTENT.of(line) == "1",
         cached_for=CachedFor(DecisionField.CACHED_FOR.of(line)),
         rate_limited=DecisionField.RULES.of(line) == Rules.RATE_LIMITS,
+        skips_rules=DecisionField.RULES.of(line) == Rules.NONE,
         other_lane=DecisionField.OTHER_LANE.of(line) == "1",
         newest_block=int(DecisionField.NEWEST_BLOCK.of(line)),
         timeout_ms=int(DecisionField.TIMEOUT.of(line)),
@@ -425,6 +428,12 @@ def _parse_refusal(line: str) -> Refusal:
     )
 
 
+def _rules_of(allowed: AllowedCall) -> Rules:
+    if allowed.rate_limited:
+        return Rules.RATE_LIMITS
+    return Rules.NONE if allowed.skips_rules else Rules.BY_OUTCOME
+
+
 @lru_cache(_MEMOISED_LINES)
 def _first_line(
     outcome: Outcome, limits: AccountLimits, allowed: AllowedCall | None, refusal: Refusal | None, cost: int
@@ -434,7 +443,7 @@ def _first_line(
         values |= {
             DecisionField.IDEMPOTENT: int(allowed.idempotent),
             DecisionField.CACHED_FOR: allowed.cached_for,
-            DecisionField.RULES: Rules.RATE_LIMITS if allowed.rate_limited else Rules.BY_OUTCOME,
+            DecisionField.RULES: _rules_of(allowed),
             DecisionField.OTHER_LANE: int(allowed.other_lane),
             DecisionField.NEWEST_BLOCK: allowed.newest_block,
             DecisionField.COST: cost,
