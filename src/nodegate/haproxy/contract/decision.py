@@ -216,7 +216,7 @@ class AllowedCall(Struct, frozen=True, kw_only=True):
     cached_for: CachedFor = CachedFor.NOTHING
     rate_limited: bool = False
     skips_rules: bool = False
-    """`Rules.NONE`, which HAProxy reads only on a request's first trip."""
+    """`Rules.NONE`, for a request on its way to the relay."""
     other_lane: bool = False
     newest_block: int = 0
     timeout_ms: int
@@ -326,7 +326,8 @@ class Decision(Struct, frozen=True, kw_only=True):
         through HAProxy's rules, unless it has yet to be counted against its method's rate limits."""
         if self.allowed is None or self.allowed.rate_limited:
             return self
-        return replace(self, outcome=Outcome.OTHER_LANE if self.allowed.other_lane else Outcome.ALLOWED)
+        outcome = Outcome.OTHER_LANE if self.allowed.other_lane else Outcome.ALLOWED
+        return replace(self, outcome=outcome, allowed=replace(self.allowed, skips_rules=False))
 
     def without_retries(self) -> Self:
         """For one of several copies of a call, each of which is meant for its own node."""
