@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import ipaddress
 import json
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -23,7 +22,7 @@ from nodegate.relay.announcements import announce_block
 from nodegate.tools.lab.transaction import GENESIS, with_fields
 from support.dataplane.dataplane_support import Node, Request, http, resting, server
 from support.dataplane.policy_rig import PolicyRig
-from support.dataplane.rpc_nodes import ADDRESS, RpcPool, encoded, responding, rpc, rpc_pool
+from support.dataplane.rpc_nodes import ADDRESS, NONCE, RpcPool, encoded, gzipped, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
 
@@ -81,9 +80,6 @@ async def client_of(pool: RpcPool, index: int, body: bytes, **request: str) -> s
 
 @pytest.mark.parametrize("binding", ["native", "lua"])
 async def test_not_found_is_retried_on_the_node_that_is_ahead_and_blames_nobody(binding: str) -> None:
-    def gzipped(body: bytes) -> bytes:
-        return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
-
     def error(message: str) -> Callable[[Request], bytes]:
         return responding({"error": {"code": -32000, "message": message}})
 
@@ -222,13 +218,22 @@ async def test_the_late_announcement_of_a_rewind_does_not_hide_the_blocks_that_a
         assert (await pool.call(receipt(1)))["result"] == {"status": "0x1"}
 
 
-async def test_a_batch_that_is_retried_for_one_lookup_keeps_what_its_first_node_has_found() -> None:
+@pytest.mark.parametrize("encoding", ["identity", "gzip"])
+async def test_a_batch_that_is_retried_for_one_lookup_keeps_what_its_first_node_has_found(
+    encoding: str,
+) -> None:
     def finding(number: int | None) -> Callable[[Request], bytes]:
         def result(call: dict[str, Any]) -> dict[str, object]:
+            if call["method"] == NONCE["method"]:
+                return {"error": {"code": -32602, "message": "invalid argument"}}
             is_found = number is not None and call["params"][0] == hash_of(number)
             return {"result": {"status": "0x1"} if is_found else None}
 
-        return responding(result)
+        def respond(request: Request) -> bytes:
+            is_compressed = request.headers.get("accept-encoding") == "gzip"
+            return responding(result, gzipped if is_compressed else http)(request)
+
+        return respond
 
     async with rpc_pool() as pool:
         await set_heights(pool, HEAD, HEAD, HEAD)
@@ -239,8 +244,9 @@ async def test_a_batch_that_is_retried_for_one_lookup_keeps_what_its_first_node_
 
         # The second node has since dropped the transaction for which the batch is retried there.
         pool.reset(finding(1), finding(None), finding(None))
-        responses = await pool.call([receipt(1, call_id=1), receipt(2, call_id=2)], by=client)
-        assert [each["result"] for each in responses] == [{"status": "0x1"}, None]
+        batch = [receipt(1, call_id=1), receipt(2, call_id=2), NONCE | {"id": 3}]
+        responses = await pool.call(batch, by=client, Accept_Encoding=encoding)
+        assert [each.get("result") for each in responses] == [{"status": "0x1"}, None, None]
 
 
 async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg() -> None:

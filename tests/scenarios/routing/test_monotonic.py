@@ -689,10 +689,15 @@ async def at_a_provider() -> AsyncIterator[Pool]:
 
 
 @pytest.mark.parametrize("call", [("eth_blockNumber",), LATEST, ("eth_getBlockByNumber", "0x6", False)])
-async def test_a_response_that_shows_a_providers_lagging_backend_is_replaced(call: tuple[Any, ...]) -> None:
+@pytest.mark.parametrize("compresses", [False, True])
+async def test_a_response_that_shows_a_providers_lagging_backend_is_replaced(
+    call: tuple[Any, ...], compresses: bool
+) -> None:
     async with at_a_provider() as pool:
+        pool.own.compresses = compresses
         pool.own.height = 5
         assert await pool.read(*call) == pool.other.result(call[0], list(call[1:]))
+        pool.own.compresses = False
         assert await pool.read(*NONCE) == "6a"
         pool.own.height = 6
 
@@ -759,8 +764,12 @@ async def test_after_a_rewind_the_probed_height_of_another_node_does_not_count()
         assert await pool.read(*NONCE) == "3a"
 
 
-async def test_a_block_that_a_client_has_seen_is_not_null_by_its_hash_after_its_node_has_died() -> None:
+@pytest.mark.parametrize("compresses", [False, True])
+async def test_a_block_that_a_client_has_seen_is_not_null_by_its_hash_after_its_node_has_died(
+    compresses: bool,
+) -> None:
     async with two_nodes() as pool:
+        pool.other.compresses = compresses
         await pool.rig.driver.set_heights({"main": Heights(head=5)})
         pool.own.height = 6
         seen_before = time.monotonic()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import gzip
 import hashlib
 import json
 import ssl
@@ -153,7 +154,8 @@ class Response:
 
     @property
     def json(self) -> Any:
-        return json.loads(self.body)
+        is_compressed = self.headers.get("content-encoding") == "gzip"
+        return json.loads(gzip.decompress(self.body) if is_compressed else self.body)
 
 
 class Client:

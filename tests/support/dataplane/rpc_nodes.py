@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -22,6 +23,10 @@ def rpc(method: str, *params: object, call_id: object = 1) -> dict[str, Any]:
 
 def encoded(document: object) -> bytes:
     return json.dumps(document).encode()
+
+
+def gzipped(body: bytes) -> bytes:
+    return http(gzip.compress(body, compresslevel=1), headers="Content-Encoding: gzip\r\n")
 
 
 NONCE = rpc("eth_getTransactionCount", ADDRESS, "latest")

@@ -253,7 +253,7 @@ do
 
   local function current_copy(txn)
     local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
-    return { node = node, status = txn.f:status(), text = txn.f:res_body() or "" }
+    return { node = node, status = txn.f:status(), text = guard.decompressed(txn.f:res_body() or "") }
   end
 
   -- Send the client's request to `node`. Returns its copy, or nil if it has failed.

@@ -217,6 +217,11 @@ const Options = packed struct(OptionBits) {
     /// It is a single call that a pruned node may fail. No node with the floor could replace what another has found.
     may_be_pruned: bool = false,
     unused: u14 = 0,
+
+    /// True if a null result or an error is checked differently from any other response.
+    fn dependsOnNull(self: Options) bool {
+        return self.is_lookup or self.null_lacks_block or self.may_be_pruned;
+    }
 };
 
 /// The most that `writeState` writes for one node.
@@ -492,13 +497,17 @@ const Response = struct {
 /// True if the client may get the response, which is then recorded as seen.
 fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     const options = ticket.options();
-    const may_be_null = response.body.len <= max_null_bytes and std.mem.startsWith(u8, response.body, "{");
-    const is_null = may_be_null and classify.readSingle(response.body).is_null;
-    const is_error = may_be_null and classify.readSingle(response.body).failure != null;
+    const is_short = response.body.len <= max_null_bytes;
+    // Nodes such as geth compress even the shortest response. Most calls need not have that inflated.
+    const needs_text = ticket.fields.len > 0 or (is_short and options.dependsOnNull());
+    const text = if (needs_text) classify.decompressed(response.body, .start) else response.body;
+    const may_be_null = is_short and std.mem.startsWith(u8, text, "{");
+    const envelope: classify.Envelope = if (may_be_null) classify.readSingle(text) else .{};
+    const is_null = envelope.is_null;
+    const is_error = envelope.failure != null;
     var bare_hash: u64 = 0;
     var shown: ?floors.Shown = null;
     if (ticket.fields.len > 0) {
-        const text = classify.decompressed(response.body, .start);
         shown = shown_block.read(text, ticket.fields, if (options.names_head) .head else .claim);
         bare_hash = shown_block.bareHash(text, ticket.fields);
     }
@@ -826,6 +835,16 @@ fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(learn, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
+/// decompressed(BODY): as much of its JSON text as the guard reads; empty if that fails.
+fn luaDecompressed(lua: *Lua) callconv(.c) c_int {
+    return api.pushString(lua, protect(writeDecompressed, .{api.toString(lua, 1)}));
+}
+
+fn writeDecompressed(body: []const u8, _: i64, out: *Writer) !void {
+    const text = classify.decompressed(body, .all);
+    try out.writeAll(text[0..@min(text.len, out.unusedCapacityLen())]);
+}
+
 /// head_requests(POOL): the field with the height and the methods or paths, separated by spaces, by which its policy
 /// asks a node for its head; nil if it has none.
 fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
@@ -882,6 +901,7 @@ fn luaSetHeads(lua: *Lua) callconv(.c) c_int {
 pub const functions = .{
     .{ "floor_route", luaRoute },
     .{ "floor_check", luaCheck },
+    .{ "decompressed", luaDecompressed },
     .{ "floor_state", luaState },
     .{ "floor_for_relay", luaHandOver },
     .{ "stamp", luaStamp },
