@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import os
 import zlib
 from contextlib import suppress
@@ -15,17 +14,13 @@ from nodegate.common.model import ChangeKind, Heights
 from nodegate.core.policy.values import key_hash
 from support import until
 from support.dataplane.dataplane_support import CutOff, http, read_request, resting
-from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, responding, rpc, rpc_pool
+from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, gzipped, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
 
 REVERTED = {"error": {"code": 3, "message": "execution reverted: missing trie node", "data": "0x08c379a0"}}
 LOGS = rpc("eth_getLogs", {"fromBlock": "0x1", "toBlock": "0x2"})
 HUGE_ERROR = {"error": {"code": -32603, "message": "internal error " + os.urandom(500_000).hex()}}
-
-
-def gzipped(body: bytes) -> bytes:
-    return http(gzip.compress(body, compresslevel=1), headers="Content-Encoding: gzip\r\n")
 
 
 def chunked(body: bytes) -> bytes:
@@ -78,6 +73,14 @@ async def test_each_attempt_goes_to_a_new_node_and_the_last_error_reaches_the_cl
         response = await pool.rig.ask(encoded(NONCE))
         assert (response.status, response.json["error"], pool.reached) == (200, MISSING["error"], [1, 1, 1])
         assert await pool.counts() == {f"missing {NONCE['method']}": 3}  # nobody is blamed
+
+
+@pytest.mark.parametrize("dead", [1, 2])
+async def test_a_retry_that_a_dead_node_sends_back_to_the_failing_one_goes_on_to_a_third(dead: int) -> None:
+    async with rpc_pool() as pool:
+        pool.reset(responding({"error": {"code": -32603, "message": "internal error"}}))
+        await pool.nodes[dead].stop()
+        assert (await pool.call(NONCE)).get("result") == "0x1"
 
 
 async def test_clients_mistakes_and_empty_results_reach_one_node() -> None:

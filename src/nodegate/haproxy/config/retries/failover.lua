@@ -45,11 +45,11 @@ do
   local MASK = 0xffffffff
   local NO_HISTORY = '{"code":-32603,"message":"the nodes with the oldest data are unavailable, try again later"}'
 
-  -- How many responses were discarded for their content.
-  local function discarded_responses(txn)
+  -- How many responses were discarded for their content, apart from those of the server `except`.
+  local function discarded_responses(txn, except)
     local count = 0
     for _, attempt in ipairs((attempts.of(txn))) do
-      if not TRANSPORT[attempt.reason] then count = count + 1 end
+      if not TRANSPORT[attempt.reason] and attempt.server ~= except then count = count + 1 end
     end
     return count
   end
@@ -197,7 +197,8 @@ do
   -- `fault` is a key of MAX_NODES. A third party could invent a result where correct nodes fail.
   local function retry_elsewhere(txn, fault, accepts)
     local current = txn.f:srv_name()
-    if not is_repeatable(txn) or discarded_responses(txn) + 1 >= MAX_NODES[fault] then return end
+    -- If the node that a retry was meant for is dead, HAProxy may return to this one. That is no further node.
+    if not is_repeatable(txn) or discarded_responses(txn, current) + 1 >= MAX_NODES[fault] then return end
     if accepts or has_third_parties(txn) or not takes_any_node(txn) then
       local server = select_server(txn, function(each)
         return each.name ~= current and is_trusted(txn, each.id) and (not accepts or accepts(each))
