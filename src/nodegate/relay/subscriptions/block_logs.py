@@ -121,7 +121,7 @@ class BlockLogs:
         span = {"fromBlock": hex(block.number), "toBlock": hex(block.number)}
         response = await self._reads.request("eth_getLogs", [span], node)
         indexed = _logs_in(response)
-        if indexed and indexed[0].get("blockHash", block.hash) != block.hash:  # the block is an orphan
+        if await self._is_orphan(block, indexed, node):
             response = await self._reads.request("eth_getLogs", [{"blockHash": block.hash}], node)
             indexed = _logs_in(response)
         if indexed is None:
@@ -134,6 +134,16 @@ class BlockLogs:
             is_complete = not await asyncio.to_thread(contradicts_bloom, block, indexed)
         self._note(block, node, is_complete=is_complete)
         return IndexState.INDEXED if is_complete else IndexState.LATE
+
+    async def _is_orphan(self, block: Block, at_height: list[Log] | None, node: int | str) -> bool:
+        """Whether the node has another block at that height, or none. `at_height` are the logs that it returns there."""
+        if at_height:
+            return bool(at_height[0].get("blockHash", block.hash) != block.hash)
+        try:
+            canonical = await self.header(hex(block.number), node)
+        except Unavailable:
+            return False
+        return canonical is None or canonical.hash != block.hash
 
     async def header(self, name: str, node: int | str) -> Block | None:
         """The block with this number, tag or hash at a node; None if it has none. Raises Unavailable if it fails."""

@@ -42,6 +42,7 @@ class Pool:
     logs_by_hash: object = None
     """Instead of `logs` for a call by hash."""
     logs_error: bytes | None = None
+    canonical: dict[str, Any] | None = field(default_factory=lambda: HEADER)
 
     async def request(self, method: str, params: list[Any], node: int | str) -> bytes:
         if method == "eth_getLogs" and self.logs_error is not None:
@@ -51,7 +52,7 @@ class Pool:
         responses = {
             "eth_getLogs": {"result": self.logs},
             "eth_getBlockReceipts": self.receipts,
-            "eth_getBlockByNumber": {"result": HEADER},
+            "eth_getBlockByNumber": {"result": self.canonical},
         }
         return to_bytes(responses[method])
 
@@ -112,6 +113,20 @@ async def test_the_logs_of_the_block_that_replaced_an_orphan_do_not_count_for_it
     assert await logs.index_state(BLOCK, "node") is IndexState.LATE
     pool.logs_by_hash = LOGS
     assert await logs.index_state(BLOCK, "node") is IndexState.INDEXED
+
+
+@pytest.mark.parametrize(
+    ("canonical", "state"),
+    [(HEADER, IndexState.LATE), (HEADER | {"hash": "0x7b"}, IndexState.INDEXED), (None, IndexState.INDEXED)],
+)
+async def test_an_orphan_is_not_late_because_its_height_has_no_logs(
+    pool: Pool, logs: BlockLogs, canonical: dict[str, Any] | None, state: IndexState
+) -> None:
+    pool.receipts = RECEIPTS
+    pool.canonical = canonical
+    pool.logs = []
+    pool.logs_by_hash = LOGS
+    assert await logs.index_state(BLOCK, "node") is state
 
 
 @pytest.mark.parametrize(
