@@ -277,7 +277,8 @@ def _check_wrong_data(
 
 
 def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Violation]:
-    """An error is avoidable if a node was in service throughout the call, had its data, and was not behind the client."""
+    """An error is avoidable if a node was in service throughout the call, had its data, and was not behind the client.
+    A quorum read needs that many such nodes."""
     assert operation.error is not None
     nodes = {
         node for node, version in truth.node_versions(operation.invoked).items() if version >= own.version
@@ -287,7 +288,7 @@ def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Vio
     for fault in truth.outages:
         if fault.start <= operation.completed and operation.invoked <= fault.end + RETURN_SECONDS:
             nodes.discard(fault.node)
-    if nodes:
+    if len(nodes) >= operation.needed_nodes:
         lines = (describe(operation, truth), f"{_names(sorted(nodes))} could have served it")
         yield Violation(Harm.AVOIDABLE_ERROR, operation.error, lines)
 

@@ -71,6 +71,8 @@ class Operation:
     """Errors are counted, but violate no guarantee."""
     able_nodes: frozenset[str] | None = None
     """After an error, the nodes that had the data for this call. None: unknown, so all count."""
+    needed_nodes: int = 1
+    """How many of those it takes to serve the call: more than one for a quorum read."""
     read: Read = Read.KNOWN
     block: str | None = None
     """The id of the block that the response reveals."""

@@ -81,6 +81,12 @@ def test_an_error_is_avoidable_if_a_node_in_service_has_the_data_and_the_clients
     assert broken(truth, seen, call(12, error="no node")) == [Harm.AVOIDABLE_ERROR]
 
 
+def test_a_failed_quorum_read_is_avoidable_only_if_enough_nodes_could_have_voted(truth: Truth) -> None:
+    failed = call(5, error="no quorum", needed_nodes=2)
+    assert broken(truth, failed) == [Harm.AVOIDABLE_ERROR]
+    assert broken(truth, head(4, "3"), failed) == []
+
+
 @pytest.mark.parametrize("read", Read)
 def test_the_head_must_not_be_older_than_a_block_seen_in_any_way(truth: Truth, read: Read) -> None:
     seen = call(4, read=read, block="3")

@@ -22,10 +22,11 @@ from consistency.evm.transport import Call, Exchange, Transport
 from consistency.history import Violation
 from consistency.workload import Run, client_address, client_session
 
-QUORUM_POLICY = """\
+QUORUM = 2
+QUORUM_POLICY = f"""\
 kind = "evm"
 [methods.eth_getStorageAt]
-quorum = 2
+quorum = {QUORUM}
 """
 """Quorum reads are opt-in. Only `Backend` calls this method."""
 

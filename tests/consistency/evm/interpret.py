@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from consistency.evm.chain import Block, Chain, Json, View, matches, provisional_hash, state_key
+from consistency.evm.clients import QUORUM
 from consistency.evm.node import STATE_METHODS
 from consistency.evm.streams import logs_in
 from consistency.evm.transactions import Transaction
@@ -46,6 +47,7 @@ class Interpreter:
                 via=exchange.via,
                 error=exchange.error,
                 able_nodes=exchange.able_nodes,
+                needed_nodes=QUORUM if (exchange.error or "").startswith("no quorum") else 1,
             )
             if exchange.error is None:
                 self._interpret(exchange, operation)
