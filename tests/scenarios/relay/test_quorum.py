@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
@@ -58,6 +59,13 @@ async def test_disagreement_and_too_few_nodes_are_clear_errors() -> None:
         for node in pool.nodes[1:]:  # HAProxy redispatches to the last node, which must not vote twice
             await node.stop()
         assert (await pool.call(BALANCE))["error"]["message"].endswith("but only 1 returned a result")
+
+
+async def test_two_nodes_make_a_quorum_at_the_moment_when_the_third_dies() -> None:
+    async with rpc_pool(TWO) as pool:
+        await pool.nodes[0].stop()
+        responses = await asyncio.gather(*(pool.call(BALANCE) for _ in range(15)))
+        assert [each.get("result") for each in responses] == ["0x1"] * 15
 
 
 async def test_a_node_that_fails_or_hangs_is_replaced_and_a_revert_is_a_result() -> None:

@@ -59,7 +59,7 @@ _EVM_METHODS = ("eth_", "debug_", "trace_")
 class _Round:
     """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
     each node. `refusal` is the gateway's
-    response to one of the calls, if it has refused any for a limit."""
+    response to one of the calls, if it has refused any for a limit. The round `is_upset` if two picks led to one node."""
 
     needed: int
     trust: Trust
@@ -67,6 +67,7 @@ class _Round:
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
     refusal: HttpResponse | None = None
+    is_upset: bool = False
 
     @property
     def voters(self) -> int:
@@ -98,10 +99,12 @@ class _Round:
 
     def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
         # HAProxy goes on to another node if the chosen one refuses the connection.
-        if node not in self.picks:
-            self.picks[node] = pick
-            self.groups.setdefault(vote, []).append(node)
-            self.responses.setdefault(vote, response)
+        if node in self.picks:
+            self.is_upset = True
+            return
+        self.picks[node] = pick
+        self.groups.setdefault(vote, []).append(node)
+        self.responses.setdefault(vote, response)
 
 
 async def handle_quorum_read(
@@ -156,6 +159,9 @@ async def _decide(
     picks = _picks(members, 2 * needed - 1 + SPARE_NODES)
     votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     decision = decision.without_cost()
+    if votes.winner is None and votes.is_upset and votes.refusal is None:
+        # A node has died meanwhile. That renumbers the others, so the picks may have missed one.
+        votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     if votes.winner is None and len(votes.groups) > 1:
         heads = await _heads(sender, decision, votes.picks.values()) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
