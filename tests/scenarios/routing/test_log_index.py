@@ -211,6 +211,26 @@ async def test_a_range_is_repeated_if_a_reorg_replaces_its_last_block_after_the_
         await until(is_complete, what="the logs are those of the new block")
 
 
+async def test_a_range_that_ends_at_a_height_without_a_block_is_served_while_a_node_is_late() -> None:
+    skipped = hex(HEAD - 3)
+
+    def skipping(answer: Answer) -> Answer:
+        no_block = responding({"result": None})
+        is_skipped = f'["{skipped}"'.encode()
+        return lambda request: (no_block if is_skipped in request.body else answer)(request)
+
+    async with rpc_pool(size=2) as pool:
+        await set_heights(pool)
+        pool.reset(skipping(node_with(0)), skipping(node_with(4)))
+        await pool.call(rpc("eth_getBlockByNumber", "latest", False))
+        by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": skipped})
+
+        async def is_complete() -> bool:  # a check that times out on a busy machine lets the call pass
+            return (await pool.call(by_range)).get("result") == LOGS
+
+        await until(is_complete, what="the node with all logs responds")
+
+
 async def test_a_further_range_up_to_a_checked_block_costs_two_calls() -> None:
     by_range = rpc("eth_getLogs", {"fromBlock": hex(HEAD - 5), "toBlock": hex(HEAD)})
     async with rpc_pool() as pool:

@@ -35,6 +35,8 @@ local function newest_block_number(text)
   return newest
 end
 
+local function responder_of(txn) return { id = txn.f:srv_id(), server = txn.f:srv_name() } end
+
 local function is_up(txn, server)
   local exists, up = pcall(txn.f.srv_is_up, txn.f, txn.f:be_name() .. "/" .. server)
   return exists and (up == 1 or up == true)

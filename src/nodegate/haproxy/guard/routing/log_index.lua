@@ -58,9 +58,9 @@ do
   local function has_late_nodes(pool) return (guard.log_checks(pool)) end
 
   -- True if discarding the response costs only a repeat by the executor.
-  local function is_first_of_executor(txn)
-    return txn.f:fe_name() == "calls" and not txn:get_var(Var.PINNED) and not txn:get_var(Var.TRIED)
-  end
+  local function has_executor(txn) return txn.f:fe_name() == "calls" and not txn:get_var(Var.PINNED) end
+
+  local function is_first_of_executor(txn) return has_executor(txn) and not txn:get_var(Var.TRIED) end
 
   local function newest_checked(lines)
     local newest = 0
@@ -276,19 +276,24 @@ do
     end
     -- A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if not state or state == "absent" then
+      local is_new = state == "absent"
       lines = ask_relay(pool, block .. " " .. node.server)
       if not lines then return false end
       state, height, hash = state_of(lines, node.server)
       -- Its index may have become complete only since its response.
-      if state == "indexed" and is_first_of_executor(txn) then return false end
+      if state == "indexed" and (is_first_of_executor(txn) or (is_new and has_executor(txn))) then return false end
     end
     -- The check that was too slow may be about to find the first late node.
     if state == "slow" and not has_late_nodes(pool) then ask_relay(pool, block .. " " .. node.server) end
     if not state or state == "slow" then return not (is_unindexed(txn, node.server) or has_late_nodes(pool)) end
     if state ~= "indexed" then return state == "unknown" or (state == "absent" and not is_unindexed(txn, node.server)) end
     if range_end == "fixed" or is_by_hash or hash == "-" then return true end
-    local may_grow = range_end == "new" or height < tonumber(block) -- a reorg may fill a height that had no block
-    if may_grow and may_end_in_late_block(txn, node, height, text) then return false end
+    if range_end == "new" then
+      if may_end_in_late_block(txn, node, height, text) then return false end
+    elseif height < tonumber(block) then -- the last height had no block, but a reorg may have filled it
+      local _, _, hash_now = state_of(ask_relay(pool, block .. " " .. node.server) or "", node.server)
+      if hash_now ~= hash then return false end
+    end
     -- This also shows the guard which branch the logs are from, if they are too long for it to see.
     local _, body = ask_for_block(reads, pool, node, height, NODE_TIMEOUT_MS)
     if not body then return not has_late_nodes(pool) end
@@ -296,7 +301,7 @@ do
   end
 
   core.register_action("nodegate_recheck_logs", { "http-res" }, function(txn, reads)
-    local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
+    local node = responder_of(txn)
     if has_complete_logs(txn, reads, node, txn.f:res_body() or "") then return end
     last_check[txn:get_var(Var.POOL)] = nil
     txn:set_var(Var.NO_BLOCK, txn:get_var(Var.NOT_INDEXED))
