@@ -142,8 +142,8 @@ class Pool:
 
 
 @asynccontextmanager
-async def two_nodes(binding: str = "auto", policy: str = POLICY) -> AsyncIterator[Pool]:
-    async with PolicyRig(policy, kind="evm", gateway={"guard_binding": binding}) as rig:
+async def two_nodes(binding: str = "auto", policy: str = POLICY, **settings: Any) -> AsyncIterator[Pool]:
+    async with PolicyRig(policy, kind="evm", gateway={"guard_binding": binding}, **settings) as rig:
         one = Chain()
         two = Chain()
         pool = Pool(rig, one, two, await rig.serve("one", one.respond), await rig.serve("two", two.respond))
@@ -358,6 +358,50 @@ async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
             if (await pool.rig.ask(encoded(rpc(*RECEIPT)), by=client)).json["result"]["blockNumber"] == "0x6":
                 assert (await pool.rig.ask(encoded(rpc(*NONCE)), by=client)).body == padded
         assert any(NONCE[0].encode() in request.body for request in nodes[0].requests)
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+@pytest.mark.parametrize("has_block", [True, False])
+async def test_a_large_result_that_may_be_older_is_replaced_without_the_relay(
+    binding: str, has_block: bool
+) -> None:
+    """The client moves to the other node after it has been routed. No probe has seen block 6."""
+
+    def with_large_state(chain: Chain) -> Answer:
+        state = {"id": 7, "result": f"{chain.height}a" * 100_000}
+        return with_nonce_response(chain, http(encoded(state)))
+
+    async with two_nodes(binding) as pool:
+        pool.own.height = 6
+        pool.other.height = 5 + has_block
+        await pool.read(*LATEST)
+        pool.other_node.answer = with_large_state(pool.other)
+
+        def dropping_once(request: Request) -> bytes | None:
+            if NONCE[0].encode() not in request.body:
+                return pool.own.respond(request)
+            pool.own_node.answer = with_large_state(pool.own)
+            return None
+
+        pool.own_node.answer = dropping_once
+        assert await pool.read(*NONCE) == "6a" * 100_000
+
+
+async def test_a_large_result_that_is_older_is_refused_if_no_retry_is_left() -> None:
+    async with two_nodes(retries=1) as pool:
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        pool.own_node.answer = with_nonce_response(pool.own, None)
+
+        def catching_up(request: Request) -> bytes:
+            if NONCE[0].encode() not in request.body:
+                return pool.other.respond(request)
+            state = http(encoded({"id": 7, "result": f"{pool.other.height}a" * 100_000}))
+            pool.other.height = 6
+            return state
+
+        pool.other_node.answer = catching_up
+        assert rule(await pool.send(*NONCE)) == "block-unavailable"
 
 
 @pytest.mark.parametrize(("request_padding", "result_bytes"), [(40_000, 2), (0, 200_000)])

@@ -63,7 +63,7 @@ class PolicyRig(Rig):
     sharing = Sharing()
 
     def __init__(
-        self, toml: str = BEHIND, kind: str = "iri", gateway: Mapping[str, Any] | None = None
+        self, toml: str = BEHIND, kind: str = "iri", gateway: Mapping[str, Any] | None = None, **pool: Any
     ) -> None:
         self.kind = kind
         self.main_traffic = adapters()[kind].traffic
@@ -71,7 +71,7 @@ class PolicyRig(Rig):
         self._service = AsyncExitStack()
         self._patches = ExitStack()
         self._toml = f'kind = "{kind}"\n{toml}'
-        super().__init__({"pools": {"main": {"kind": kind}}, "gateway": dict(gateway or {})})
+        super().__init__({"pools": {"main": {"kind": kind, **pool}}, "gateway": dict(gateway or {})})
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()

@@ -140,6 +140,7 @@ class Var(StrEnum):
 
     # `monotonic`.
     FLOOR = "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)
+    FORMER_FLOOR = "txn.former_floor"  # its value for a discarded response, in case no retry is left
     NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
     SIDE_LOOKUP = (
         "txn.side_lookup"  # nodes that may have what a response lacks, if HAProxy cannot retry there

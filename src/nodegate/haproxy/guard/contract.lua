@@ -132,6 +132,7 @@ local Var = {
   HISTORY_LANE = "txn.history_lane",
   NO_HISTORY = "txn.no_history",
   FLOOR = "txn.floor",
+  FORMER_FLOOR = "txn.former_floor",
   NO_FLOOR = "txn.no_floor",
   SIDE_LOOKUP = "txn.side_lookup",
   RESEND = "txn.resend",

@@ -130,11 +130,10 @@ class _LaneRules:
         by_status = status_retries.rules(self.config)
         if self.retries_503_by_rule:
             by_status += (failover.elsewhere(*cond("status", 503)),)
-        if self.sticky:
-            by_status += monotonic.retry_rules(self.gateway, self.name, self.lane)
+        older = monotonic.retry_rules(self.gateway, self.name, self.lane) if self.sticky else ()
         streams = _has_streams(self.gateway, self.name, self.lane)
         yield from failover.lane_lines(
-            self.gateway, self.name, self.lane, hedging.check, by_status, streams=streams
+            self.gateway, self.name, self.lane, hedging.check, by_status, older, streams=streams
         )
         yield from pruned.response_lines(self.gateway, self.name, self.lane)
         yield from short_range_lines(self.gateway, self.name)

@@ -21,6 +21,15 @@ do
     return list, reasons
   end
 
+  -- How many attempts `matches(attempt)`.
+  function attempts.count(txn, matches)
+    local count = 0
+    for _, attempt in ipairs((attempts.of(txn))) do
+      if matches(attempt) then count = count + 1 end
+    end
+    return count
+  end
+
   -- True unless the server is untried, or may serve the request once it has caught up.
   function attempts.has_failed(txn, server)
     if not txn:get_var(Var.TRIED) then return false end

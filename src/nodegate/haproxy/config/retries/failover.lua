@@ -31,7 +31,7 @@ local least_pruned -- (txn): the least-pruned nodes' servers by name, also those
 
 do
   local RETRIED_STATUS = 502 -- in every lane's `retry-on`
-  -- Nodes to try for one request. An internal error may mean that the call crashes nodes.
+  -- Nodes that may fail one request for the same reason. An internal error may mean that the call crashes nodes.
   local MAX_NODES = { internal = 2, missing = 3, pruned = 3, unsupported = 3, refused = 3, elsewhere = 6, behind = 3, older = 3 }
   -- These say nothing about the call, so only the pool's `retries` limits them, and any node may get the next attempt.
   local TRANSPORT = { failed = true, broken = true }
@@ -45,13 +45,8 @@ do
   local MASK = 0xffffffff
   local NO_HISTORY = '{"code":-32603,"message":"the nodes with the oldest data are unavailable, try again later"}'
 
-  -- How many responses were discarded for their content, apart from those of the server `except`.
-  local function discarded_responses(txn, except)
-    local count = 0
-    for _, attempt in ipairs((attempts.of(txn))) do
-      if not TRANSPORT[attempt.reason] and attempt.server ~= except then count = count + 1 end
-    end
-    return count
+  local function has_discarded_response(txn)
+    return attempts.count(txn, function(attempt) return not TRANSPORT[attempt.reason] end) > 0
   end
 
   local function is_repeatable(txn)
@@ -167,11 +162,12 @@ do
   end
 
   -- The server for the next attempt, if there is one: it is untried, can serve the request, and `accepts(server)`. One that is
-  -- known to have the client's floor comes first.
-  local function select_server(txn, accepts)
+  -- known to have the client's floor comes first. With `may_return`, one that was only behind counts as untried.
+  local function select_server(txn, accepts, may_return)
     local _, tried = attempts.of(txn)
     local servers = ranked(txn, reachable_servers(txn.f:be_name()), txn.f:rand(1000), function(server)
-      return not tried[server.name] and accepts(server) and can_serve(txn, server.name)
+      local is_untried = not tried[server.name] or (may_return and not attempts.has_failed(txn, server.name))
+      return is_untried and accepts(server) and can_serve(txn, server.name)
     end)
     local having = known_to_have_floor(txn)
     for _, server in ipairs(servers) do
@@ -198,11 +194,14 @@ do
   local function retry_elsewhere(txn, fault, accepts)
     local current = txn.f:srv_name()
     -- If the node that a retry was meant for is dead, HAProxy may return to this one. That is no further node.
-    if not is_repeatable(txn) or discarded_responses(txn, current) + 1 >= MAX_NODES[fault] then return end
+    local others = attempts.count(txn, function(each) return each.reason == fault and each.server ~= current end)
+    if not is_repeatable(txn) or others + 1 >= MAX_NODES[fault] then return end
     if accepts or has_third_parties(txn) or not takes_any_node(txn) then
-      local server = select_server(txn, function(each)
+      local function is_eligible(each)
         return each.name ~= current and is_trusted(txn, each.id) and (not accepts or accepts(each))
-      end)
+      end
+      -- The "not found" of a node that was only behind is better than another node's error.
+      local server = select_server(txn, is_eligible) or (not BLAMELESS[fault] and select_server(txn, is_eligible, true))
       if not server then return end
       txn:set_var(Var.HASH_KEY, hash_key_for(server.id))
     end
@@ -236,7 +235,7 @@ do
     end
     if not is_unavailable and has_timed_out(txn) then return end
     -- A dead third party's clients are spread over the ring, or they would overload the few trusted nodes.
-    if not takes_any_node(txn) and not (has_third_parties(txn) and discarded_responses(txn) == 0) then
+    if not takes_any_node(txn) and (has_discarded_response(txn) or not has_third_parties(txn)) then
       local server = select_server(txn, function(each) return each.name ~= current end)
       if server then txn:set_var(Var.HASH_KEY, hash_key_for(server.id)) end
     end
@@ -252,7 +251,7 @@ do
   -- HAProxy's own retries would alternate between two nodes, which may both be full.
   core.register_action("nodegate_held_back", { "tcp-res" }, function(txn)
     if not txn:get_var(Var.ARRIVAL) or txn:get_var(Var.PINNED) then return end
-    local current, takes_third_party = txn.f:srv_name(), discarded_responses(txn) == 0
+    local current, takes_third_party = txn.f:srv_name(), not has_discarded_response(txn)
     local server = select_server(txn, function(each)
       return each.name ~= current and (takes_third_party or is_trusted(txn, each.id))
     end)
@@ -392,11 +391,18 @@ do
 
   core.register_action("nodegate_retry_elsewhere", { "tcp-res" }, function(txn) retry_elsewhere(txn, "elsewhere") end)
 
-  -- That node may be the current one, which HAProxy's retry avoids. The attempt after it then returns here.
   core.register_action("nodegate_retry_on_floor", { "tcp-res" }, function(txn, socket)
-    local node = is_repeatable(txn) and await_live_floor(txn, socket)
-    if not node then return end
+    if not is_repeatable(txn) or not needs_floor_node(txn, socket) then return end
     local current = txn.f:srv_name()
+    local node, ticket = await_live_floor(txn, socket)
+    if node and node.server == current then
+      -- HAProxy's retry avoids this node, and must not reach a third party instead. The attempt after it returns here.
+      local other = select_server(txn, function(each) return each.name ~= current and is_trusted(txn, each.id) end, true)
+      node = other or (not has_third_parties(txn) and node)
+    end
+    if not node then return end
+    txn:set_var(Var.FORMER_FLOOR, txn:get_var(Var.FLOOR))
+    txn:set_var(Var.FLOOR, ticket)
     txn:set_var(Var.HASH_KEY, hash_key_for(tonumber(node.id)))
     guard.count(txn.f:be_name(), current, "redispatched", "-")
     attempts.add(txn, current, "older")
@@ -409,6 +415,8 @@ do
     -- No retry was left, or the request was not buffered.
     if is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
     if string.find(txn:get_var(Var.TRIED), "=broken$") then return act.INVALID end
+    -- The new ticket holds only for a request that starts after it.
+    if string.find(txn:get_var(Var.TRIED), "=older$") then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
     txn.http:res_set_status(tonumber(status))
   end)
 
@@ -419,14 +427,15 @@ do
   -- The name of the server for a repeat; true if load balancing may choose any; false or nil if no attempt is left.
   local function server_for_repeat(txn, socket, retries)
     local list = attempts.of(txn)
-    local reason, discarded = list[#list].reason, discarded_responses(txn)
-    if #list > retries or discarded >= (MAX_NODES[reason] or math.huge) then return end
-    if discarded == 0 then find_own_node(txn, socket) end -- the next one on the ring, if the first has died
+    local reason, has_discarded = list[#list].reason, has_discarded_response(txn)
+    local alike = attempts.count(txn, function(each) return each.reason == reason end)
+    if #list > retries or alike >= (MAX_NODES[reason] or math.huge) then return end
+    if not has_discarded then find_own_node(txn, socket) end -- the next one on the ring, if the first has died
     local server = await_floor_elsewhere(txn, socket)
     if server and can_serve(txn, server) then return server end
     local own = own_node(txn)
     server = own and select_server(txn, function(each) return each.name == own.server end)
-    server = server or select_server(txn, function(each) return discarded == 0 or is_trusted(txn, each.id) end)
+    server = server or select_server(txn, function(each) return not has_discarded or is_trusted(txn, each.id) end)
     if server then return server.name end
     -- The only node may have caught up, or just have closed an idle connection.
     return reason == "older" or (TRANSPORT[reason] and #list < MIN_TRANSPORT_ATTEMPTS)

@@ -50,10 +50,17 @@ def elsewhere(*condition: str) -> Words:
 
 
 def lane_lines(
-    gateway: GatewaySpec, pool: str, lane: str, slow: Sequence[Words], more: Sequence[Words], *, streams: bool
+    gateway: GatewaySpec,
+    pool: str,
+    lane: str,
+    slow: Sequence[Words],
+    more: Sequence[Words],
+    older: Sequence[Words],
+    *,
+    streams: bool,
 ) -> tuple[Words, ...]:
-    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, and `more` its `elsewhere` rules.
-    With `streams`, its responses may be open-ended."""
+    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, `more` its `elsewhere` rules, and
+    `older` those for monotonic reads. With `streams`, its responses may be open-ended."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return tuple(slow)
@@ -64,6 +71,8 @@ def lane_lines(
     accept = words("tcp-response", "content", "accept", "if")
     inspected = cond(INSPECTED, "-m", "found")
     is_grpc = gateway.traffic_of(pool).grpc
+    if is_grpc:
+        more = (*more, *older)
     if is_grpc and not more:
         return tuple(slow)
     if policy.style is Style.JSON_RPC:
@@ -81,7 +90,7 @@ def lane_lines(
             *_held_back_rules(gateway, pool),
             # A tip may arrive while the node has the request.
             *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
-            *_lookup_rules(tuple(pruned.retry_lines(gateway, pool, lane))),
+            *_blameless_rules(tuple(pruned.retry_lines(gateway, pool, lane)), () if streams else older),
             *lines,
             set_var(Var.LOOKUPS, LOOKUPS),
             # A batch is routed by the tips.
@@ -157,15 +166,19 @@ def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     )
 
 
-def _lookup_rules(first: Sequence[Words]) -> tuple[Words, ...]:
-    """Retry a lookup on a node that may have what this one lacks, unless the rules in `first` have done so. They precede the
-    rules that would blame this node."""
+def _lookup_rule() -> Words:
+    """Retry a lookup on a node that may have what this one lacks."""
     missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
+    return words("tcp-response", "content", "lua.nodegate_retry_lookup", "if", *missed)
+
+
+def _blameless_rules(by_history: Sequence[Words], by_floor: Sequence[Words]) -> tuple[Words, ...]:
+    """Rules that discard the response of a node that is only behind. They precede those that would blame it."""
     # `act.STOP` in Lua would save this rule, but HAProxy also takes it as the result of the request's later actions.
-    retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
-    rules = (*first, words("tcp-response", "content", "lua.nodegate_retry_lookup", "if", *missed))
+    retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind", "=older"), *cond("status", RETRIED_STATUS))
     accept = words("tcp-response", "content", "accept", "if", *retried)
-    return tuple(line for rule in rules for line in (rule, accept))
+    # The rule for the floor needs the status 200, so it passes over a discarded response.
+    return (*(line for rule in by_history for line in (rule, accept)), _lookup_rule(), *by_floor, accept)
 
 
 def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:

@@ -27,6 +27,9 @@ BODY_TIMEOUT = "1s"
 
 BODY_START_BYTES = 4096
 
+LARGE_BODY_BYTES = 2048
+"""From this size on, another node's response may be too long for Lua to send, since this one may be compressed."""
+
 _HAS_RESULT = (*if_found(Var.FLOOR), *cond("status", 200))
 _IS_OLDER = (*_HAS_RESULT, *cond(MAY_BE_OLDER, "-m", "found"))
 
@@ -66,12 +69,12 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ..
 
 
 def retry_rules(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """For a sticky lane. Lua cannot replace a gRPC response, which has trailers. But its headers show the height, in time
-    for HAProxy's own retry."""
-    if not _applies(gateway, pool, lane) or not gateway.traffic_of(pool).grpc:
+    """For a sticky lane: have HAProxy retry what Lua cannot replace. That is a large response, and gRPC's with its trailers."""
+    if not _applies(gateway, pool, lane):
         return ()
+    is_large = () if gateway.traffic_of(pool).grpc else cond("res.body_len", "ge", LARGE_BODY_BYTES)
     retry = ("lua.nodegate_retry_on_floor", gateway.paths.reads_socket)
-    return (words("tcp-response", "content", *retry, "if", *_IS_OLDER),)
+    return (words("tcp-response", "content", *retry, "if", *is_large, *_IS_OLDER),)
 
 
 def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:

@@ -16,7 +16,8 @@
 local with_floor -- (txn, socket, servers): those of the servers that have the client's floor. Nodes are asked if none is known to
 local known_to_have_floor -- (txn): a set of servers that are, and whether all nodes are. It does not wait
 local await_floor_elsewhere -- (txn, socket): a server that has the floor and has not failed the request, if there is one in time
-local await_live_floor -- (txn, socket): a node that has the floor and has just responded, if there is one in time
+local await_live_floor -- (txn, socket): a node that has the floor and has just responded, if there is one in time; and a ticket
+local needs_floor_node -- (txn, socket): true if the response is older than the floor, and any node with the floor can replace it
 local replace_from -- (txn, socket, node, max_bytes): replaces the response with that node's, and returns whether it has responded
 local replace_with_error -- (txn, text): replaces the response with `block-unavailable`
 local has_complete_logs -- (txn, socket, node, text): false if the node's last response may lack logs (log_index.lua)
@@ -24,6 +25,7 @@ local has_complete_logs -- (txn, socket, node, text): false if the node's last r
 do
   local MAX_ASKS = 3 -- nodes per look
   local THIRD_PARTY_LOOKS = 6 -- until a trusted node serves in place of a third party that lags: 0.4 s
+  local RETRY_LOOKS = 6 -- until HAProxy's retry returns to a node that has failed: its inspection may end after 2 s
   local RESEND_TIMEOUT_MS = 10 * 1000 -- the timeout of the frontend `reads` expires first
   local MAX_FAILED_RESENDS = 2
   local CLOSE_ROUNDS = 2 -- a head does not count if a reorg of its node is found meanwhile, and the chosen node may change
@@ -167,8 +169,9 @@ do
     return having, all_have_floor(state)
   end
 
-  -- Wait for a node that has everything that the client has seen. Returns it, if there is one, and the state.
-  local function await_floor(txn, socket)
+  -- Wait for a node that has everything that the client has seen. Returns it, if there is one, and the state. One that has
+  -- failed the request is taken only at the last look, or at the look `patience`.
+  local function await_floor(txn, socket, patience)
     local pool, deadline, turn = txn:get_var(Var.POOL), now_ms() + LOOK_DEADLINE_MS, math.random(1000)
     local state
     for look, delay in ipairs(LOOK_DELAYS_MS) do
@@ -195,7 +198,7 @@ do
         state = read_state(txn, true)
         node = best_node(state, turn)
       end
-      local awaits_other = node and node.has_failed and state.has_working_node and look < #LOOK_DELAYS_MS
+      local awaits_other = node and node.has_failed and state.has_working_node and look < (patience or #LOOK_DELAYS_MS)
       local is_final = node and (not needs_home or node == state.home) and not awaits_other
       if is_final or now_ms() > deadline then return node, state end
     end
@@ -218,8 +221,8 @@ do
 
   function await_live_floor(txn, socket)
     for _ = 1, MAX_FAILED_RESENDS do
-      local node = await_floor(txn, socket)
-      if not node or ask_for_block(socket, txn:get_var(Var.POOL), node) then return node end
+      local node, state = await_floor(txn, socket, RETRY_LOOKS)
+      if not node or ask_for_block(socket, txn:get_var(Var.POOL), node) then return node, state.ticket end
     end
   end
 
@@ -252,8 +255,7 @@ do
   -- In the following, a *copy* is one node's response to the client's request: { node, status, text, headers }.
 
   local function current_copy(txn)
-    local node = { id = txn.f:srv_id(), server = txn.f:srv_name() }
-    return { node = node, status = txn.f:status(), text = guard.decompressed(txn.f:res_body() or "") }
+    return { node = responder_of(txn), status = txn.f:status(), text = guard.decompressed(txn.f:res_body() or "") }
   end
 
   -- Send the client's request to `node`. Returns its copy, or nil if it has failed.
@@ -444,12 +446,23 @@ do
     return txn:get_var(Var.LOOKUPS) and (is_retried or txn:get_var(Var.AHEAD) == txn.f:srv_name())
   end
 
-  core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes)
-    -- Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
-    local responder = current_copy(txn).node
+  -- Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
+  local function is_still_older(txn, socket)
+    local responder = responder_of(txn)
     close_reads(socket, txn:get_var(Var.POOL), read_state(txn), responder)
-    if not is_older(txn) then return end
+    if not is_older(txn) then return false end
     if not is_trusted(txn, responder.id) then set_own_node(txn, responder) end
+    return true
+  end
+
+  -- A lookup's result has to be compared with that of the other node, which only `resend` can do.
+  function needs_floor_node(txn, socket)
+    return not is_from_finder(txn) and not txn:get_var(Var.SIDE_LOOKUP) and is_still_older(txn, socket)
+  end
+
+  core.register_action("nodegate_resend", { "http-res" }, function(txn, socket, max_bytes)
+    if not is_still_older(txn, socket) then return end
+    local responder = responder_of(txn)
     if not attempts.has_failed(txn, responder.server) then attempts.add(txn, responder.server, "older") end
     replace_response(txn, resent_reply(txn, socket, tonumber(max_bytes), is_from_finder(txn) and responder))
   end, 2)
