@@ -197,7 +197,8 @@ do
       return not (has_late or was_checked), block
     end
     local hash = block == "latest" and block_hash(txn)
-    if hash and (has_late_nodes(pool) or is_head_of_some(lines, hash)) then return route(txn, reads, pool, hash, range_end) end
+    local is_in_doubt = hash and (has_late_nodes(pool) or txn:get_var(Var.TRIED) or is_head_of_some(lines, hash))
+    if is_in_doubt then return route(txn, reads, pool, hash, range_end) end
     if lines ~= "" then txn:set_var(Var.INDEXED, block .. " " .. range_end .. "\n" .. lines) end
     local states = parse_states(txn, lines)
     if #states.others == 0 and not has_unchecked_nodes(txn) then return true end
