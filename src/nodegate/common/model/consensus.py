@@ -108,9 +108,11 @@ class BlockSample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockReport:
-    """A node's blocks: the `hashes` by height of the requested ones that it has, and of its `safe` and `finalized` ones."""
+    """A node's blocks: the `hashes` by height of the requested ones that it has, and of its `safe` and `finalized` ones.
+    The spot check that follows reuses the `head`."""
 
     hashes: Mapping[int, str]
+    head: BlockRef | None = None
     safe: BlockRef | None = None
     finalized: BlockRef | None = None
     samples: Mapping[int, BlockSample] = field(default_factory=dict)
@@ -119,12 +121,14 @@ class BlockReport:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpotCheck:
     """The blocks whose data is compared: the logs and a receipt of `activity`, and a balance at `state`. A recheck
-    adds `indexed`, an earlier block whose data the nodes have returned: a late index cannot explain its loss."""
+    adds `indexed`, an earlier block whose data the nodes have returned: a late index cannot explain its loss.
+    `heads` are those that the round has just read, by node id."""
 
     activity: BlockSample
     state: BlockSample
     indexed: BlockSample | None = None
     is_recheck: bool = False
+    heads: Mapping[str, BlockRef] = field(default_factory=dict)
 
     @property
     def newest(self) -> BlockRef:

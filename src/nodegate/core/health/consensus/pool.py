@@ -246,7 +246,8 @@ class PoolState:
         # The height `low` itself may have no block, or be in the middle of a reorg.
         if not canonical or planned.low - canonical[0].block.height > samples.MAX_STATE_DEPTH:
             return None
-        spot = SpotCheck(activity=max(canonical, key=samples.activity_of), state=canonical[0])
+        heads = {name: report.head for name, report in reports.items() if report.head is not None}
+        spot = SpotCheck(activity=max(canonical, key=samples.activity_of), state=canonical[0], heads=heads)
         if self.spot is not None and self._rechecks_data:
             spot = self._recheck(self.spot, spot, agreed)
         members = [each for each in planned.members if each.node.id in reports]

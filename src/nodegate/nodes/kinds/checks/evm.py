@@ -50,6 +50,7 @@ def blocks(node: Node, heights: Sequence[int]) -> Conversation[BlockReport]:
     }
     return BlockReport(
         hashes=hashes,
+        head=latest.block if latest else None,
         samples=samples,
         safe=safe.block if safe else None,
         finalized=finalized.block if finalized else None,
@@ -86,17 +87,20 @@ def sample_of(block: Any) -> BlockSample | None:
 
 def data(node: Node, reading: Reading, spot: SpotCheck) -> Conversation[dict[Check, Evidence]]:
     """Request the data of a spot check, except what the node is known not to have."""
-    state_calls = _state_calls(node, spot.state)
+    # A provider gets its calls one by one, so its head would often have moved, and the repeat costs quota.
+    head = spot.heads.get(node.id) if node.paid_plan is None else None
+    state_calls = _state_calls(node, spot.state) if head else ()
     receipt_calls = _receipt_calls(node, reading, spot.activity)
     replies = yield from send(node, [*state_calls, *receipt_calls])
     found = yield from _activity(node, reading, spot.activity, replies[len(state_calls) :])
+    state = yield from _balances(node, spot.state, head, replies[: len(state_calls)])
+    if state is not None:
+        found[Check.STATE] = state
     if spot.indexed is not None:
         receipts = yield from send(node, _receipt_calls(node, reading, spot.indexed))
         indexed = yield from _activity(node, reading, spot.indexed, receipts)
         for check in found.keys() & indexed.keys():
             found[check] = replace(found[check], indexed=indexed[check].items)
-    if state_calls and (state := _state(*replies[: len(state_calls)])) is not None:
-        found[Check.STATE] = state
     if spot.is_recheck:
         # A recheck can eject the node, and the calls name only heights. After a reorg, they were about other blocks.
         (reply,) = yield from send(node, [_block_call(hex(spot.newest.height))])
@@ -110,13 +114,26 @@ def balance_call(account: str, block: str) -> Call:
 
 
 def _state_calls(node: Node, sample: BlockSample) -> tuple[Call, ...]:
-    """The balance at the block and at the head, between two calls that show where the head is."""
+    """The balance at the block and at the head, and then the head."""
     at_block = balance_call(sample.account, hex(sample.block.height))
     head = _block_call("latest")  # with its hash, since nodes can have different heads of one height
-    calls = (head, at_block, balance_call(sample.account, "latest"), head)
+    calls = (at_block, balance_call(sample.account, "latest"), head)
     if all(is_offered(node, call) for call in calls):
         return calls
     return ()
+
+
+def _balances(
+    node: Node, sample: BlockSample, head: BlockRef | None, replies: Sequence[Reply]
+) -> Conversation[Evidence | None]:
+    """A balance at the head counts only between two reads of the same head. The round's `head` is the first of them,
+    unless the `replies` to `_state_calls` are missing, or show that the node has moved on."""
+    if replies and _block_in(replies[-1]) in {head, None}:
+        return _state(head, *replies)
+    if not (calls := _state_calls(node, sample)):
+        return None
+    before, *others = yield from send(node, [_block_call("latest"), *calls])
+    return _state(_block_in(before), *others)
 
 
 def _receipt_calls(node: Node, reading: Reading, sample: BlockSample) -> tuple[Call, ...]:
@@ -172,13 +189,12 @@ def send(node: Node, calls: Sequence[Call]) -> Conversation[tuple[Reply, ...]]:
     return tuple(map(parse_single, calls, responses))
 
 
-def _state(head: Reply, at_block: Reply, at_head: Reply, head_after: Reply) -> Evidence | None:
+def _state(head: BlockRef | None, at_block: Reply, at_head: Reply, head_after: Reply) -> Evidence | None:
     if at_block.error is not None:
         return None
-    block = _block_in(head)
     latest = None
-    if block is not None and at_head.error is None and block == _block_in(head_after):
-        latest = LatestState(head=block, digest=_balance_digest(at_head.result))
+    if head is not None and at_head.error is None and head == _block_in(head_after):
+        latest = LatestState(head=head, digest=_balance_digest(at_head.result))
     if (balance := parse_balance(at_block.result)) is None:
         return Evidence(digest="", summary="not a number", plausibility=Plausibility.INCOMPLETE)
     return Evidence(digest=hex(balance), summary=f"{balance:,} wei", latest=latest)

@@ -98,6 +98,25 @@ def test_a_peers_system_logs_do_not_make_a_late_index_look_lost() -> None:
     assert not pool.ever_ejected
 
 
+@pytest.mark.parametrize(("new_blocks", "calls"), [(0, 5), (1, 9)])
+def test_a_spot_check_reuses_the_head_of_its_round_unless_that_has_moved(new_blocks: int, calls: int) -> None:
+    pool = pool_with("exact")
+    pool.run(10)
+    node = pool.nodes["n0"]
+    assert pool.state.spot is not None
+    assert pool.state.spot.heads.keys() == pool.nodes.keys()
+    spot = replace(pool.state.spot, heads={"n0": pool.ask(node, evm.blocks(node, ())).head})
+    for _ in range(new_blocks):
+        pool.chain.extend(pool.now)
+    pool.calls.clear()
+
+    latest = pool.ask(node, evm.data(node, Reading(height=None), spot))[Check.STATE].latest
+
+    assert pool.calls["n0"] == calls
+    assert latest is not None
+    assert latest.head.height == spot.heads["n0"].height + new_blocks
+
+
 def test_a_recheck_during_which_the_node_replaces_the_block_proves_nothing() -> None:
     pool = pool_with("exact")
     pool.run(10)
