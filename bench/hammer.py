@@ -16,7 +16,7 @@ from nodegate.tools.lab.load import IRI_HEADERS, Load, LoadOptions
 SCRIPT = """
 local requests, index = {{ {bodies} }}, 0
 init = function()
-  for i, body in ipairs(requests) do requests[i] = wrk.format("POST", "/", {{ {headers} }}, body) end
+  for i, body in ipairs(requests) do requests[i] = wrk.format("POST", wrk.path, {{ {headers} }}, body) end
 end
 request = function()
   index = index % #requests + 1

@@ -12,6 +12,7 @@ import signal
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 from bench import calls
@@ -30,6 +31,7 @@ from nodegate.haproxy.runtime.binary import find_haproxy
 
 SECONDS = 1.0
 """For some 500 requests."""
+MAX_WARM_UP_TURNS = 10
 TUNED = {"GLIBC_TUNABLES": "glibc.cpu.x86_rep_movsb_threshold=1000000000"}
 """Copies in steps of 32 bytes: callgrind counts the one instruction that copies a whole buffer once for each byte."""
 
@@ -59,11 +61,17 @@ class ProfiledProxy:
 
     async def per_request(self, bodies: Sequence[bytes], headers: Mapping[str, str]) -> float:
         """Instructions for one request. Raises Unavailable when one fails."""
+        send = partial(
+            hammer, self.url, bodies, connections=1, seconds=SECONDS, workdir=self.workdir, headers=headers
+        )
+        # The first request may outlast a turn, because callgrind translates the code, or the relay starts.
+        for _ in range(MAX_WARM_UP_TURNS):
+            with suppress(Unavailable):
+                await send()
+                break
         with _frozen(self.pollers):
             await self._since_last()
-            done = await hammer(
-                self.url, bodies, connections=1, seconds=SECONDS, workdir=self.workdir, headers=headers
-            )
+            done = await send()
             return await self._since_last() / done.requests
 
     async def control(self, option: str) -> None:
@@ -148,8 +156,6 @@ async def _in_pool_of(size: int, column: Calls) -> float:
         profiled = ProfiledProxy(url=gateway.url, pid=pid, workdir=workdir)
         with _frozen((gateway.pid,)):
             await profiled.control("--instr=on")
-            with suppress(Unavailable):  # the first requests are slow, because callgrind translates the code
-                await profiled.per_request(column.bodies, HEADERS | UNCACHED)
             return await profiled.per_request(column.bodies, HEADERS | UNCACHED)
 
 
