@@ -344,6 +344,24 @@ async def test_a_call_does_not_return_to_the_node_that_has_failed_it() -> None:
             assert await pool.read(*NONCE) == f"{pool.own.height}a"
 
 
+async def test_a_nodes_internal_error_replaces_no_older_response() -> None:
+    internal = http(encoded({"id": 7, "error": {"code": -32603, "message": "internal error"}}))
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        failures = [internal, None]
+
+        def failing_twice(request: Request) -> bytes | None:
+            return (
+                failures.pop()
+                if failures and NONCE[0].encode() in request.body
+                else pool.own.respond(request)
+            )
+
+        pool.own_node.answer = failing_twice
+        assert await pool.read(*NONCE) == "6a"
+
+
 async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
     async with two_nodes() as pool:
         behind = [(Chain(), await pool.rig.serve(f"behind{number}", Chain().respond)) for number in range(4)]

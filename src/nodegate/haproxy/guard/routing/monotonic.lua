@@ -373,6 +373,10 @@ do
       if not node then return end
       local is_found_orphan = found and has_passed(txn, socket, node, found)
       local copy = call_again(txn, socket, node)
+      if copy and guard.error_class(txn:get_var(Var.POOL), copy.status, copy.text) == "internal" then
+        attempts.add(txn, node.server, "internal")
+        copy = nil
+      end
       if copy and not is_usable(copy) then return end
       if copy and is_new_enough(copy, state.ticket) then
         own = copy
