@@ -58,8 +58,8 @@ _EVM_METHODS = ("eth_", "debug_", "trace_")
 @dataclass(slots=True)
 class _Round:
     """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
-    each node. `refusal` is the gateway's
-    response to one of the calls, if it has refused any for a limit. The round `is_upset` if two picks led to one node."""
+    each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit. The round
+    `has_duplicate` if two picks have led to one node."""
 
     needed: int
     trust: Trust
@@ -67,7 +67,7 @@ class _Round:
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
     refusal: HttpResponse | None = None
-    is_upset: bool = False
+    has_duplicate: bool = False
 
     @property
     def voters(self) -> int:
@@ -100,7 +100,7 @@ class _Round:
     def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
         # HAProxy goes on to another node if the chosen one refuses the connection.
         if node in self.picks:
-            self.is_upset = True
+            self.has_duplicate = True
             return
         self.picks[node] = pick
         self.groups.setdefault(vote, []).append(node)
@@ -159,7 +159,7 @@ async def _decide(
     picks = _picks(members, 2 * needed - 1 + SPARE_NODES)
     votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     decision = decision.without_cost()
-    if votes.winner is None and votes.is_upset and votes.refusal is None:
+    if votes.winner is None and votes.has_duplicate and votes.refusal is None:
         # A node has died meanwhile. That renumbers the others, so the picks may have missed one.
         votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     if votes.winner is None and len(votes.groups) > 1:
