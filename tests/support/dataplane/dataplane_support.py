@@ -154,7 +154,9 @@ class Response:
 
     @property
     def json(self) -> Any:
-        is_compressed = self.headers.get("content-encoding") == "gzip"
+        is_compressed = self.body.startswith(
+            b"\x1f\x8b"
+        )  # some clients have inflated it, but kept the header
         return json.loads(gzip.decompress(self.body) if is_compressed else self.body)
 
 
