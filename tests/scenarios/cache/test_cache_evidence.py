@@ -443,7 +443,7 @@ async def test_a_file_of_release_0_4_0_opens_but_its_entries_are_not_served(comb
 
 async def test_a_node_does_not_confirm_its_own_result_that_has_replaced_an_older_one() -> None:
     """During a fork, the response of a node that is behind the client is replaced with that of a node that is not."""
-    request = get_logs(101, 105)
+    request = get_logs(101, 101)  # so short that Lua replaces the response, and has to name its real source
     with_gap = ChainNode()
     with_gap.faults["eth_getLogs"] = lambda _: []
     failures = [http(b"", status=503)]
