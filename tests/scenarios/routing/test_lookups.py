@@ -254,8 +254,9 @@ async def test_a_batch_that_is_retried_for_one_lookup_keeps_what_its_first_node_
         # The second node has since dropped the transaction for which the batch is retried there.
         pool.reset(finding(1), finding(None), finding(None))
         batch = [receipt(1, call_id=1), receipt(2, call_id=2), NONCE | {"id": 3}]
-        responses = await pool.call(batch, by=client, Accept_Encoding=encoding)
-        assert [each.get("result") for each in responses] == [{"status": "0x1"}, None, None]
+        *receipts, nonce = await pool.call(batch, by=client, Accept_Encoding=encoding)
+        assert [each["result"] for each in receipts] == [{"status": "0x1"}, None]
+        assert nonce["error"]["code"] == -32602
 
 
 async def test_a_lookup_reaches_a_node_of_the_same_height_that_has_shown_a_reorg() -> None:
