@@ -29,6 +29,7 @@ from nodegate.haproxy.contract.headers import (
     LOG_INDEX,
     POLICY_VERSION,
     POOL,
+    REFERRAL,
     ROUTE,
     SUBSCRIPTION_LIMIT,
     WORKER,
@@ -73,6 +74,8 @@ from nodegate.relay.requests.dispatch import Dispatcher
 from nodegate.relay.requests.scanner import is_array
 from nodegate.relay.requests.sender import Sender, call_headers, policy_of
 from nodegate.relay.revocation import Revocations
+from nodegate.relay.routing.gateway import HaproxyGateway
+from nodegate.relay.routing.handler import Referrals
 from nodegate.relay.subscriptions.admission import Admission, Admitted
 from nodegate.relay.subscriptions.calls import Caller, SubscriptionCalls, count_open
 from nodegate.relay.subscriptions.connection import CLOSE_TIMEOUT, Connection
@@ -108,7 +111,7 @@ _UPGRADE = {
 
 
 class Server:
-    """Routes requests: to the dispatcher, gRPC, WebSockets, subscription and filter calls (POST), audits (PUT), or state (GET).
+    """Routes requests: to the dispatcher, referrals, gRPC, WebSockets, subscription and filter calls (POST), audits (PUT), or state (GET).
     `http` is the protocol factory for its sockets."""
 
     def __init__(self, paths: Paths) -> None:
@@ -122,6 +125,9 @@ class Server:
         self._calls = SubscriptionCalls(self._follower, self._budget, paths.reads_socket)
         self._gateway = CompatibleClient(paths.calls_socket)
         self._dispatcher = Dispatcher(paths, self._gateway, self._budget)
+        self._referrals = Referrals(
+            HaproxyGateway(paths, self._gateway, self._budget, self._dispatcher.guards)
+        )
         self._grpc = GrpcProxy(paths, self._budget)
         self._revocations = Revocations(paths.api_keys, self._dispatcher.guards)
         self._admission = Admission(paths, self._admitted, self._recheck, self._dispatcher.guards.policy_of)
@@ -140,6 +146,8 @@ class Server:
     async def _handle(self, request: Request) -> None:
         if _is_for_dispatcher(request):
             await self._dispatcher.handle(request)
+        elif REFERRAL in request.headers:
+            await self._referrals.handle(request)
         elif _is_recheck(request):
             await request.respond(HTTPStatus.NO_CONTENT, {})
         elif EVENT_STREAM in request.headers:
@@ -221,6 +229,7 @@ class Server:
         await self._admission.close()
         await self._auditor.close()
         await self._dispatcher.close()
+        self._referrals.close()
         self._gateway.close()
 
     def _open(self) -> list[Connection]:
@@ -238,7 +247,7 @@ class Server:
         return self._followers[pool]
 
     async def _log_index(self, request: Request) -> None:
-        """A line `STATE HEIGHT HASH SERVER` for each server that HAProxy asks about."""
+        """A line `STATE HEIGHT HASH SERVER` for each server that a referral asks about."""
         block, *servers = request.headers[LOG_INDEX].split(" ")
         states = await self._follower(request.headers[POOL]).log_index.states(block, servers)
         lines = (f"{index.state} {index.height} {index.hash} {server}\n" for server, index in states.items())

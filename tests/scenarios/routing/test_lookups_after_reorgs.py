@@ -262,8 +262,9 @@ async def test_a_long_batch_goes_to_the_newest_node_although_its_client_has_left
         assert lookup["result"] is not None
 
 
-async def test_a_null_beside_a_fresh_transaction_is_an_error_if_the_better_response_is_too_long() -> None:
+async def test_a_null_beside_a_fresh_transaction_is_replaced_by_a_better_response_of_any_size() -> None:
     sent = "0x" + "5" * 64
+    large = {"extraData": "0x" + "00" * 200_000}
 
     def node(block: object) -> Callable[[Request], bytes]:
         results = {
@@ -275,11 +276,11 @@ async def test_a_null_beside_a_fresh_transaction_is_an_error_if_the_better_respo
 
     async with rpc_pool(size=2) as pool:
         await set_heights(pool, HEAD, HEAD + 1)
-        pool.reset(node(None), node({"extraData": "0x" + "00" * 20_000}))
+        pool.reset(node(None), node(large))
         await pool.call(rpc("eth_sendRawTransaction", "0x02f8"))
         block = rpc("eth_getBlockByHash", hash_on("a", HEAD + 1), False, call_id=2)
         _, lookup = await pool.call([rpc("eth_getTransactionByHash", sent), block])
-        assert "try again soon" in lookup["error"]["message"]
+        assert lookup["result"] == large
 
 
 def receipt_in(branch: str, height: int) -> dict[str, str]:

@@ -77,8 +77,7 @@ class PolicyRig(Rig):
         await super().__aenter__()
         # The driver also generates the configuration by itself, to decide whether a new policy needs a reload.
         self._patches.enter_context(_one_thread())
-        if self.kind in {"evm", "rebased"}:
-            await self._service.enter_async_context(running_relay(self.state))
+        await self._service.enter_async_context(running_relay(self.state))
         return self
 
     async def __aexit__(self, *details: object) -> None:

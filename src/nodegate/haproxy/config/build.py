@@ -19,7 +19,6 @@ from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, W
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
 from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
-from nodegate.haproxy.config.retries import history
 from nodegate.haproxy.config.service_routes import access, rules
 
 HEADER_BYTES = 17_408
@@ -66,8 +65,6 @@ def _frontends(gateway: GatewaySpec) -> Iterator[Frontend]:
     if gateway.forwards:
         yield listeners.forwarded(gateway)
     yield from peers_port.frontends(gateway)
-    if history.is_enabled(gateway.guarded):
-        yield listeners.history_reads(gateway)
     yield from subscriptions.reads(gateway)
     if gateway.policies:
         yield finalized.evidence_frontend(gateway)

@@ -1,4 +1,7 @@
-"""The record of a request's discarded attempts, which passes between a lane and the relay's executor. Pure."""
+"""The record of a request's discarded attempts, which passes between a lane and the relay. Pure.
+
+It has the words `SERVER=REASON`, each possibly after `#FOUND`. The words of an `Advice` may follow the last one:
+`>SERVER ^LANE HEAD`."""
 
 from __future__ import annotations
 
@@ -8,27 +11,43 @@ from typing import NamedTuple
 
 from nodegate.common.model.call_stats import RetryReason
 
-_WORD = re.compile(rf"([^ =]+)=({'|'.join(RetryReason)})\b")
+_WORD = re.compile(rf"(?:#(\d+) )?([^ =]+)=({'|'.join(RetryReason)})\b")
+_ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))? ?$")
 
 
 class Attempt(NamedTuple):
-    """`server` is HAProxy's name for the node."""
+    """`server` is HAProxy's name for the node. `found` is the sum of the grades of the response's lookups."""
 
     server: str
     reason: RetryReason
+    found: int = 0
+
+
+class Advice(NamedTuple):
+    """For the next attempt: its `server`, and its `lane` if that is not the request's own. With `head`, a log range up to
+    `latest` was discarded, because its node had reached this block since its check."""
+
+    server: str = ""
+    lane: str = ""
+    head: int = 0
 
 
 def parse_attempts(text: str) -> tuple[Attempt, ...]:
-    """The words `SERVER=REASON` of a header."""
-    return tuple(Attempt(server, RetryReason(reason)) for server, reason in _WORD.findall(text))
-
-
-def parse_new_head(text: str) -> int:
-    """The number that may end a lane's header, or 0: a log range up to `latest` was discarded, because its node had
-    reached this block since its check."""
-    last = text.rpartition(" ")[2]
-    return int(last) if last.isdecimal() else 0
+    words = _WORD.findall(text)
+    return tuple(Attempt(server, RetryReason(reason), int(found or 0)) for found, server, reason in words)
 
 
 def format_attempts(attempts: Iterable[Attempt]) -> str:
-    return " ".join(f"{server}={reason}" for server, reason in attempts)
+    return " ".join(f"{f'#{found} ' if found else ''}{server}={reason}" for server, reason, found in attempts)
+
+
+def parse_advice(text: str) -> Advice:
+    match = _ADVICE.search(text)
+    assert match is not None  # every part is optional
+    return Advice(match[1] or "", match[2] or "", int(match[3] or 0))
+
+
+def format_advice(advice: Advice) -> str:
+    """The text to append to the attempts."""
+    words = (advice.server and f" >{advice.server}", advice.lane and f" ^{advice.lane}")
+    return "".join(words) + (f" {advice.head}" if advice.head else "")

@@ -46,9 +46,6 @@ NODE = "x-nodegate-node"
 ANNOUNCED = "x-nodegate-announced"
 """The block about to be announced to subscribers: its number, its hashes, and the `ANSWERED` of a node that has it."""
 
-SHOWN_NODE = "x-nodegate-shown-node"
-"""Beside `NODE`, if clients get a header of that name: its value for them, which may be an alias."""
-
 SHOWN_TO = "x-nodegate-shown-to"
 """With `ANNOUNCED`: the sessions of the clients that see the block, or `-` for none. Without it, all clients do."""
 
@@ -59,7 +56,13 @@ FLOOR = "x-nodegate-floor"
 """To the relay: the newest block that the client is known to have seen; 0 or empty if none."""
 
 LOG_INDEX = "x-nodegate-log-index"
-"""To the relay, from `guard/routing/log_index.lua`: a block, and the servers that have to be checked for its logs."""
+"""To the relay's main process: a block, and the servers that have to be checked for its logs."""
+
+REFERRAL = "x-nodegate-referral"
+"""The body is a message of `contract.referrals`. On a client's request: a further trip for one that a lane has referred."""
+
+GRADES = "x-nodegate-grades"
+"""In the response on such a trip: how complete the result of each lookup is."""
 
 SERVER = "x-nodegate-server"
 """The server that HAProxy has chosen."""

@@ -71,8 +71,6 @@ class Paths:
     """HTTP on a UNIX socket: health checks, each with a PROXY header."""
     calls_socket = _File("calls.sock")
     """HTTP on a UNIX socket: requests that the relay sends back on behalf of clients."""
-    history_socket = _File("history.sock")
-    """HTTP on a UNIX socket: retries on the least-pruned nodes."""
     subscriptions_socket = _File("subscriptions.sock")
     """HTTP on a UNIX socket: the relay's listener."""
     new_subscriptions_socket = _File("subscriptions.new")

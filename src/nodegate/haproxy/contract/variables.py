@@ -85,11 +85,19 @@ class Var(StrEnum):
     DOUBTFUL = "txn.doubtful"  # a node has got it, and has neither accepted nor rejected it
     RESENT = "txn.resent"  # the same hash, once a second node has the request
 
-    # `retries.history`.
-    RETRY_PATH = "txn.retry_path"  # path and query of a read that the node may have pruned
-    HEADERS = "txn.headers"  # its headers
-    RETRY_BODY = "txn.retry_body"  # its body
-    NOT_FOUND = "txn.not_found"  # the node responded "not found"
+    # `retries.referrals`.
+    RESEND = "txn.resend"  # the request's body, in case the relay has to send it again
+    TARGET = "txn.target"  # for REST, also its path and query
+    HEADERS = "txn.headers"  # and its headers
+    HAS_EXECUTOR = "txn.has_executor"  # the request is from the relay, which can repeat it
+    REFERRED = "txn.referred"  # it is a further trip for a request that a lane has referred
+    IN_DOUBT = "txn.in_doubt"  # the response's checks are incomplete: its server, if HAProxy has not inspected it at all
+    STEERED_TO = "txn.steered_to"  # the server that the relay has chosen for this attempt
+    ADVICE = "txn.advice"  # for the executor's next attempt (`contract.attempts`)
+    RESENT_TO = "txn.resent_to"  # the id of the node whose response has replaced the first one
+    UNAVAILABLE = "txn.unavailable"  # the error response if no node suits the request
+
+    HISTORIC = "txn.historic"  # `retries.history`: a read of something that the node may have pruned
 
     ISSUER = "txn.issuer"  # `firewall.tokens`: the server of the node that issued the token
 
@@ -128,27 +136,18 @@ class Var(StrEnum):
     WRITING_KEY = "txn.writing_key"  # `Part.UNCROWDED_KEY` of a transaction
     WRITTEN_TO = "txn.written_to"  # the server that has just taken a transaction from the client
     SERVING = "txn.serving"  # the servers that serve the method, if several others do not
+    REQUIRED = "txn.required"  # the request requires a block that some nodes may lack
+    READS_LOGS = "txn.reads_logs"  # it calls for logs, which nodes may index late
     INDEXED = "txn.indexed"  # the blocks up to which the servers had indexed the logs
-    NOT_INDEXED = "txn.not_indexed"  # the error response if a reorg replaces such a block
     UNINDEXED = "txn.unindexed"  # the servers that may not have indexed the logs that the request reads
-    NEW_HEAD = "txn.new_head"  # the block that the node has imported since its logs were checked
-    NO_BLOCK = "txn.no_block"  # the error response for a request whose node lacks the block that it requires
 
-    # `pruned`.
-    HISTORY_LANE = "txn.history_lane"  # the lane of the least-pruned nodes, which a lookup by hash has left
-    NO_HISTORY = "txn.no_history"  # the error response that replaces a pruned node's "not found"
+    HISTORY_LANE = (
+        "txn.history_lane"  # `pruned`: the lane of the least-pruned nodes, which a lookup by hash has left
+    )
 
     # `monotonic`.
     FLOOR = "txn.floor"  # what the client had seen when the request arrived (`Ticket` in `guard/routing/monotonic.zig`)
     FORMER_FLOOR = "txn.former_floor"  # its value for a discarded response, in case no retry is left
-    NO_FLOOR = "txn.no_floor"  # the error response if no node has caught up with that
-    SIDE_LOOKUP = (
-        "txn.side_lookup"  # nodes that may have what a response lacks, if HAProxy cannot retry there
-    )
-    RESEND = "txn.resend"  # the request's body, in case the response is older than that
-    TARGET = "txn.target"  # for REST, also its path and query
-    ACCEPT = "txn.accept"  # and its Accept header
-    RESENT_TO = "txn.resent_to"  # the id of the node whose response has replaced the first one
 
     # `hedging`.
     HEDGE_DELAY = "txn.hedge_delay"  # ms, until the timer is set

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from msgspec import Struct
 
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.haproxy.contract.attempts import Attempt, parse_attempts, parse_new_head
+from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, parse_attempts
 from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 
 MAX_SENDS = 6
@@ -28,11 +28,10 @@ _DOUBTFUL = frozenset({RetryReason.FAILED, RetryReason.BROKEN, RetryReason.INTER
 
 
 class Rejection(Struct, frozen=True):
-    """`attempts` are all of the request's discarded ones; none if no lane has named the node of this one. `new_head` is
-    from `parse_new_head`."""
+    """`attempts` are all of the request's discarded ones; none if no lane has named the node of this one."""
 
     attempts: tuple[Attempt, ...] = ()
-    new_head: int = 0
+    advice: Advice = Advice()
 
     @property
     def may_have_arrived(self) -> bool:
@@ -45,7 +44,7 @@ def rejection_of(
     """None if the response is accepted. Its lane has checked the beginning, and `found` is the fault in the rest, if any.
     HAProxy cannot retry a request that `is_unbuffered`."""
     if tried := headers.get(TRIED):
-        return Rejection(parse_attempts(tried), parse_new_head(tried))
+        return Rejection(parse_attempts(tried), parse_advice(tried))
     if is_unbuffered and status in _UNAVAILABLE and headers.get(RULE) not in _POOL_WIDE_RULES:
         found = RetryReason.FAILED
     if found is None:

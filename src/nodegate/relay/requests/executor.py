@@ -9,14 +9,14 @@ from __future__ import annotations
 import base64
 import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.haproxy.contract.attempts import format_attempts
+from nodegate.haproxy.contract.attempts import Advice, Attempt, format_advice, format_attempts
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import ANSWERED, CHARGED, DECISION, PICK, RESENT, RULE, TRIED
 from nodegate.haproxy.contract.limits import INSPECTED_BYTES, MAX_BUFFERED_BODY_BYTES
@@ -128,7 +128,8 @@ class Executor:
         """A node's fault in the response to a batch, if that is too long for its lane to have seen all of it."""
         if response.rest is not None or not is_array(job.body) or ANSWERED not in response.headers:
             return None
-        text = _decoded(response)
+        is_compressed = "content-encoding" in response.headers
+        text = inflated(response.body, MAX_HELD_BYTES) if is_compressed else response.body
         if len(text) <= INSPECTED_BYTES or b'"error"' not in text or (guard := self._guard()) is None:
             return None
         outcome = guard.classify(response.status, bytes(text)).outcome
@@ -145,7 +146,7 @@ class Executor:
             return None
         if not spent.allows_another(decision.allowed.timeout_ms / 1000):
             return None
-        headers = {TRIED: format_attempts(rejection.attempts)} if rejection.attempts else {}
+        headers = tried_header(rejection.attempts, rejection.advice)
         if not decision.allowed.idempotent:
             if guard is None or decision.is_batch:
                 return None
@@ -153,7 +154,9 @@ class Executor:
                 return None
             if rejection.may_have_arrived:
                 headers[RESENT] = transaction
-        return self._free(_pinned(job, rejection.new_head), headers)
+        if rejection.advice.lane:
+            job = replace(job, decision=decision)
+        return self._free(advised(job, rejection.advice), headers)
 
     def _free(self, job: Job, headers: dict[str, str]) -> Job:
         """The job with these headers, and without its cost. An API key's receipt comes only with a reply."""
@@ -168,18 +171,24 @@ class Executor:
         return replace(job, fields=[*fields, *headers.items()], decision=decision, reuse=False)
 
 
-def _pinned(job: Job, head: int) -> Job:
-    """On a fast chain, each repeat of a range up to `latest` could end in another unchecked block. So it ends at `head`."""
-    if not head or (body := ending_at(job.body, head)) is None:
-        return job
-    return replace(job, body=body, decision=job.decision and job.decision.requiring(head))
+def tried_header(attempts: Sequence[Attempt], advice: Advice) -> dict[str, str]:
+    return {TRIED: format_attempts(attempts) + format_advice(Advice(advice.server))} if attempts else {}
 
 
-def _decoded(response: HttpResponse) -> bytes | bytearray:
-    """The body without its compression, up to `MAX_HELD_BYTES`; empty if that is unknown or damaged."""
-    if "content-encoding" not in response.headers:
-        return response.body
+def advised(job: Job, advice: Advice) -> Job:
+    """The job in the advised lane. On a fast chain, each repeat of a range up to `latest` could end in another unchecked
+    block, so it ends at the advised head."""
+    decision = job.decision
+    if advice.lane and decision:
+        decision = decision.in_lane(advice.lane)
+    if not advice.head or (body := ending_at(job.body, advice.head)) is None:
+        return replace(job, decision=decision)
+    return replace(job, body=body, decision=decision and decision.requiring(advice.head))
+
+
+def inflated(body: bytes | bytearray, max_bytes: int) -> bytes:
+    """The beginning of a compressed body; empty if the format is unknown or damaged."""
     try:
-        return zlib.decompressobj(_GZIP_OR_ZLIB).decompress(response.body, MAX_HELD_BYTES)
+        return zlib.decompressobj(_GZIP_OR_ZLIB).decompress(body, max_bytes)
     except zlib.error:
         return b""

@@ -38,11 +38,11 @@ from nodegate.relay.requests.responses import as_response_to
 RESPONSE_HEADERS = {"content-type": "application/json", "cache-control": "no-store", LOGGED: "1"}
 """For a response that the relay has assembled. Its parts are already in the access log."""
 
-_HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
+HOP_HEADERS = frozenset({"connection", "content-length", "expect", "keep-alive", "transfer-encoding"})
 """They describe one connection, or the framing of one message."""
 
 _CLIENT_ONLY_HEADERS = re.compile(
-    rf"x-nodegate-|x-forwarded-|sec-websocket-|(?:{'|'.join(sorted(_HOP_HEADERS))}|accept-encoding|te|upgrade)$",
+    rf"x-nodegate-|x-forwarded-|sec-websocket-|(?:{'|'.join(sorted(HOP_HEADERS))}|accept-encoding|te|upgrade)$",
     re.IGNORECASE,
 )
 """Client headers that are not copied to its calls."""
@@ -63,11 +63,11 @@ def policy_of(request: Request) -> str:
 
 def heights_of(request: Request) -> Heights:
     """The pool's heights, from the header that the guard's `formatHeights` writes; -1 stands for unknown."""
-    return _parse_heights(request.headers[HEIGHTS])
+    return parse_heights(request.headers[HEIGHTS])
 
 
 @lru_cache(maxsize=256)
-def _parse_heights(text: str) -> Heights:
+def parse_heights(text: str) -> Heights:
     # An HAProxy of an earlier release, which may still run during an upgrade, omits the last numbers.
     head, *past, final, cacheable, contested = map(int, [*text.split("|"), "-1", "-1"][:10])
     return Heights(
@@ -191,7 +191,7 @@ class Sender:
         nothing of the memory budget. It bypasses the head cache unless `cached`. Raises OSError."""
         request = self.request
         identity = identity_headers(request.headers)
-        dropped = _HOP_HEADERS | identity.keys()
+        dropped = HOP_HEADERS | identity.keys()
         fields = [field for field in client_headers(request) if field[0].lower() not in dropped]
         fields += identity.items()
         if FILL in request.headers:
@@ -251,7 +251,7 @@ class Sender:
 def _relayed_headers(response: HttpResponse) -> CIMultiDict[str]:
     """A response without cache hits is in the access log already."""
     headers = CIMultiDict(response.headers)
-    for name in _HOP_HEADERS:
+    for name in HOP_HEADERS:
         headers.popall(name, None)
     if HITS not in headers:
         headers[LOGGED] = "1"

@@ -11,10 +11,11 @@ from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import BLOCKS_LANE, MAIN_LANE, LaneConfig
 from nodegate.common.model.runtime_maps import METHOD_SERVERS, SECRETS, STANDBY
 from nodegate.common.settings import PoolSettings
-from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL
+from nodegate.haproxy.config.backend.error_responses import ESCAPE_DEL, style_of
 from nodegate.haproxy.config.firewall.counters import TRACK_SHORT
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
+    any_of,
     cond,
     from_guard,
     if_equals,
@@ -24,7 +25,10 @@ from nodegate.haproxy.config.language.conditions import (
     unless_found,
 )
 from nodegate.haproxy.config.language.syntax import BLOCK_SERVER, Line, Words, stick_table, words
+from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.decision import Part
+from nodegate.haproxy.contract.errors import GRPC_CODES, Style
+from nodegate.haproxy.contract.headers import RULE
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
 
@@ -37,6 +41,11 @@ MAX_QUEUED, MAX_QUEUED_READS = 2, 50
 
 BLOCK_UNAVAILABLE = "block-unavailable"
 """The rule reported for a request that needs a block which no node is known to have."""
+
+GRPC_UNAVAILABLE = words(
+    *("return", "status", 503, "hdr", RULE, BLOCK_UNAVAILABLE, "hdr", "grpc-status", GRPC_CODES[503]),
+    *("hdr", "grpc-message", "no node has caught up with the checkpoint that you have seen"),
+)
 
 _UNDECIDED = "?"
 """In `txn.ahead`: the request requires a block, and no node with that block has been found yet."""
@@ -104,26 +113,22 @@ def affinity_lines(
 
 def new_block_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     """Send requests for a just-announced block to a node that has it, even if the client's own node lags. WebSocket
-    clients count as notified of every block. A range of blocks waits briefly for a node that has its last one."""
+    clients count as notified of every block. The relay finds a node for a range of blocks that some may lack."""
     if not routes_by_height(gateway, pool):
         return ()
     via_websocket = cond(f"var({Var.CONNECTION})", "-m", "len", "1:")
-    undecided = if_equals(Var.AHEAD, _UNDECIDED)
     return (
         set_var(Var.AHEAD, BLOCK_SERVER, *if_guard("newest"), "or", *via_websocket),
-        words("http-request", "lua.nodegate_await_block", gateway.paths.reads_socket, "if", *undecided),
-        words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *undecided),
+        set_var(Var.REQUIRED, "int(1)", *if_equals(Var.AHEAD, _UNDECIDED)),
         *(_method_lines(pool) if gateway.traffic_of(pool).metered else ()),
     )
 
 
 def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """A call for the logs of new blocks waits briefly for a node that has indexed them. Must follow the other rules that
-    set `Var.AHEAD`."""
+    """Mark the calls for logs, for which the relay finds a node that has indexed them."""
     method = _checked_logs_method(gateway, pool)
     if method is None:
         return ()
-    sockets = (gateway.paths.subscriptions_socket, gateway.paths.reads_socket)
     for_logs = cond(from_guard("method"), "-m", "str", method)
     # A batch has the name of its heaviest method.
     in_batch = (
@@ -131,10 +136,7 @@ def log_index_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
         *cond(from_guard("batch_size"), "gt", 1),
         *cond("req.body", "-m", "sub", method),
     )
-    return (
-        words("http-request", "lua.nodegate_await_logs", *sockets, "if", *for_logs, "or", *in_batch),
-        words("http-request", *block_unavailable(Var.NO_BLOCK), "if", *if_equals(Var.AHEAD, _UNDECIDED)),
-    )
+    return (set_var(Var.READS_LOGS, "int(1)", *for_logs, "or", *in_batch),)
 
 
 def _checked_logs_method(gateway: GatewaySpec, pool: str) -> str | None:
@@ -163,33 +165,34 @@ def _method_lines(pool: str) -> tuple[Words, ...]:
     )
 
 
-def short_range_lines(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
-    """Replace the response to a range with an error if its node may lack its last block or that block's logs, after a retry
-    or a reorg. Must precede the rules that cache responses."""
+def selection_lines(
+    gateway: GatewaySpec, pool: str, referrals: Referrals, undecided: Words
+) -> tuple[Words, ...]:
+    """Have the relay choose the node for a repeat, a range of new blocks, or under the condition `undecided`. Must follow
+    the other rules that set `Var.AHEAD`."""
+    causes = [if_found(Var.TRIED), undecided]
+    if routes_by_height(gateway, pool):
+        causes += (if_found(Var.REQUIRED), if_found(Var.READS_LOGS))
+    select = referrals.action("http-request", "select", *any_of(causes))
+    return (select, words("http-request", *_unavailable(gateway, pool), "if", *if_found(Var.UNAVAILABLE)))
+
+
+def range_rules(gateway: GatewaySpec, pool: str, referrals: Referrals) -> tuple[Words, ...]:
+    """After a retry or a reorg, the node of a range may lack its last block or that block's logs."""
     if not routes_by_height(gateway, pool):
         return ()
-    lacks_block = (*if_found(Var.NO_BLOCK), *cond("status", 200), *cond("lua.nodegate_lacks_block", "eq", 1))
-    refuse = words("http-response", *block_unavailable(Var.NO_BLOCK), "if", *lacks_block)
-    if _checked_logs_method(gateway, pool) is None:
-        return (refuse,)
-    recheck = ("lua.nodegate_recheck_logs", gateway.paths.reads_socket)
-    return (words("http-response", *recheck, "if", *if_found(Var.INDEXED), *cond("status", 200)), refuse)
+    is_range = [(*if_found(name), *cond("status", 200)) for name in (Var.INDEXED, Var.REQUIRED)]
+    return (referrals.review("range", *any_of(is_range)),)
 
 
-def block_unavailable(error: Var, status: int = 200) -> Words:
-    """The action that responds with the errors in this variable. The default status is that of JSON-RPC."""
+def _unavailable(gateway: GatewaySpec, pool: str) -> Words:
+    """The action that responds with the errors in `Var.UNAVAILABLE`."""
+    traffic = gateway.traffic_of(pool)
+    if traffic.grpc:
+        return GRPC_UNAVAILABLE
     return words(
-        "return",
-        "status",
-        status,
-        "content-type",
-        "application/json",
-        "hdr",
-        "Cache-Control",
-        "no-store",
-        "hdr",
-        "X-Nodegate-Rule",
-        BLOCK_UNAVAILABLE,
-        "lf-string",
-        Line(f"%[var({error}),{ESCAPE_DEL}]"),
+        *("return", "status", 200 if style_of(traffic) is Style.JSON_RPC else 503),
+        *("content-type", "application/json", "hdr", "Cache-Control", "no-store"),
+        *("hdr", "X-Nodegate-Rule", BLOCK_UNAVAILABLE),
+        *("lf-string", Line(f"%[var({Var.UNAVAILABLE}),{ESCAPE_DEL}]")),
     )

@@ -9,8 +9,6 @@ from nodegate.common.errors import Unsafe
 from nodegate.common.model import Traffic
 from nodegate.common.model.lanes import (
     HISTORY_FEATURES,
-    HISTORY_LANE,
-    UPGRADE_LANE,
     LaneConfig,
     backend_name,
 )
@@ -22,7 +20,8 @@ from nodegate.haproxy.config.backend.affinity import (
     has_affinity,
     log_index_lines,
     new_block_lines,
-    short_range_lines,
+    range_rules,
+    selection_lines,
 )
 from nodegate.haproxy.config.backend.server_names import alias_sample
 from nodegate.haproxy.config.backend.servers import CaBundle
@@ -33,12 +32,13 @@ from nodegate.haproxy.config.cluster import tips
 from nodegate.haproxy.config.firewall import api_keys, rules, tokens
 from nodegate.haproxy.config.firewall.shedding import shedding_lines
 from nodegate.haproxy.config.gateway import GatewaySpec
-from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
+from nodegate.haproxy.config.language.conditions import any_of, cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import NO_DELAY, Backend, Words, literal, words
 from nodegate.haproxy.config.providers import quotas
 from nodegate.haproxy.config.relay.audits import sampling_lines
 from nodegate.haproxy.config.retries import failover, history, monotonic, pruned, status_retries, transactions
 from nodegate.haproxy.config.retries.hedging import hedging_of
+from nodegate.haproxy.config.retries.referrals import has_referrals, keeping_lines, referrals_of
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.headers import SERVER
 from nodegate.haproxy.contract.paths import METHODS, Paths, map_reference
@@ -84,20 +84,29 @@ class _LaneRules:
         self.sticky = has_affinity(gateway.settings.pool(name), self.traffic)
         self.once = self.config is not None and self.config.once
         self.resends = _resends_transactions(self.config, self.traffic)
+        self.historic = history.methods_of(gateway, name, lane)
         self.repeatable = self._repeatable()
+        self.refers = has_referrals(gateway, name, lane)
+        self.is_monotonic = self.sticky and monotonic.applies(gateway, name, lane)
+        self.streams = _has_streams(gateway, name, lane)
         # A correct node may respond with 503, and HAProxy's own retry could take that call to any third party.
-        self.retries_503_by_rule = (
-            self.traffic.third_parties
-            and self.policy is not None
-            and lane not in {HISTORY_LANE, UPGRADE_LANE}
-        )
+        self.retries_503_by_rule = self.traffic.third_parties and self.refers
         self.retries = status_retries.retries(self.pool.retries, self.config)
+        self.balance = _balance(gateway, name, lane, affinity=self.sticky)
+        self.hedging = hedging_of(gateway, name, lane, self.repeatable)
+        self.referrals = referrals_of(
+            gateway,
+            name,
+            self.retries,
+            is_sticky=self.balance[0][:2] == ("balance", "hash"),
+            is_hurried=bool(self.hedging.check),
+        )
         self.queue_timeout = (self.config and self.config.queue_timeout) or self.pool.queue_timeout
 
     def lines(self) -> Iterator[Words]:
         yield from pruned.request_lines(self.gateway, self.name, self.lane)
         yield from self._failover_and_cache()
-        yield from _balance(self.gateway, self.name, self.lane, affinity=self.sticky)
+        yield from self.balance
         yield from self._connections()
         yield from self._retries()
         yield from self._errors()
@@ -107,7 +116,7 @@ class _LaneRules:
         yield from self._response_headers()
         yield from sampling_lines(self.gateway, self.name, self.lane)
         # Last, because most requests skip the rules after its first.
-        if self.policy is not None and self.lane not in {HISTORY_LANE, UPGRADE_LANE}:
+        if self.refers:
             yield from shedding_lines(error_responses.style_of(self.traffic), self.name, self.queue_timeout)
 
     def _repeatable(self) -> tuple[Words, ...]:
@@ -116,6 +125,8 @@ class _LaneRules:
             conditions = _retry_conditions(self.name, self.traffic)
         else:
             conditions = rules.retry_conditions(self.lane)
+        if self.historic:
+            conditions = (*conditions, history.IS_HISTORIC)
         if self.resends:
             return (*conditions, transactions.IS_TRANSACTION)
         if is_never_repeated(self.config, self.traffic):
@@ -123,27 +134,41 @@ class _LaneRules:
         return conditions
 
     def _failover_and_cache(self) -> Iterator[Words]:
-        hedging = hedging_of(self.gateway, self.name, self.lane, self.repeatable)
-        yield from hedging.timer
+        yield from self.hedging.timer
         if self.resends:
             yield from transactions.attempt_lines()
-        by_status = status_retries.rules(self.config)
+        by_status = status_retries.rules(self.config, self.referrals)
         if self.retries_503_by_rule:
-            by_status += (failover.elsewhere(*cond("status", 503)),)
-        older = monotonic.retry_rules(self.gateway, self.name, self.lane) if self.sticky else ()
-        streams = _has_streams(self.gateway, self.name, self.lane)
+            by_status += (self.referrals.review("elsewhere", *cond("status", 503)),)
         yield from failover.lane_lines(
-            self.gateway, self.name, self.lane, hedging.check, by_status, older, streams=streams
+            self.gateway,
+            self.name,
+            self.lane,
+            self.referrals,
+            slow=self.hedging.check,
+            by_status=by_status,
+            last=tuple(self._last_checks()),
+            streams=self.streams,
         )
-        yield from pruned.response_lines(self.gateway, self.name, self.lane)
-        yield from short_range_lines(self.gateway, self.name)
-        yield from hedging.latency
-        if self.sticky:
-            yield from monotonic.response_lines(self.gateway, self.name, self.lane)
-        yield from failover.conclusion_lines(self.gateway, self.name, self.lane)
+        yield from self.hedging.latency
+        if self.is_monotonic and self.streams and not self.traffic.grpc:
+            yield from monotonic.stream_lines()
+        if self.refers:
+            is_hurried = bool(self.hedging.check)
+            yield from failover.finishing_lines(self.referrals, is_hurried=is_hurried, streams=self.streams)
+        if self.is_monotonic and self.traffic.grpc:
+            yield monotonic.grpc_line()
         yield from cache_store_lines(self.gateway, self.name, self.lane, sticky=self.sticky)
         if tips.are_exchanged(self.gateway, self.name, self.lane):
             yield from tips.publishing_lines(self.gateway, "http-response")
+
+    def _last_checks(self) -> Iterator[Words]:
+        """For a response that is no fault of its node."""
+        if self.historic:
+            yield history.review_rule(self.referrals)
+        yield from range_rules(self.gateway, self.name, self.referrals)
+        if self.is_monotonic and (self.traffic.grpc or not self.streams):
+            yield monotonic.review_rule(self.referrals)
 
     def _connections(self) -> Iterator[Words]:
         yield words("option", "allbackups")  # by default HAProxy uses only the first node of a backup tier
@@ -154,10 +179,9 @@ class _LaneRules:
         yield words("timeout", "queue", milliseconds(self.queue_timeout))
         yield words("timeout", "tunnel", milliseconds(self.pool.tunnel_timeout))
         yield _connection_reuse(self.config)
-        streams = _has_streams(self.gateway, self.name, self.lane)
-        if self.traffic.grpc or streams:
+        if self.traffic.grpc or self.streams:
             yield NO_DELAY
-        if streams and self.policy is not None:
+        if self.streams and self.policy is not None:
             yield from api_keys.stream_lines()
 
     def _retries(self) -> Iterator[Words]:
@@ -169,11 +193,11 @@ class _LaneRules:
         yield from rules.lane_lines(self.policy, self.lane)
         if self.resends:
             yield transactions.request_line()
+        if self.historic:
+            yield from history.request_lines(self.name, self.historic)
         yield from _retry_lines(self.repeatable)
         if self.traffic.metered:
             yield from quotas.pool_lines()
-        if not self.traffic.grpc:  # for gRPC, the relay does the retry
-            yield from history.retry_lines(self.gateway, self.name, self.lane)
 
     def _errors(self) -> tuple[Words, ...]:
         subject = self.name
@@ -199,30 +223,36 @@ class _LaneRules:
             yield _no_websocket(self.traffic)
         if self.policy is None and self.options.access_log:
             yield trace_line(self.gateway)
-        yield from _request_id(self.options, self.lane)
+        yield from _request_id(self.options)
         yield from _forwarding(self.gateway, self.pool, self.traffic)
         yield _protect_cookies()
 
     def _routing(self) -> Iterator[Words]:
         """The node that a request goes to, and its path and host there."""
-        if self.sticky:
-            yield from monotonic.target_lines(self.gateway, self.name, self.lane)
+        if self.refers:
+            yield from keeping_lines(self.gateway, self.name)
         yield from _upstream(self.pool, self.traffic)
         if self.name in self.gateway.named:
             yield from _host_header_lines()
         if self.traffic.tells_server:
             yield words("http-send-name-header", SERVER)
         yield from tokens.server_lines(self.lane)
-        yield from new_block_lines(self.gateway, self.name)
-        if self.sticky:
-            yield from monotonic.request_lines(self.gateway, self.name, self.lane)
-            yield from failover.partial_lane_lines(self.gateway, self.name, self.lane)
-        yield from log_index_lines(self.gateway, self.name)
-        yield from failover.repeat_lines(self.gateway, self.name, self.lane, self.retries)
+        if self.refers:
+            yield from self._selection()
         if self.policy is not None:
             yield words("use-server", f"%[var({Var.AHEAD})]", "if", *if_found(Var.AHEAD))
         if self.sticky:
             yield from writer_lines(self.gateway, self.name, self.lane)
+
+    def _selection(self) -> Iterator[Words]:
+        yield from new_block_lines(self.gateway, self.name)
+        if self.is_monotonic:
+            yield from monotonic.request_lines()
+        if self.sticky:
+            yield from failover.partial_lane_lines(self.gateway, self.name, self.lane, self.referrals)
+        yield from log_index_lines(self.gateway, self.name)
+        undecided = monotonic.IS_UNDECIDED if self.is_monotonic else ()
+        yield from selection_lines(self.gateway, self.name, self.referrals, undecided)
 
     def _response_headers(self) -> Iterator[Words]:
         # The node's keep-alive time does not apply to our connection: IRI promises 500 s.
@@ -230,7 +260,7 @@ class _LaneRules:
         if header := self.options.node_header:
             yield words("http-response", "set-header", header, f"%[{self._shown_node()}]")
         if self.resends:
-            yield transactions.response_line(self.gateway)
+            yield transactions.response_line(self.referrals)
 
     def _shown_node(self) -> str:
         """The sample for the node's name as clients see it."""
@@ -320,8 +350,7 @@ def _retry_lines(repeatable: tuple[Words, ...]) -> tuple[Words, ...]:
     """Retry only idempotent requests. A refused connection is always retried, since nothing was sent."""
     if not repeatable:
         return ()
-    either = [word for condition in repeatable for word in ("or", *condition)][1:]
-    return (words("http-request", "disable-l7-retry", "unless", *either),)
+    return (words("http-request", "disable-l7-retry", "unless", *any_of(repeatable)),)
 
 
 def _no_websocket(traffic: Traffic) -> Words:
@@ -394,10 +423,9 @@ def _forwards_host(pool: PoolSettings, traffic: Traffic) -> bool:
     return pool.upstream_host is not None or (not pool.preserve_host and traffic.method_key is None)
 
 
-def _request_id(gateway: GatewaySettings, lane: str) -> tuple[Words, ...]:
-    """Forward the frontend's request id. History retries use their own frontend and have no id."""
-    header = gateway.request_id_header
-    if header and lane != HISTORY_LANE:
+def _request_id(gateway: GatewaySettings) -> tuple[Words, ...]:
+    """Forward the frontend's request id."""
+    if header := gateway.request_id_header:
         return (words("http-request", "set-header", header, "%[unique-id]"),)
     return ()
 

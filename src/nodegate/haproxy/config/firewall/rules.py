@@ -39,7 +39,7 @@ from nodegate.haproxy.config.language.conditions import (
 )
 from nodegate.haproxy.config.language.syntax import GUARD, LIMIT, QUEUE_DELAY, Words, words
 from nodegate.haproxy.config.relay import held
-from nodegate.haproxy.config.retries import failover
+from nodegate.haproxy.config.retries import failover, referrals
 from nodegate.haproxy.contract.decision import CachedFor, DecisionField, Outcome, Rules
 from nodegate.haproxy.contract.paths import map_reference
 from nodegate.haproxy.contract.variables import Var
@@ -76,6 +76,8 @@ def limit_lines(gateway: GatewaySpec) -> Iterator[Words]:
 
 def admitted_lines(gateway: GatewaySpec, *, returned: bool) -> Iterator[Words]:
     """The remaining rules for an admitted request. Most requests leave early, once they are counted for their method."""
+    if returned:
+        yield referrals.admission_line()
     yield from cache.fill_admission_lines(gateway) if returned else cache.split_lines(gateway)
     yield words("http-request", f"track-sc{TRACK_METHOD}", from_guard("plain"), "table", METHODS)
     yield words("http-request", "allow", "if", *if_guard("ready"))

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 
 from nodegate.common.errors import Unsafe
-from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.settings import GatewaySettings
 from nodegate.haproxy.config.backend.backends import milliseconds
 from nodegate.haproxy.config.caching import cache
@@ -18,9 +17,9 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var
 from nodegate.haproxy.config.language.syntax import Frontend, Words, words
 from nodegate.haproxy.config.relay import finalized, grpc, handover
-from nodegate.haproxy.config.retries import failover, history
+from nodegate.haproxy.config.retries import failover, referrals
 from nodegate.haproxy.contract import compat
-from nodegate.haproxy.contract.headers import ANSWERED, DECISION, SERVER, STREAM
+from nodegate.haproxy.contract.headers import DECISION, STREAM
 from nodegate.haproxy.contract.paths import certificate_name
 from nodegate.haproxy.contract.variables import Var
 
@@ -103,6 +102,7 @@ def calls(gateway: GatewaySpec) -> Frontend:
             set_var(Var.DECIDED, "bool(1)", *if_found(Var.DECISION)),
             *finalized.report_lines(),
             *failover.header_lines(),
+            *referrals.header_lines(),
             *cache.fill_header_lines(gateway),
             *handover.client_lines(),
             *finalized.source_lines(gateway),
@@ -141,27 +141,6 @@ def grpc_calls(gateway: GatewaySpec) -> Frontend:
             *grpc.return_lines(gateway),
             *handover.client_lines(),
             *request_rules(gateway, speaks_grpc=True, returned=True),
-        ),
-    )
-
-
-def history_reads(gateway: GatewaySpec) -> Frontend:
-    """The frontend for history retries, which are already validated and counted. Any "not found" becomes a 404."""
-    return Frontend(
-        name=history.FRONTEND,
-        lines=(
-            words("bind", gateway.paths.history_socket, "mode", "600"),
-            words("maxconn", gateway.settings.gateway.maxconn),
-            set_var(Var.PINNED, f"req.hdr({SERVER})"),
-            *handover.client_lines(),
-            set_var(Var.CLIENT, f"var({Var.SESS_CLIENT})"),
-            set_var(Var.POOL, f"var({Var.ROUTE})"),
-            set_var(Var.RETRY_BODY, "method", *cond("method", "POST")),
-            *history.not_found_lines(),
-            *finalized.source_lines(gateway),
-            words("http-response", "set-status", 404, "if", *if_found(Var.NOT_FOUND)),
-            words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),
-            words("use_backend", f"pool_%[var({Var.POOL})]:{HISTORY_LANE}"),
         ),
     )
 

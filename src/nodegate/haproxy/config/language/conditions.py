@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from nodegate.haproxy.config.language.syntax import Words, words
 from nodegate.haproxy.contract.decision import DecisionField, Outcome, Part, Route
@@ -17,6 +17,11 @@ def cond(sample: str, *match: object) -> Words:
     if match and match[0] in {"eq", "lt", "le", "gt", "ge"}:
         match = ("-m", "int", *match)
     return words("{", sample, *match, "}")
+
+
+def any_of(conditions: Iterable[Words]) -> Words:
+    """The condition that one of these holds. Empty ones are left out."""
+    return tuple(word for condition in conditions if condition for word in ("or", *condition))[1:]
 
 
 def if_clause(condition: Words) -> Words:

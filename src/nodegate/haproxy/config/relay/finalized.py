@@ -58,9 +58,8 @@ def if_broadcast() -> Words:
 
 
 def source_lines(gateway: GatewaySpec) -> tuple[Words, ...]:
-    """For the frontends `calls` and `history`: name the node that responded, which a cache entry has to remember."""
-    # The fill route and history retries take a further trip, which has named it.
-    is_named = (*cond("be_name", "-m", "str", FILL_BACKEND), "or", *if_found(Var.NOT_FOUND))
+    """For the frontend `calls`: name the node that responded, which a cache entry has to remember."""
+    is_named = cond("be_name", "-m", "str", FILL_BACKEND)  # by a further trip
     is_resent = if_found(Var.RESENT_TO)
     return (
         words("http-after-response", "set-header", SOURCE, f"%[{gateway.node}]", "unless", *is_named),

@@ -24,8 +24,9 @@ from nodegate.haproxy.config.language.conditions import (
     if_outcome,
     set_var,
 )
-from nodegate.haproxy.config.language.syntax import Backend, Frontend, Words, words
-from nodegate.haproxy.config.relay.handover import relay_backend
+from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
+from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
+from nodegate.haproxy.config.retries.referrals import record_line
 from nodegate.haproxy.contract import compat
 from nodegate.haproxy.contract.decision import Outcome, Part, internal_call_line
 from nodegate.haproxy.contract.headers import (
@@ -38,7 +39,6 @@ from nodegate.haproxy.contract.headers import (
     POLICY_VERSION,
     POOL,
     SERVER,
-    SHOWN_NODE,
     SUBSCRIPTION_LIMIT,
     WORKER,
 )
@@ -108,8 +108,8 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
 
 def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
     """The frontend through which the relay fetches blocks and logs. The client that it names determines the node.
-    The guard also asks nodes for their heads here."""
-    if not any(policy.subscriptions or policy.monotonic for policy in gateway.guarded.used):
+    For a referral, it also reads the record of the nodes here, and asks them for their heads."""
+    if not gateway.policies:
         return
     pool = f"pool_%[var({Var.POOL})]"
     client = f"req.hdr({CLIENT})"
@@ -121,6 +121,8 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             words("bind", gateway.paths.reads_socket, "mode", "600"),
             words("maxconn", MAX_CONNECTIONS),
             words("unique-id-format", REQUEST_ID),
+            *stopping_lines(),
+            record_line(),
             words("http-request", "set-src", client),
             *(
                 set_var(name, client)
@@ -141,17 +143,9 @@ def reads(gateway: GatewaySpec) -> Iterable[Frontend]:
             # Unlike the line above, this also works in pools that do not route by height.
             set_var(Var.PINNED, f"req.hdr({SERVER})", *cond(f"req.hdr({ONCE})", "-m", "found")),
             words("http-request", "del-header", "x-nodegate-", "-m", "beg"),
-            _shown_node_line(gateway),
             words("http-after-response", "set-header", NODE, f"%[{gateway.node}]"),
             words("http-after-response", "set-header", ANSWERED, "%[srv_id] %[srv_name]"),
             words("use_backend", f"{pool}:{UPGRADE_LANE}", "if", *upgrade, *crowded),
             words("use_backend", pool),
         ),
     )
-
-
-def _shown_node_line(gateway: GatewaySpec) -> Words:
-    """Keep the node's name for clients, in case the guard passes the response on to one."""
-    if gateway.settings.gateway.node_header.lower() != NODE:
-        return words("http-after-response", "del-header", SHOWN_NODE)
-    return words("http-after-response", "set-header", SHOWN_NODE, f"%[res.fhdr({NODE})]")

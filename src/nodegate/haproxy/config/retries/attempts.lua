@@ -2,13 +2,12 @@
 ---------------------------------------------------------------------------------------------------------
 -- Appended to guard.lua: the record of a request's discarded attempts. HAProxy's retries and the relay's executor share it.
 --
--- txn.tried has ` SERVER=REASON` for each, in order. `RetryReason` in common/model/call_stats.py explains the reasons.
+-- txn.tried has ` SERVER=REASON` for each, in order: see contract/attempts.py.
 
 local attempts = {}
 
 do
   local WORD = "([^ =]+)=(%a+)"
-  local CATCHING_UP = { behind = true, older = true }
   local node_ids = Map.new("maps/nodes.map", Map._str) -- as in paths.py
 
   -- The attempts as a list of { server, reason }, and the last reason by server.
@@ -28,13 +27,6 @@ do
       if matches(attempt) then count = count + 1 end
     end
     return count
-  end
-
-  -- True unless the server is untried, or may serve the request once it has caught up.
-  function attempts.has_failed(txn, server)
-    if not txn:get_var(Var.TRIED) then return false end
-    local _, reasons = attempts.of(txn)
-    return reasons[server] ~= nil and not CATCHING_UP[reasons[server]]
   end
 
   -- The access log gets the record with the decision's fields, so that other requests pay nothing for it.
@@ -58,17 +50,12 @@ do
     attempts.log(txn)
   end
 
-  -- Discard a response that HAProxy can no longer retry. If the executor has the request, it makes the next attempt.
-  function attempts.reject(txn, server, reason)
-    attempts.add(txn, server, reason)
-    txn:set_var(Var.REJECTED, 1)
-  end
-
   local NODE_FAULTS = { internal = true, missing = true, pruned = true, unsupported = true, refused = true }
 
   -- The client gets this response. If it is a success, the call was rescued, and the earlier nodes' errors were their faults.
   function attempts.conclude(txn, status, body)
     local backend, list, reasons = txn.f:be_name(), attempts.of(txn)
+    if #list == 0 then return end
     local outcome, method, needs_more, is_null = guard.classify(txn:get_var(Var.DECISION), backend, status, body)
     if outcome ~= "ok" or (needs_more and method ~= "batch") then return end
     for server, reason in pairs(reasons) do

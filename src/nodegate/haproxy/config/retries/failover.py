@@ -1,14 +1,16 @@
-"""Failover on what a response contains, such as a JSON-RPC error that is the node's fault, or status 500 for REST.
+"""Failover: a lane's checks of each response, and the retries that follow them.
 
 HAProxy retries only on a response's status, and drops its copy of the request once it has seen that. But `tcp-response`
-rules run earlier and can wait for the body. There `failover.lua` replaces the status with one that HAProxy retries on.
-So the next node's response streams at any size, and no `http-response` rule, the cache included, sees the discarded one.
+rules run earlier and can wait for the body. There Lua replaces the status with one that HAProxy retries on. So the next
+node's response streams at any size, and no `http-response` rule, the cache included, sees the discarded one.
+
+A lost connection is retried at once (`failover.lua`). What a response contains is left to the relay (`referrals`).
 See docs/decisions/failover.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from nodegate.common.model.lanes import HISTORY_LANE, UPGRADE_LANE
 from nodegate.haproxy.config.cluster import tips
@@ -17,6 +19,7 @@ from nodegate.haproxy.config.language.conditions import cond, if_found, if_guard
 from nodegate.haproxy.config.language.syntax import Expanded, Words, words
 from nodegate.haproxy.config.providers.quotas import REFUSED
 from nodegate.haproxy.config.retries import pruned
+from nodegate.haproxy.config.retries.referrals import Referrals, has_referrals
 from nodegate.haproxy.contract.decision import DecisionField, Rules
 from nodegate.haproxy.contract.errors import Style
 from nodegate.haproxy.contract.headers import ANSWERED, DECISION, PICK, QUORUM, RESENT, TRIED
@@ -35,7 +38,7 @@ INSPECT_DELAY = "1h"
 """How long a response is awaited for inspection. The lane's own timeouts expire much earlier."""
 
 RETRIED_STATUS = 502
-"""The status that `failover.lua` gives a response to have it retried."""
+"""The status that Lua gives a response to have it retried."""
 
 FULL_BUFFER_FREE_BYTES = 1536
 """HAProxy stops reading before its buffer has less room than this: it reserves 1,024 bytes for rewriting headers."""
@@ -44,44 +47,34 @@ NO_SUCH_NODE = 404
 """The status for a request with `PICK` whose lane has too few nodes. In the response, that header has their number."""
 
 
-def elsewhere(*condition: str) -> Words:
-    """A rule that retries an idempotent request on the lane's other nodes while `condition` holds for the response."""
-    return words("tcp-response", "content", "lua.nodegate_retry_elsewhere", "if", *condition)
-
-
 def lane_lines(
     gateway: GatewaySpec,
     pool: str,
     lane: str,
-    slow: Sequence[Words],
-    more: Sequence[Words],
-    older: Sequence[Words],
+    referrals: Referrals,
     *,
+    slow: Sequence[Words],
+    by_status: Sequence[Words],
+    last: Sequence[Words],
     streams: bool,
 ) -> tuple[Words, ...]:
-    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, `more` its `elsewhere` rules, and
-    `older` those for monotonic reads. With `streams`, its responses may be open-ended."""
+    """A lane's first lines. `slow` are its `tcp-response` lines for slow requests, `by_status` its rules for statuses that
+    another node may not return, and `last` those for responses without a fault. With `streams`, they may be open-ended."""
     policy = gateway.guarded.of(pool)
     if policy is None:
         return tuple(slow)
     use_pinned = words("use-server", f"%[var({Var.PINNED})]", "if", *if_found(Var.PINNED))
-    if lane in {HISTORY_LANE, UPGRADE_LANE}:
+    if not has_referrals(gateway, pool, lane):
         return (*slow, use_pinned)
-    failover = words("tcp-response", "content", "lua.nodegate_failover", "if", *cond("status", "-m", "found"))
-    accept = words("tcp-response", "content", "accept", "if")
-    inspected = cond(INSPECTED, "-m", "found")
     is_grpc = gateway.traffic_of(pool).grpc
-    if is_grpc:
-        more = (*more, *older)
-    if is_grpc and not more:
+    rules = [*by_status, *last]
+    if is_grpc and not rules:
         return tuple(slow)
+    fault = referrals.review("fault", *cond("status", "-m", "found"), "!", *cond(INSPECTED, "-m", "found"))
     if policy.style is Style.JSON_RPC:
-        rules = (*more, (*accept, *inspected), failover)
+        rules = [*by_status, fault, *last]
     elif policy.is_rest and not is_grpc:
-        # An error is counted before `more` may replace its status. Other responses skip those rules.
-        rules = ((*accept, *cond("status", "lt", 400), *inspected), (*failover, "!", *inspected), *more)
-    else:
-        rules = tuple(more)
+        rules = [fault, *rules]  # an error is counted before another rule replaces its status
     # `slow` has its own delay, and HAProxy warns about a second one.
     lines = [*rules, *(slow or [words("tcp-response", "inspect-delay", INSPECT_DELAY)])]
     if not is_grpc:
@@ -90,19 +83,18 @@ def lane_lines(
             *_held_back_rules(gateway, pool),
             # A tip may arrive while the node has the request.
             *(tips.merging_lines(gateway, "tcp-response", "content") if has_tips else ()),
-            *_blameless_rules(tuple(pruned.retry_lines(gateway, pool, lane)), () if streams else older),
+            *_lookup_rules(referrals, pruned.review_condition(gateway, pool, lane)),
             *lines,
             set_var(Var.LOOKUPS, LOOKUPS),
             # A batch is routed by the tips.
             *(tips.merging_lines(gateway, "http-request") if has_tips else ()),
         ]
         if not streams:
-            lines.insert(0, _no_response_rule((502,) if more else (502, 503)))
-    finish = words("http-response", "lua.nodegate_finish_retry", "if", *if_found(Var.TRIED))
+            lines.insert(0, _no_response_rule((502,) if by_status else (502, 503)))
     if gateway.traffic_of(pool).third_parties:
         is_stray = (*if_found(Var.TRIED), *cond("lua.nodegate_is_stray", "eq", 1))
         lines.append(words("http-response", "deny", "if", *is_stray))
-    return (*lines, finish, use_pinned)
+    return (*lines, use_pinned)
 
 
 def _no_response_rule(statuses: Sequence[int]) -> Words:
@@ -116,34 +108,15 @@ def _no_response_rule(statuses: Sequence[int]) -> Words:
     )
 
 
-def conclusion_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
-    """Must follow the rules that replace a response."""
-    if not _has_failover(gateway, pool, lane):
-        return ()
-    return (words("http-response", "lua.nodegate_conclude", "if", *if_found(Var.TRIED)),)
+def finishing_lines(referrals: Referrals, *, is_hurried: bool, streams: bool) -> Iterator[Words]:
+    """Must precede the rules that cache responses. In a lane that `is_hurried`, a slow response has not been inspected."""
+    in_doubt = if_found(Var.IN_DOUBT)
+    if is_hurried and not streams:
+        yield words("http-response", "wait-for-body", "time", INSPECT_DELAY, "if", *in_doubt)
+    yield referrals.action("http-response", "finish", *if_found(Var.TRIED), "or", *in_doubt)
 
 
-def repeat_lines(gateway: GatewaySpec, pool: str, lane: str, retries: int) -> tuple[Words, ...]:
-    """Choose the node for a request that the relay's executor repeats. Must follow the other rules that set `Var.AHEAD`."""
-    if not _has_failover(gateway, pool, lane):
-        return ()
-    return (
-        words(
-            "http-request",
-            "lua.nodegate_select",
-            gateway.paths.reads_socket,
-            retries,
-            "if",
-            *if_found(Var.TRIED),
-        ),
-    )
-
-
-def _has_failover(gateway: GatewaySpec, pool: str, lane: str) -> bool:
-    return gateway.guarded.of(pool) is not None and lane not in {HISTORY_LANE, UPGRADE_LANE}
-
-
-def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Words, ...]:
+def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str, referrals: Referrals) -> tuple[Words, ...]:
     """For a sticky lane that may lack some nodes, whose clients load balancing would give to third parties. Must follow
     the routing by height."""
     config = gateway.guarded.lanes(pool).get(lane)
@@ -152,7 +125,7 @@ def partial_lane_lines(gateway: GatewaySpec, pool: str, lane: str) -> tuple[Word
     )
     if not is_partial or not gateway.traffic_of(pool).third_parties:
         return ()
-    return (words("http-request", "lua.nodegate_own_or_trusted", gateway.paths.reads_socket),)
+    return (referrals.action("http-request", "own_or_trusted"),)
 
 
 def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
@@ -166,19 +139,16 @@ def _held_back_rules(gateway: GatewaySpec, pool: str) -> tuple[Words, ...]:
     )
 
 
-def _lookup_rule() -> Words:
-    """Retry a lookup on a node that may have what this one lacks."""
+def _lookup_rules(referrals: Referrals, by_history: Words) -> tuple[Words, ...]:
+    """Refer a lookup if another node may have what this one lacks, and under the condition `by_history`. They precede the
+    rules that would blame a node which is only behind."""
     missed = (*if_found(Var.LOOKUPS), *cond(FOUND_ELSEWHERE, "-m", "found"))
-    return words("tcp-response", "content", "lua.nodegate_retry_lookup", "if", *missed)
-
-
-def _blameless_rules(by_history: Sequence[Words], by_floor: Sequence[Words]) -> tuple[Words, ...]:
-    """Rules that discard the response of a node that is only behind. They precede those that would blame it."""
-    # `act.STOP` in Lua would save this rule, but HAProxy also takes it as the result of the request's later actions.
-    retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind", "=older"), *cond("status", RETRIED_STATUS))
-    accept = words("tcp-response", "content", "accept", "if", *retried)
-    # The rule for the floor needs the status 200, so it passes over a discarded response.
-    return (*(line for rule in by_history for line in (rule, accept)), _lookup_rule(), *by_floor, accept)
+    # `act.STOP` in Lua would save a rule, but HAProxy also takes it as the result of the request's later actions.
+    retried = (*cond(f"var({Var.TRIED})", "-m", "end", "=behind"), *cond("status", RETRIED_STATUS))
+    return (
+        referrals.review("lookup", *missed, *(("or", *by_history) if by_history else ())),
+        words("tcp-response", "content", "accept", "if", *retried),
+    )
 
 
 def encoding_lines(gateway: GatewaySpec, *when: str) -> tuple[Words, ...]:
@@ -196,7 +166,7 @@ def header_lines() -> tuple[Words, ...]:
     is_named = (*from_lane, *unless_found(Var.PICK))
     answered = words("http-after-response", "set-header", ANSWERED)
     tried = f"%[var({Var.TRIED})]"
-    rejection = f"{tried} %[var({Var.NEW_HEAD})]"
+    rejection = f"{tried}%[var({Var.ADVICE})]"
     decision = f"%[var({Var.DECISION}),base64]"
     return (
         (*answered, f"%[srv_id] %[srv_name] {tried}", "if", *is_named),

@@ -5,7 +5,8 @@ is hedged when it exceeds its method's hedge delay, which the guard derives from
 Other requests may be heavy, so they leave only hung nodes.
 
 A check of waiting requests ends the inspection of their responses, because both use the backend's one `inspect-delay`.
-So only the main lane has one. In the other lanes, whose calls may take long, the daemon moves them (`runtime.release`).
+Such a response is checked afterwards, when only the relay can send the request again. So only the main lane has such a check.
+In the other lanes, whose calls may take long, the daemon moves them (`runtime.release`).
 """
 
 from __future__ import annotations
@@ -53,10 +54,11 @@ def hedging_of(gateway: GatewaySpec, pool: str, lane: str, repeatable: tuple[Wor
     ):
         return Hedging(latency=latency)
     moved = if_found(Var.MOVED)
-    wait = (
-        words("tcp-response", "inspect-delay", CHECK_DELAY),
-        _on_response("accept", *cond("status", "-m", "found"), "or", *moved),
-    )
+    has_responded = cond("status", "-m", "found")
+    wait = [words("tcp-response", "inspect-delay", CHECK_DELAY), _on_response("accept", *has_responded)]
+    if is_guarded:
+        wait.append(words("tcp-response", "content", f"set-var({Var.IN_DOUBT})", "srv_name"))
+    wait.append(_on_response("accept", *moved))
     hangs = cond(f"srv_name,map_str({map_reference(HUNG_SERVERS)})", "-m", "found")
     leave_hung = [_on_response(f"set-var({Var.MOVED}) int(1)", *hangs, *each) for each in repeatable]
     leave_hung.append(_on_response("close", *moved))

@@ -1,17 +1,16 @@
 """Lookups by hash in a pool of unequal nodes, for kinds whose calls name blocks through the policy (kind files).
 
-A hash does not show its age, and most are recent. So such a call starts at the client's own node, and `failover.lua` retries
+A hash does not show its age, and most are recent. So such a call starts at the client's own node, and the relay retries
 it on a least-pruned one. While those are down, the others still serve what they have, but their "not found" proves nothing.
-Nor does that of a least-pruned node which is behind a node that cannot serve the call (`pruned.lua`).
+Nor does that of a least-pruned node which is behind a node that cannot serve the call.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE, backend_name
-from nodegate.haproxy.config.backend.affinity import block_unavailable, has_affinity
-from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES
+from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, RECEIPTS_LANE, backend_name
+from nodegate.haproxy.config.backend.affinity import has_affinity
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -69,18 +68,8 @@ def request_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]
     yield set_var(Var.DECISION, f"var({Var.DECISION}),{in_this_lane}", *has_left)
 
 
-def retry_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Must precede the retry of a lookup on a node that is ahead."""
+def review_condition(gateway: GatewaySpec, pool: str, lane: str) -> Words:
+    """The condition for lookups that have left their lane; empty if this one has none."""
     if lane == HEAVY_LANE and _methods(gateway, pool):
-        is_lookup = (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
-        yield words("tcp-response", "content", "lua.nodegate_retry_pruned", "if", *is_lookup)
-
-
-def response_lines(gateway: GatewaySpec, pool: str, lane: str) -> Iterator[Words]:
-    """Must precede the rules that replace or cache a response."""
-    if lane == HEAVY_LANE and _methods(gateway, pool):
-        yield words("http-response", *block_unavailable(Var.NO_HISTORY), "if", *if_found(Var.NO_HISTORY))
-    if _methods(gateway, pool) and lane in {MAIN_LANE, HEAVY_LANE}:
-        arguments = (gateway.paths.reads_socket, MAX_BUFFERED_BYTES)
-        is_retried = (*if_found(Var.TRIED), *if_found(Var.LOOKUPS))
-        yield words("http-response", "lua.nodegate_await_history", *arguments, "if", *is_retried)
+        return (*if_found(Var.HISTORY_LANE), *if_found(Var.LOOKUPS))
+    return ()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from nodegate.common.model.lanes import LaneConfig
 from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Words
-from nodegate.haproxy.config.retries import failover
+from nodegate.haproxy.config.retries.referrals import Referrals
 
 MIN_RETRIES = 5
 """In a lane whose methods all have such statuses, since a single node may have the data."""
@@ -14,7 +14,7 @@ METHODS_PER_LINE = 30
 """A line has at most `syntax.MAX_WORDS` words."""
 
 
-def rules(lane: LaneConfig | None) -> tuple[Words, ...]:
+def rules(lane: LaneConfig | None, referrals: Referrals) -> tuple[Words, ...]:
     """One rule for all methods with the same statuses, because each rule costs every response of the lane."""
     if lane is None:
         return ()
@@ -25,7 +25,7 @@ def rules(lane: LaneConfig | None) -> tuple[Words, ...]:
     for statuses, names in methods.items():
         for start in range(0, len(names), METHODS_PER_LINE):
             is_method = cond(from_guard("method"), "-m", "str", *names[start : start + METHODS_PER_LINE])
-            lines.append(failover.elsewhere(*cond("status", *statuses), *is_method))
+            lines.append(referrals.review("elsewhere", *cond("status", *statuses), *is_method))
     return tuple(lines)
 
 

@@ -1,16 +1,16 @@
 """Transactions survive a dying node: a method with `resend` is retried like an idempotent one.
 
 The first node may have accepted the transaction and passed it on, so that the next one returns an error such as "already
-known". `transactions.lua` then responds with the transaction's hash, which the guard has computed from the request. It does
+known". `referrals.lua` then responds with the transaction's hash, which the guard has computed from the request. It does
 so only if an earlier attempt has reached a node, because a client's own duplicate must get the node's error. The relay
 resends what HAProxy cannot, and says so in the header `RESENT`. See docs/decisions/failover.md.
 """
 
 from __future__ import annotations
 
-from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, if_found, set_var, unless_found
 from nodegate.haproxy.config.language.syntax import Words, words
+from nodegate.haproxy.config.retries.referrals import Referrals
 from nodegate.haproxy.contract.variables import Var
 
 IS_TRANSACTION = if_found(Var.TRANSACTION)
@@ -37,7 +37,6 @@ def request_line() -> Words:
     return set_var(Var.TRANSACTION, "lua.nodegate_transaction")
 
 
-def response_line(gateway: GatewaySpec) -> Words:
+def response_line(referrals: Referrals) -> Words:
     """It may end the response's rules, so it must be the last."""
-    socket = gateway.paths.reads_socket
-    return words("http-response", "lua.nodegate_confirm_transaction", socket, "if", *if_found(Var.RESENT))
+    return referrals.action("http-response", "confirm", *if_found(Var.RESENT))

@@ -9,7 +9,7 @@ from nodegate.common.model.lanes import LaneConfig
 from nodegate.haproxy.config.build import build
 from nodegate.haproxy.config.caching import cache
 from nodegate.haproxy.config.firewall import counters, refusals, rules, tokens
-from nodegate.haproxy.config.firewall.policies import MAX_BUFFERED_BYTES, GuardedPools
+from nodegate.haproxy.config.firewall.policies import GuardedPools
 from nodegate.haproxy.config.firewall.sharing import PeerGateway, Sharing
 from nodegate.haproxy.config.frontend.request_rules import request_rules
 from nodegate.haproxy.config.language.syntax import Backend, Words, to_text
@@ -76,12 +76,10 @@ def test_history_retries_are_configured_only_in_lanes_with_historical_reads() ->
     found = guarded(
         replace(IRI, lanes={"read": historic, "write": replace(historic, historic=()), "history": historic})
     )
-    assert history.is_enabled(found)
-    assert not history.is_enabled(guarded(replace(IRI, lanes={"read": historic})))
-    lines = text(history.retry_lines(gateway(found), "main", "read"))
-    assert f"lua.nodegate_history /state/haproxy/history.sock main {MAX_BUFFERED_BYTES}" in lines
-    for lane in ("write", "unknown"):
-        assert history.retry_lines(gateway(found), "main", lane) == ()
+    methods = {
+        lane: history.methods_of(gateway(found), "main", lane) for lane in ("read", "write", "unknown")
+    }
+    assert methods == {"read": ("read",), "write": (), "unknown": ()}
 
 
 def test_a_request_with_a_token_has_a_lane_that_routes_only_to_its_issuer() -> None:

@@ -58,8 +58,8 @@ def test_bodies_of_other_pools_are_still_buffered_before_validation() -> None:
 
 
 def test_no_stream_is_held_back_to_see_whether_it_has_something() -> None:
-    assert "lua.nodegate_history" in to_text(built("rebased"))
-    assert "lua.nodegate_history" not in to_text(built("rebased-grpc"))
+    assert "lua.nodegate_review history" in to_text(built("rebased"))
+    assert "lua.nodegate_review history" not in to_text(built("rebased-grpc"))
 
 
 def test_a_pool_without_a_policy_has_streams_and_browsers_too() -> None:

@@ -1,0 +1,125 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: gives the relay the record of what nodes have and what a client has seen. contract/referrals.py
+-- describes the fields.
+--
+--   lua.nodegate_record   a service that responds to a `RecordQuery`
+
+local record = {}
+
+do
+  local TURN_MS = 100 -- how long a large pool's shortlist stays the same, so that waiting requests ask the same few nodes
+  local MAX_MEMBERS = 16 -- from each backend
+
+  function record.encode(fields)
+    local parts = {}
+    for name, value in pairs(fields) do
+      if value then
+        local text = tostring(value)
+        parts[#parts + 1] = name .. ":" .. #text .. ":" .. text
+      end
+    end
+    return concat(parts)
+  end
+
+  function record.decode(text)
+    local fields, position = {}, 1
+    while position <= #text do
+      local name, length, start = match(text, "^([%w_]+):(%d+):()", position)
+      position = start + length
+      fields[name] = sub(text, start, position - 1)
+    end
+    return fields
+  end
+
+  -- The guard's lines on the client's floor.
+  function record.floor(backend, ticket, named, release)
+    return guard.floor_state(ticket, release) or guard.floor_state(ticket, release, servers.ids(backend), named, now_ms() // TURN_MS)
+  end
+
+  -- Logs are checked at the same nodes each time, so that a check can be reused.
+  local function nodes_by_block(query, block, named)
+    local lines, is_plausible = guard.nodes_by_block(query.pool, block)
+    if lines then return lines, is_plausible end
+    return guard.nodes_by_block(query.pool, block, servers.ids(query.backend), named, query.logs_method and 0 or now_ms() // TURN_MS)
+  end
+
+  -- Collects lines `ID SERVER FLAGS`, in the order in which the servers are added.
+  local function server_list(f, query, block)
+    local list, flags = {}, {}
+    local function add(id, name)
+      if flags[name] then return end
+      table.insert(list, { id = id, name = name })
+      flags[name] = (servers.is_up(f, query.backend, name) and "u" or "") .. (guard.is_trusted(query.pool, tonumber(id)) and "t" or "")
+      if block and guard.has_block(query.pool, block, name) then flags[name] = flags[name] .. "k" end
+    end
+    return list, flags, add
+  end
+
+  -- The best servers of the request's lane, of the main lane and of the least-pruned nodes' lane come first in the list.
+  local function members_of(query, add)
+    local main = "pool_" .. query.pool
+    local lanes = { b = servers.balanced(query.backend) }
+    if query.alternatives then lanes.m = servers.of(main) end
+    if query.history_lane then lanes.h = servers.balanced(main .. ":" .. query.history_lane) end
+    for _, flag in ipairs({ "b", "m", "h" }) do
+      for index, server in ipairs(servers.ranked(query.pool, lanes[flag] or {}, math.random(1000))) do
+        if index <= MAX_MEMBERS then add(server.id, server.name) end
+      end
+    end
+    return lanes
+  end
+
+  local function add_memberships(query, lanes, flags)
+    for flag, members in pairs(lanes) do
+      for _, server in ipairs(members) do
+        if flags[server.name] then flags[server.name] = flags[server.name] .. flag .. (flag == "m" and server.is_backup and "s" or "") end
+      end
+    end
+    local lane = core.backends["pool_" .. query.pool .. ":" .. (query.history_lane or "blocks")]
+    for name in pairs(lane and flags or {}) do
+      if lane.servers[name] then flags[name] = flags[name] .. "p" end
+    end
+  end
+
+  -- Add the fields of `RecordText` for this query to `out`. `with_members`: also those for choosing a further node.
+  function record.write(f, query, out, with_members)
+    local pool, backend, main = query.pool, query.backend, "pool_" .. query.pool
+    local block = tonumber(query.block) or guard.required_block(query.decision)
+    local list, flags, add = server_list(f, query, block)
+    local lanes = with_members and members_of(query, add)
+    out.home_id = guard.home_of(pool, query.decision)
+    local ids = (query.alternatives or "") .. (out.home_id > 0 and out.home_id or "")
+    local named = (query.named or "") .. " " .. string.gsub(ids, "%d+", "#%0")
+    out.floor = query.ticket and record.floor(backend, query.ticket, named, query.release ~= nil)
+    if block or query.logs_method then out.by_block, out.is_plausible = nodes_by_block(query, block or 0, named) end
+    for id, name in string.gmatch("\n" .. (out.by_block or "") .. (out.floor or ""), "\n(%d+) %d %d [%d ]-(%S+)%f[\n]") do add(id, name) end
+    for word in string.gmatch(named, "%S+") do
+      local id = match(word, "^#(%d+)$")
+      local server = id and servers.with_id(main, tonumber(id)) or core.backends[main].servers[word]
+      if server then add(server:get_puid(), server:get_name()) end
+    end
+    if lanes then add_memberships(query, lanes, flags) end
+    for index, server in ipairs(list) do list[index] = server.id .. " " .. server.name .. " " .. flags[server.name] .. "\n" end
+    out.servers = concat(list)
+    out.stamp = guard.stamp(pool)
+    out.lane_size = f:nbsrv(backend)
+    out.has_third_parties = not guard.is_trusted(pool, 0)
+    if not query.logs_method then return end
+    out.seen = guard.floor_for_relay(pool .. "|" .. query.decision)
+    out.has_late_nodes, out.has_checked_logs = guard.log_checks(pool)
+  end
+
+  core.register_service("nodegate_record", "http", function(applet)
+    local query, out = record.decode(applet:receive()), {}
+    if query.unreachable then guard.report_unreachable(query.pool, query.unreachable) end
+    if query.learn then out.learned = guard.learn_block(query.pool .. "|" .. query.learn, query.text or "") end
+    local has_lane = core.backends[query.backend] ~= nil -- a reload may have removed it
+    if has_lane then record.write(applet.f, query, out) end
+    local text = record.encode(out)
+    applet:set_status(has_lane and 200 or 404)
+    applet:add_header("content-length", tostring(#text))
+    applet:start_response()
+    applet:send(text)
+  end)
+end

@@ -1,0 +1,167 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: HAProxy's servers, and the choices among them that need no waiting.
+--
+--   lua.nodegate_server_name    a converter, with a BACKEND: from the id of a server to its name, unless it is draining
+--   lua.nodegate_serving_node   an action: sets txn.ahead to one of the servers in txn.serving
+--   lua.nodegate_pick           an action on a request from the relay: chooses its node
+
+local function now_ms()
+  local time = core.now()
+  return time.sec * 1000 + time.usec // 1000
+end
+
+-- trust.zig has the rule that the following apply.
+local function is_trusted(txn, id) return guard.is_trusted(txn:get_var(Var.POOL), tonumber(id)) end
+local function has_third_parties(txn) return not is_trusted(txn, 0) end
+
+-- False if the request requires a block that the server is not known to have, or reads logs that it has not indexed.
+local function has_block(txn, name)
+  if string.find(txn:get_var(Var.UNINDEXED) or "", " " .. name .. " ", 1, true) then return false end
+  local block = txn:get_var(Var.REQUIRED) and guard.required_block(txn:get_var(Var.DECISION))
+  return not block or name == txn:get_var(Var.AHEAD) or guard.has_block(txn:get_var(Var.POOL), block, name)
+end
+
+local servers = {}
+
+do
+  local LIST_SECONDS = 1
+  local MAX_UNCACHED = 16 -- servers in a lane
+  local MASK = 0xffffffff
+
+  function servers.is_up(f, backend, name)
+    local exists, up = pcall(f.srv_is_up, f, backend .. "/" .. name)
+    return exists and (up == 1 or up == true)
+  end
+
+  -- A backend's servers that take requests, by name. Those of a large one are cached, because reading their state is slow.
+  local lists = {}
+  function servers.of(backend)
+    local now, list = core.now().sec, lists[backend]
+    if list and #list > MAX_UNCACHED and now - list.at < LIST_SECONDS then return list end
+    list = { at = now }
+    for name, server in pairs(core.backends[backend] and core.backends[backend].servers or {}) do
+      local state = server:get_stats()
+      if state and state.weight > 0 and (string.find(state.status, "^UP") or state.status == "no check") then
+        list[#list + 1] = { name = name, id = state.sid, weight = state.weight, is_backup = state.bck > 0 }
+      end
+    end
+    table.sort(list, function(a, b) return a.name < b.name end)
+    lists[backend] = list
+    return list
+  end
+
+  -- Those that load balancing may choose: backups only while there is no primary.
+  function servers.balanced(backend)
+    local all, primaries = servers.of(backend), {}
+    for _, server in ipairs(all) do
+      if not server.is_backup then table.insert(primaries, server) end
+    end
+    return #primaries > 0 and primaries or all
+  end
+
+  -- Those of the list that it `accepts`, best first: primaries, then deprioritised nodes (weight 1), then backups. `seed`
+  -- rotates each group. Among those that are no backups, third parties come last.
+  function servers.ranked(pool, list, seed, accepts)
+    local groups, all = { {}, {}, {}, {}, {} }, {}
+    for _, server in ipairs(list) do
+      if not accepts or accepts(server) then
+        local group = server.weight == 1 and 2 or 1
+        if not guard.is_trusted(pool, server.id) then group = group + 2 end
+        table.insert(groups[server.is_backup and #groups or group], server)
+      end
+    end
+    for _, group in ipairs(groups) do
+      for index = 1, #group do all[#all + 1] = group[(seed + index) % #group + 1] end
+    end
+    return all
+  end
+
+  local names = {} -- by backend and id
+  function servers.with_id(backend, id)
+    local all, key = core.backends[backend].servers, backend .. " " .. id
+    local known = names[key] and all[names[key]]
+    if known and tonumber(known:get_puid()) == id then return known end
+    names[key] = nil
+    for name, server in pairs(all) do
+      if tonumber(server:get_puid()) == id then names[key] = name end
+    end
+    return names[key] and all[names[key]]
+  end
+
+  -- The ids of all servers of a backend, for a `Query` of shortlist.zig.
+  local packed = {}
+  function servers.ids(backend)
+    local now, lane = core.now().sec, packed[backend]
+    if lane and now - lane.at < LIST_SECONDS then return lane.ids end
+    local ids = {}
+    for _, server in pairs(core.backends[backend].servers) do ids[#ids + 1] = string.pack("I4", tonumber(server:get_puid())) end
+    packed[backend] = { at = now, ids = concat(ids) }
+    return packed[backend].ids
+  end
+
+  -- The SDBM hash of the keys that fall on a server's first point of HAProxy's ring. Early releases of 3.0 to 3.2, such as
+  -- Debian 13's, derive it from the id by Bob Jenkins' integer hash.
+  local FIRST_PLAIN_PATCH = { ["3.0"] = 13, ["3.1"] = 10, ["3.2"] = 7 }
+  local function ring_position(id)
+    local branch, patch = match(core.get_info().Version, "^(%d+%.%d+)%.?(%d*)")
+    if (tonumber(patch) or 0) >= (FIRST_PLAIN_PATCH[branch] or 0) then return id * 4096 end
+    id = id + 0x7ed55d16 + (id << 12) & MASK
+    id = id ~ 0xc761c23c ~ id >> 19
+    id = id + 0x165667b1 + (id << 5) & MASK
+    id = (id + 0xd3a2646c ~ id << 9) & MASK
+    id = id + 0xfd7046c5 + (id << 3) & MASK
+    return (id ~ 0xb55a4f09 ~ id >> 16) * 3221225473 & MASK
+  end
+
+  -- Have HAProxy's next retry go to the server with this id. A retry ignores `use-server`, but hashes txn.hash_key again.
+  local hash_keys = {}
+  function servers.steer(txn, id)
+    local FACTOR, position, number = 65599, not hash_keys[id] and ring_position(id), 0
+    local square = FACTOR * FACTOR & MASK
+    while not hash_keys[id] do -- a few hundred rounds, until three more bytes can make up the difference
+      number = number + 1
+      local prefix, hash = tostring(number), 0
+      for index = 1, #prefix do hash = hash * FACTOR + string.byte(prefix, index) & MASK end
+      local rest = position - hash * square * FACTOR & MASK
+      local high, middle, low = rest // square, rest % square // FACTOR, rest % square % FACTOR
+      if math.min(high, middle, low) > 0 and math.max(high, low) < 256 then hash_keys[id] = prefix .. string.char(high, middle, low) end
+    end
+    txn:set_var(Var.HASH_KEY, hash_keys[id])
+  end
+
+  core.register_converters("nodegate_server_name", function(id, backend)
+    local server = servers.with_id(backend, tonumber(id))
+    if not server then return end
+    local is_draining = server:is_draining()
+    if is_draining ~= true and is_draining ~= 1 then return server:get_name() end -- its type depends on HAProxy's version
+  end)
+
+  core.register_action("nodegate_serving_node", { "http-req" }, function(txn)
+    local home, best, best_score = txn:get_var(Var.HASH_KEY) or math.random(1 << 30), nil, -1
+    for name in string.gmatch(txn:get_var(Var.SERVING), "[^,]+") do
+      if name == txn:get_var(Var.AHEAD) then return end
+      local score = txn.c:crc32(home .. name, 1) -- rendezvous hashing keeps a client at one node
+      if score > best_score and servers.is_up(txn.f, txn.f:be_name(), name) and has_block(txn, name) then best, best_score = name, score end
+    end
+    if best then txn:set_var(Var.AHEAD, best) end
+  end)
+
+  -- txn.pick is `SEED INDEX`, or `SEED INDEX primary` to leave out backups while there are other nodes. Sets txn.pinned; if
+  -- the lane has too few nodes that are not in txn.tried, txn.pick becomes their number instead. `0 0 =SERVER` names
+  -- the node.
+  core.register_action("nodegate_pick", { "http-req" }, function(txn)
+    local seed, index, tier = match(txn:get_var(Var.PICK), "^(%d+) (%d+) ?(%S*)$")
+    local named, pool = match(tier, "^=(.+)"), txn:get_var(Var.POOL)
+    local _, tried = attempts.of(txn)
+    local lane = "pool_" .. pool .. ":" .. (guard.cut(txn:get_var(Var.DECISION), "lane") or "")
+    local untried = servers.ranked(pool, servers.of(core.backends[lane] and lane or "pool_" .. pool), tonumber(seed), function(each)
+      return not tried[each.name] and (not named or each.name == named)
+    end)
+    while tier == "primary" and #untried > 0 and untried[#untried].is_backup and not untried[1].is_backup do
+      table.remove(untried)
+    end
+    local server = untried[tonumber(index) + 1]
+    if server then txn:set_var(Var.PINNED, server.name) else txn:set_var(Var.PICK, tostring(#untried)) end
+  end)
+end

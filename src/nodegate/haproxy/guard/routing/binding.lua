@@ -1,0 +1,58 @@
+
+---------------------------------------------------------------------------------------------------------
+-- The Lua binding of routing by height and of monotonic reads, appended to guard.lua.
+--
+--   ${NODEGATE_BLOCK_SERVER}       the server of a node that has the newest block the request needs, if some lack it
+--   lua.nodegate_own_node          a converter from POOL|DECISION to 1 if the request needs its client's own node
+--   lua.nodegate_floor_route       a converter to the request's ticket, for txn.floor
+--   ${NODEGATE_FLOOR_CHECK}        a sample: present if the response may be older than the client's floor
+--   lua.nodegate_floor_for_relay   a converter from POOL|DECISION to the height of the client's floor
+--   nodegate nodes and others      commands on the runtime socket
+
+-- If the response is new enough, this records it as seen.
+local function is_older(txn)
+  local f, ticket = txn.f, txn:get_var(Var.FLOOR)
+  local detour = (txn:get_var(Var.AHEAD) or "") .. (txn:get_var(Var.TRIED) or "")
+  local names_header = string.find(ticket, "@", 1, true) -- in the ticket's fields
+  return guard.floor_check(f:srv_id() .. "|" .. detour .. "|" .. ticket, f:srv_name(), names_header and f:res_hdrs() or f:res_body() or "")
+end
+
+if native then
+  guard.setenv("NODEGATE_BLOCK_SERVER", "var(" .. Var.POOL .. "),concat(|," .. Var.HASH_KEY .. "),concat(|," .. Var.DECISION .. "),nodegate_block_server")
+  guard.setenv("NODEGATE_FLOOR_CHECK", "srv_id,concat(|," .. Var.AHEAD .. "),concat(," .. Var.TRIED .. "),concat(|," .. Var.FLOOR .. "),nodegate_floor_check")
+else
+  guard.setenv("NODEGATE_BLOCK_SERVER", "lua.nodegate_block_server")
+  guard.setenv("NODEGATE_FLOOR_CHECK", "lua.nodegate_floor_check")
+  core.register_fetches("nodegate_block_server", function(txn)
+    local input = txn:get_var(Var.POOL) .. "|" .. tostring(txn:get_var(Var.HASH_KEY) or "") .. "|" .. txn:get_var(Var.DECISION)
+    return guard.block_server(input, txn.f:sc1_get_gpt0() or 0)
+  end)
+  core.register_fetches("nodegate_floor_check", is_older)
+  for _, name in ipairs({ "own_node", "floor_route", "floor_for_relay" }) do core.register_converters("nodegate_" .. name, guard[name]) end
+end
+
+do
+  local function report(name, subject, set)
+    core.register_cli({ "nodegate", name }, "nodegate " .. name .. " POOL REPORT: set a pool's " .. subject, function(applet, ...)
+      if not set(select(-2, ...)) then applet:send("invalid " .. subject .. "\n") end
+    end)
+  end
+
+  report("nodes", "node heights", guard.set_node_heights)
+  report("heads", "heads", guard.set_heads)
+  report("trusted", "trusted nodes", guard.set_trusted)
+
+  -- The guard gets the report in one piece, so no request sees half of it. All parts arrive on one connection, and so on one
+  -- thread. Those of a connection that breaks off are dropped at the next first part.
+  local parts = {}
+  core.register_cli({ "nodegate", "part" }, "nodegate part POOL N COUNT TEXT: a part of a report for `nodegate nodes`", function(applet, ...)
+    local pool, number, count, text = select(-4, ...)
+    if number == "1" then parts = { pool = pool } end
+    if pool ~= parts.pool or tonumber(number) ~= #parts + 1 then return applet:send("unexpected part\n") end
+    table.insert(parts, text)
+    if number ~= count then return end
+    local whole = concat(parts, "|")
+    parts = {}
+    if not guard.set_node_heights(pool, whole) then applet:send("invalid node heights\n") end
+  end)
+end

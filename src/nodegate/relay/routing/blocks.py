@@ -1,0 +1,64 @@
+"""Policy: a range of blocks waits briefly for a node that has its last one. Any other would cut it short."""
+
+from __future__ import annotations
+
+import random
+
+from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case, Unavailable
+from nodegate.relay.routing.record import Node
+
+
+def no_block(height: int | None) -> str:
+    return f"block {height} is not available yet, try again soon"
+
+
+def lane_nodes(case: Case) -> list[Node]:
+    """The nodes that may serve the request, which are backups only if there is no other. The client's own comes first."""
+    record = case.record
+    own = record.nodes.get(case.own.server) if case.own else None
+    pinned = case.referral.pinned  # a quorum read has chosen its node
+    others = [
+        node
+        for node in record.by_block
+        if node.is_up and (node.server == pinned if pinned else node.is_trusted)
+        if own is None or node.server != own.server
+    ]
+    preferred = [own] if own and own.is_up else []
+    return (preferred + [node for node in others if node.is_preferred]) or others
+
+
+async def await_block(case: Case) -> None:
+    """Set `case.ahead` to a node with the block. Raises Unavailable."""
+    suggested = case.ahead
+    case.ahead = ""
+    await case.find_own_node()
+    # Without any node, HAProxy's own error says more. In a lane of other third parties, the response is checked.
+    if not case.record.text.lane_size or (case.record.text.has_third_parties and not lane_nodes(case)):
+        return
+    deadline = case.gateway.now() + LOOK_DEADLINE
+    for look, delay in enumerate(LOOK_DELAYS):
+        await case.pause(delay)
+        nodes = lane_nodes(case)
+        nodes = [node for node in nodes if node.server in case.serving] or nodes
+        if server := _known_server(case, nodes, suggested):
+            case.ahead = server
+            return
+        # An implausible block is not waited for. One node is asked, because a development chain may leap.
+        if not nodes or case.gateway.now() > deadline or (look and not case.record.text.is_plausible):
+            break
+        server = nodes[(case.turn + look) % len(nodes)].server
+        if await case.probe(server, case.required_block):
+            case.ahead = server
+            return
+    raise Unavailable(no_block(case.required_block))
+
+
+def _known_server(case: Case, nodes: list[Node], suggested: str) -> str:
+    """A node that is known to have the block: the one that the lane has suggested, else the client's last one."""
+    having = {node.id: node.server for node in nodes if case.has_block(node.server)}
+    if suggested in case.record.nodes and case.has_block(suggested):
+        return suggested
+    last = case.own.id if case.own else case.record.text.home_id
+    if last in having and (case.own or case.referral.affinity):
+        return having[last]
+    return random.choice(list(having.values())) if having else ""

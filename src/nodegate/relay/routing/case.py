@@ -1,0 +1,260 @@
+"""One referral while it is decided: the newest record, what has been chosen so far, and the questions to nodes."""
+
+from __future__ import annotations
+
+import random
+from collections import OrderedDict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from http import HTTPStatus
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.haproxy.contract.attempts import Attempt, parse_attempts
+from nodegate.haproxy.contract.decision import REQUIRED_BLOCK, Decision
+from nodegate.haproxy.contract.headers import CLIENT, SERVER
+from nodegate.haproxy.contract.referrals import Flag, RecordQuery, Referral
+from nodegate.relay.requests.executor import inflated
+from nodegate.relay.routing.ports import Gateway, NodeRequest, Response
+from nodegate.relay.routing.probes import block_requests, evidence_in
+from nodegate.relay.routing.record import Node, Record, parse_record
+from nodegate.relay.subscriptions.log_index import NodeIndex
+
+LOOK_DELAYS = (0.0, 0.0, 0.02, 0.05, 0.1, 0.2, 0.3, 0.4, 0.4, 0.5)
+"""Seconds before each look for a block: two in all."""
+
+LOOK_DEADLINE = 2.5
+"""Seconds after which no further look starts, because slow nodes have used up the time."""
+
+PROBE_INTERVAL = 0.1
+"""Seconds between two probes of one node for one block, however many requests wait."""
+
+PROBE_TIMEOUT = 1.0
+
+MAX_READ_ATTEMPTS = 3
+"""The only node with a client's block may fail a part of its calls, so one failure does not make it unreachable."""
+
+MAX_REMEMBERED = 4096
+
+_CATCHING_UP = frozenset({RetryReason.BEHIND, RetryReason.OLDER})
+
+
+class Unavailable(Exception):
+    """No node suits the request. The message is for the client."""
+
+
+class OwnNode(NamedTuple):
+    """The node that load balancing gives the request, in a pool with third parties. `height` is 0 if unknown."""
+
+    id: int
+    height: int
+    server: str
+
+
+class Asked(NamedTuple):
+    """A node's response for a block. `height` is None if it lacks the block, and `body` if it has not responded."""
+
+    height: int | None = None
+    body: bytes | None = None
+
+
+@dataclass(slots=True)
+class Recent:
+    """What the referrals of one process share, each with its time: the probes by pool and server, and the last check of
+    log indexes by pool."""
+
+    probes: OrderedDict[tuple[str, str], tuple[int | None, float]] = field(default_factory=OrderedDict)
+    log_checks: dict[str, tuple[tuple[str, ...], float, dict[str, NodeIndex]]] = field(default_factory=dict)
+
+
+class Case:
+    """`ticket`, `ahead`, `own`, `indexed` and `unindexed` go back to the request's variables. `members` are the nodes as
+    the referral has listed them, best first. `turn` spreads the choices among equal nodes."""
+
+    def __init__(self, referral: Referral, gateway: Gateway, recent: Recent) -> None:
+        self.referral = referral
+        self.gateway = gateway
+        self.recent = recent
+        self.record = parse_record(referral)
+        self.members = self.record.nodes
+        self.attempts = list(parse_attempts(referral.tried))
+        self.ticket = referral.ticket
+        self.ahead = "" if referral.ahead == "?" else referral.ahead
+        self.indexed = referral.indexed
+        self.unindexed = set(referral.unindexed.split())
+        self.log_check = ""
+        self.turn = random.randrange(1000)
+        self.own = None
+        if referral.own_node:
+            number, height, server = referral.own_node.split(" ")
+            self.own = OwnNode(int(number), int(height), server)
+        self._named = {referral.server, referral.pinned, self.ahead, *self.serving} - {""}
+
+    @cached_property
+    def decision(self) -> Decision:
+        return Decision.parse(self.referral.decision)
+
+    @cached_property
+    def serving(self) -> frozenset[str]:
+        """The only servers that offer the method; empty if all do."""
+        return frozenset(filter(None, self.referral.serving.split(",")))
+
+    @cached_property
+    def text(self) -> bytes:
+        """The beginning of the present response, without its compression."""
+        text = self.referral.text
+        return text if text.lstrip()[:1] in {b"{", b"["} else inflated(text, self.referral.max_reply_bytes)
+
+    @property
+    def required_block(self) -> int | None:
+        """The last block of the request's range."""
+        newest = self.decision.allowed.newest_block if self.decision.allowed else 0
+        return newest - REQUIRED_BLOCK if newest >= REQUIRED_BLOCK else None
+
+    @property
+    def responder(self) -> Node:
+        """A reload may have removed it."""
+        return self.members.get(self.referral.server) or Node(id=0, server=self.referral.server)
+
+    def has_failed(self, server: str) -> bool:
+        """True unless the server is untried, or may serve the request once it has caught up."""
+        reasons = [each.reason for each in self.attempts if each.server == server]
+        return bool(reasons) and reasons[-1] not in _CATCHING_UP
+
+    def is_tried(self, server: str) -> bool:
+        return any(each.server == server for each in self.attempts)
+
+    def discard(self, reason: RetryReason) -> None:
+        """Add the present response to the attempts."""
+        self.attempts.append(Attempt(self.referral.server, reason, self.found))
+
+    @property
+    def found(self) -> int:
+        """How much the present response has found of what the request looks up."""
+        return sum(map(int, self.referral.grades))
+
+    def has_block(self, server: str) -> bool:
+        """False if the node may cut the request's range short, or leave out some of its logs."""
+        if server in self.unindexed:
+            return False
+        if not self.referral.required or server == self.ahead:
+            return True
+        if self.own and server == self.own.server and self.own.height >= (self.required_block or 0):
+            return True  # the guard may not track it
+        node = self.record.nodes.get(server) or self.members.get(server)
+        return node is not None and node.has(Flag.HAS_BLOCK)
+
+    def can_serve(self, server: str) -> bool:
+        return self.has_block(server) and (not self.serving or server in self.serving)
+
+    # The record
+
+    def name(self, servers: Iterable[str]) -> None:
+        """Have these servers in every further record, even of a large pool."""
+        self._named.update(servers)
+
+    async def refresh(self, *, release: bool = False) -> Record:
+        """Raises OSError, as do all of the following."""
+        return await self._read(replace(self._query(), release=release))
+
+    async def any_node_has(self, block: int) -> bool:
+        record = parse_record(await self.gateway.read_record(replace(self._query(), block=block)))
+        return any(node.has(Flag.HAS_BLOCK) for node in record.by_block)
+
+    async def pause(self, seconds: float) -> None:
+        if seconds:
+            await self.gateway.sleep(seconds)
+            await self.refresh()
+
+    def _query(self) -> RecordQuery:
+        referral = self.referral
+        return RecordQuery(
+            pool=referral.pool,
+            backend=referral.backend,
+            decision=referral.decision,
+            ticket=referral.ticket,
+            named=" ".join([*self._named, self.own.server if self.own else ""]),
+            logs_method=referral.logs_method,
+        )
+
+    async def _read(self, query: RecordQuery) -> Record:
+        self.record = parse_record(await self.gateway.read_record(query))
+        return self.record
+
+    # Questions to nodes
+
+    async def ask(self, server: str, height: int | None = None, timeout: float = PROBE_TIMEOUT) -> Asked:
+        """Ask a node for a block, by default its head, and report the response to the guard."""
+        asked, _ = await self._ask({SERVER: server}, height, timeout)
+        return asked
+
+    async def probe(self, server: str, height: int | None) -> bool:
+        """Like `ask`, unless the node has just been asked. True if it has that block."""
+        probes = self.recent.probes
+        key = (self.referral.pool, server)
+        now = self.gateway.now()
+        if (last := probes.get(key)) and last[0] == height and now - last[1] < PROBE_INTERVAL:
+            return False
+        probes[key] = (height, now)
+        probes.move_to_end(key)
+        if len(probes) > MAX_REMEMBERED:
+            probes.popitem(last=False)
+        return (await self.ask(server, height)).height == height
+
+    async def find_own_node(self) -> None:
+        """Find out which node load balancing gives the request, by asking for its head. No other third party may serve it."""
+        if not self.record.text.has_third_parties or self.referral.pinned or self.own:
+            return
+        client = self.referral.affinity or str(random.getrandbits(30))
+        asked, response = await self._ask({CLIENT: client}, None, PROBE_TIMEOUT)
+        if response:
+            self.own = OwnNode(response.server_id, asked.height or 0, response.server)
+
+    async def read(self, node: Mapping[str, str], request: NodeRequest, timeout: float) -> Response | None:
+        """Send a cheap read to the node that these headers choose, and report a server that does not respond."""
+        pool = self.referral.pool
+        deadline = self.gateway.now() + timeout / 2
+        response = None
+        for _ in range(MAX_READ_ATTEMPTS):
+            response = await self.gateway.call(pool, request, node, timeout)
+            if response and not _is_from(node, request, response):
+                response = None
+            if (response and not self.is_internal_error(response)) or self.gateway.now() > deadline:
+                break
+        if response is None and SERVER in node:
+            await self.report_unreachable(node[SERVER])
+        return response
+
+    async def report_unreachable(self, server: str) -> None:
+        await self._read(replace(self._query(), unreachable=server))
+
+    def is_internal_error(self, response: Response) -> bool:
+        found = self.gateway.classify(self.referral.pool, response.status, response.body or b"")
+        return found.error_class is ErrorClass.INTERNAL
+
+    async def _ask(
+        self, node: Mapping[str, str], height: int | None, timeout: float
+    ) -> tuple[Asked, Response | None]:
+        requests, name, evidence = block_requests(self.referral, height)
+        response = None
+        for request in requests:
+            started = self.record.text.stamp
+            if (response := await self.read(node, request, timeout)) is None:
+                return Asked(), None
+            self.name([response.server])
+            learn = f"{response.server_id}|{response.server}|{started}|{evidence}|{name}"
+            record = await self._read(replace(self._query(), learn=learn, text=evidence_in(response, name)))
+            if record.text.learned is not None:
+                return Asked(record.text.learned, response.body), response
+        return Asked(None, response and response.body), response
+
+
+def _is_from(node: Mapping[str, str], request: NodeRequest, response: Response) -> bool:
+    """False for the gateway's own response, and for that of a node to which HAProxy has failed over."""
+    is_clients_error = HTTPStatus.BAD_REQUEST <= response.status < HTTPStatus.INTERNAL_SERVER_ERROR
+    has_responded = response.status == HTTPStatus.OK or (request.target != "/" and is_clients_error)
+    return has_responded and bool(response.server) and node.get(SERVER, response.server) == response.server

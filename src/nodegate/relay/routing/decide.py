@@ -1,0 +1,132 @@
+"""From a referral to its instruction: each cause has one policy."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice
+from nodegate.haproxy.contract.headers import SERVER
+from nodegate.haproxy.contract.referrals import Action, Cause, Instruction
+from nodegate.relay.jsonrpc import encode_call, json_field, to_bytes
+from nodegate.relay.routing import blocks, faults, floors, history, logs, lookups, selection, steps
+from nodegate.relay.routing.case import Case, OwnNode, Unavailable
+from nodegate.relay.routing.ports import NodeRequest
+from nodegate.relay.routing.probes import form_headers
+from nodegate.relay.routing.steps import Step
+
+HURRIED_LOOKS = 6
+"""While HAProxy inspects a response for at most two seconds: 0.4 s."""
+
+TRANSACTION_TIMEOUT = 10.0
+
+
+async def decide(case: Case) -> Instruction:
+    """Raises OSError if HAProxy does not respond."""
+    _note_refused_connection(case)
+    instruction = await _POLICIES[case.referral.cause](case)
+    return replace(instruction or Instruction(), log_check=case.log_check)
+
+
+def _note_refused_connection(case: Case) -> None:
+    """If the last attempt was meant for another node, that has just died. HAProxy records no refused connection."""
+    referral = case.referral
+    if referral.server and referral.steered_to not in {"", referral.server}:
+        case.attempts.append(Attempt(referral.steered_to, RetryReason.FAILED))
+
+
+async def _select(case: Case) -> Instruction:
+    try:
+        await selection.select(case)
+    except Unavailable as refusal:
+        return Instruction(refusal=str(refusal))
+    except selection.Exhausted:
+        return Instruction(action=Action.EXHAUSTED)
+    is_advised = case.ahead == parse_advice(case.referral.tried).server
+    chosen = Instruction(ahead=case.ahead or "-", steered_to=case.ahead if is_advised else "")
+    return steps.with_variables(case, chosen)
+
+
+async def _find_own_node(case: Case) -> Instruction:
+    await case.find_own_node()
+    return steps.with_variables(case, Instruction())
+
+
+async def _after_fault(case: Case) -> Instruction | None:
+    fault = RetryReason(case.referral.fault)
+    if node := faults.node_after(case, fault):
+        return await steps.take(case, Step(fault, Advice(node.server)))
+    return await history.await_history(case) if fault is RetryReason.PRUNED else None
+
+
+async def _after_lookup(case: Case) -> Instruction | None:
+    return (
+        await history.find_old_item(case) or await lookups.search(case) or await history.await_history(case)
+    )
+
+
+async def _after_range(case: Case) -> Instruction | None:
+    if not case.has_block(case.referral.server):
+        gap: Advice | None = Advice()
+    else:
+        gap = await logs.find_gap(case)
+    if gap is None:
+        return None
+    refusal = logs.NOT_INDEXED if case.indexed else blocks.no_block(case.required_block)
+    if not case.referral.is_repeatable:
+        return steps.refuse(refusal)
+    return await steps.take(case, Step(RetryReason.OLDER, gap, refusal))
+
+
+async def _after_older(case: Case) -> Instruction:
+    referral = case.referral
+    # Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
+    if not referral.is_rechecked and await floors.close_reads(case, referral.server):
+        return Instruction(action=Action.RECHECK)
+    attempt = Attempt(referral.server, RetryReason.OLDER)
+    if not faults.allows_another([*case.attempts, attempt], referral.retries):
+        return steps.refuse(floors.no_floor(case))
+    if not case.responder.is_trusted and not faults.has_discarded_response(case.attempts):
+        case.own = OwnNode(case.responder.id, 0, referral.server)  # load balancing has chosen it
+    if lookups.has_found_more(case):
+        return await lookups.settle_branches(case)
+    node = await (
+        floors.await_floor(case, HURRIED_LOOKS) if referral.is_hurried else floors.await_floor(case)
+    )
+    if node is None:
+        return (
+            Instruction(action=Action.DEFER) if referral.is_hurried else steps.refuse(floors.no_floor(case))
+        )
+    # A node that has not found more than the first one is not asked for the item again.
+    is_search = (
+        any(each.reason is RetryReason.BEHIND for each in case.attempts) and node.server != referral.server
+    )
+    reason = RetryReason.BEHIND if is_search else RetryReason.OLDER
+    return await steps.take(case, Step(reason, Advice(node.server), floors.no_floor(case)))
+
+
+async def _after_resent_transaction(case: Case) -> Instruction | None:
+    """An error such as "nonce too low" may also concern another transaction, so the node is asked for this one."""
+    referral = case.referral
+    if not referral.transaction_lookup:
+        return None
+    body = encode_call(referral.transaction_lookup, [referral.resent])
+    request = NodeRequest(body=body, headers=form_headers(referral))
+    response = await case.read({SERVER: referral.server}, request, TRANSACTION_TIMEOUT)
+    result = json_field(response.body or b"", "result") if response else None
+    is_found = isinstance(result, dict) and referral.resent.encode() in to_bytes(result).lower()
+    return Instruction(action=Action.CONFIRM) if is_found else None
+
+
+_POLICIES: dict[Cause, Callable[[Case], Awaitable[Instruction | None]]] = {
+    Cause.UNDECIDED: _select,
+    Cause.OWN_NODE: _find_own_node,
+    Cause.FAULT: _after_fault,
+    Cause.LOOKUP: _after_lookup,
+    Cause.HISTORY: history.read_from_history,
+    Cause.RANGE: _after_range,
+    Cause.OLDER: _after_older,
+    Cause.TRANSACTION: _after_resent_transaction,
+}

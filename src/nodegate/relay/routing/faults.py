@@ -1,0 +1,81 @@
+"""Policy: after a node's fault, which node gets the request next, and whether any does. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Attempt
+from nodegate.haproxy.contract.referrals import Flag
+from nodegate.relay.routing.case import Case
+from nodegate.relay.routing.record import Node
+
+MAX_NODES = {
+    RetryReason.INTERNAL: 2,  # the call may be what crashes them
+    RetryReason.MISSING: 3,
+    RetryReason.PRUNED: 3,
+    RetryReason.UNSUPPORTED: 3,
+    RetryReason.REFUSED: 3,
+    RetryReason.BEHIND: 3,
+    RetryReason.ELSEWHERE: 6,
+}
+"""Nodes that may fail one request for the same reason."""
+
+MAX_OLDER = 4
+"""Responses to one request that may be discarded as older. They do not count as retries: none may reach the client."""
+
+TRANSPORT = frozenset({RetryReason.FAILED, RetryReason.BROKEN})
+"""These say nothing about the call, so only the pool's `retries` limits them, and any node may get the next attempt."""
+
+BLAMELESS = frozenset(
+    {
+        RetryReason.ELSEWHERE,
+        RetryReason.BEHIND,
+        RetryReason.OLDER,
+        RetryReason.PRUNED,
+        RetryReason.UNSUPPORTED,
+    }
+)
+"""A retry after these is no error of the node."""
+
+
+def allows_another(attempts: Sequence[Attempt], retries: int) -> bool:
+    """Whether an attempt may follow these discarded ones."""
+    reason = attempts[-1].reason
+    older = sum(each.reason is RetryReason.OLDER for each in attempts)
+    if reason is RetryReason.OLDER:
+        return older <= MAX_OLDER
+    # If the node that a retry was meant for is dead, HAProxy may return to the first one. That is no further node.
+    alike = {each.server for each in attempts if each.reason is reason}
+    return len(attempts) - older <= retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
+
+
+def has_discarded_response(attempts: Iterable[Attempt]) -> bool:
+    return any(each.reason not in TRANSPORT for each in attempts)
+
+
+def candidates(case: Case, *, may_return: bool = False, takes_third_party: bool = False) -> list[Node]:
+    """The untried nodes that load balancing may choose and that can serve the request, best first. A third party could
+    invent a result where correct nodes fail. With `may_return`, a node that was only behind counts as untried."""
+    nodes = [
+        node
+        for node in case.members.values()
+        if node.has(Flag.BALANCED) and node.server != case.referral.server and case.can_serve(node.server)
+        if node.is_trusted or takes_third_party
+        if not (case.has_failed(node.server) if may_return else case.is_tried(node.server))
+    ]
+    return sorted(nodes, key=lambda node: not node.has_floor)
+
+
+def node_after(case: Case, fault: RetryReason) -> Node | None:
+    """The node for the attempt after the present response, which has this fault."""
+    if not allows_another([*case.attempts, Attempt(case.referral.server, fault)], case.referral.retries):
+        return None
+    nodes = candidates(case)
+    if fault is RetryReason.PRUNED:
+        nodes.sort(key=lambda node: not node.has(Flag.LEAST_PRUNED))
+    if (
+        not nodes and fault not in BLAMELESS
+    ):  # the "not found" of a node that was only behind is better than an error
+        nodes = candidates(case, may_return=True)
+    return nodes[0] if nodes else None

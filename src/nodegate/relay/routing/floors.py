@@ -1,0 +1,179 @@
+"""Policy: a client's request waits briefly for a node that has everything that the client has seen.
+
+`guard/chain/floors.zig` has the rule. This gathers the evidence that the guard lacks, by asking nodes for their heads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case
+from nodegate.relay.routing.record import Node
+
+MAX_ASKS = 3
+"""Nodes per look."""
+
+THIRD_PARTY_LOOKS = 5
+"""Until a trusted node serves in place of a third party that lags: 0.4 s."""
+
+CLOSE_ROUNDS = 2
+"""A head does not count if a reorg of its node is found meanwhile, and the chosen node may change."""
+
+RELEASE_STEPS = 3
+"""See `Floor.release` in floors.zig."""
+
+_PATIENT_LOOKS = 2
+"""These ask only for the floor's block, and give nothing up."""
+
+
+def no_floor(case: Case) -> str:
+    return f"no node has caught up with block {case.record.height}, which you have seen, try again soon"
+
+
+def usable_nodes(case: Case) -> list[Node]:
+    """The lane's nodes that may serve the request: the client's own and the trusted ones, unless it is pinned."""
+    pinned = case.referral.pinned
+    return [
+        node
+        for node in case.record.by_floor
+        if node.is_reachable and node.is_up and node.server not in case.unindexed
+        if (node.server == pinned if pinned else node.is_trusted or _is_home(case, node))
+    ]
+
+
+def home_of(case: Case) -> Node | None:
+    """The client's own node, if it is usable and has not failed the request."""
+    homes = (node for node in usable_nodes(case) if _is_home(case, node))
+    return next((node for node in homes if not case.has_failed(node.server)), None)
+
+
+def all_have_floor(case: Case) -> bool:
+    return all(node.has_floor for node in usable_nodes(case) if node.is_preferred)
+
+
+def has_working_node(case: Case) -> bool:
+    return any(not case.has_failed(node.server) for node in usable_nodes(case))
+
+
+def best_node(case: Case) -> Node | None:
+    """A node that has the floor: the client's own, else one that it has just read from, else one that is not a backup. One
+    that has failed the request comes last."""
+    if (home := home_of(case)) and home.has_floor:
+        return home
+    having = [node for node in _rotated(usable_nodes(case), case.turn) if node.has_floor]
+    return min(
+        having,
+        key=lambda node: (case.has_failed(node.server), not node.is_open, not node.is_preferred),
+        default=None,
+    )
+
+
+async def close_reads(case: Case, chosen: str = "") -> bool:
+    """Ask the nodes with open reads for their heads, except `chosen`, which cannot have gone back. True if there were any."""
+    servers = [node.server for node in case.record.by_floor if node.is_open and node.server != chosen]
+    for server in servers:
+        if (await case.ask(server)).height is None:
+            await case.report_unreachable(server)
+    return bool(servers)
+
+
+async def with_floor(case: Case, servers: Sequence[str]) -> list[str]:
+    """Those of the servers that have the floor. They are asked if none is known to."""
+    if not case.ticket:
+        return list(servers)
+
+    def among(*, has_floor: bool) -> list[str]:
+        nodes = (node for node in usable_nodes(case) if node.server in servers)
+        return [node.server for node in nodes if node.has_floor is has_floor]
+
+    case.name(servers)
+    if not {node.server for node in case.record.by_floor}.issuperset(servers):
+        await case.refresh()
+    if among(has_floor=True) or not among(has_floor=False):
+        return among(has_floor=True)
+    await close_reads(case)
+    await _probe_all(case, among(has_floor=False)[:MAX_ASKS], case.record.height)
+    case.ticket = case.record.ticket
+    return among(has_floor=True)
+
+
+async def await_floor(case: Case, looks: int = len(LOOK_DELAYS)) -> Node | None:
+    """A node with the floor, if there is one within this many looks. One that has failed the request is taken only at the
+    last of them. Renews the ticket."""
+    deadline = case.gateway.now() + LOOK_DEADLINE
+    node = None
+    for look, delay in enumerate(LOOK_DELAYS[:looks]):
+        await case.pause(delay)
+        needs_home = _needs_home(case, look)
+        # If the floor is an orphan, only a higher head shows that a node has passed it.
+        asks_for_head = look >= _PATIENT_LOOKS and look % 2 == 0
+        servers = _servers_to_ask(case, look, only_preferred=look == 0 or needs_home)
+        await _probe_all(case, servers, None if asks_for_head else case.record.height)
+        node = await _best_after_closing(case)
+        if look >= _PATIENT_LOOKS:
+            node = node or await _best_after_release(case)
+        if case.gateway.now() > deadline or (node and _is_final(case, node, needs_home=needs_home)):
+            break
+    case.ticket = case.record.ticket
+    return node
+
+
+def _is_home(case: Case, node: Node) -> bool:
+    return node.id == case.own.id if case.own else node.is_home
+
+
+def _rotated(nodes: list[Node], turn: int) -> list[Node]:
+    start = turn % len(nodes) if nodes else 0
+    return nodes[start:] + nodes[:start]
+
+
+def _needs_home(case: Case, look: int) -> bool:
+    """Read-your-writes: other nodes may lack the client's write, so they serve only if its own does not catch up."""
+    if (home := home_of(case)) is None:
+        return False
+    is_last = look == len(LOOK_DELAYS) - 1
+    return (case.record.is_writing and not is_last) or (not home.is_trusted and look < THIRD_PARTY_LOOKS)
+
+
+def _is_final(case: Case, node: Node, *, needs_home: bool) -> bool:
+    if needs_home and not _is_home(case, node):
+        return False
+    return not (case.has_failed(node.server) and has_working_node(case))
+
+
+def _servers_to_ask(case: Case, look: int, *, only_preferred: bool) -> list[str]:
+    """The client's own node, or those that load balancing may choose. Others only if none has the floor."""
+    home = home_of(case)
+    if home and (home.has_floor or only_preferred):
+        return [] if home.has_floor else [home.server]
+    lacking = (node for node in _rotated(usable_nodes(case), case.turn + look) if not node.has_floor)
+    return [node.server for node in lacking if node.is_preferred or not only_preferred][:MAX_ASKS]
+
+
+async def _probe_all(case: Case, servers: Sequence[str], height: int | None) -> None:
+    """Concurrent reports may overtake each other, so the record is read once more."""
+    before = case.record
+    await asyncio.gather(*(case.probe(server, height) for server in servers))
+    if len(servers) > 1 or (servers and case.record is before):
+        await case.refresh()
+
+
+async def _best_after_closing(case: Case) -> Node | None:
+    node = best_node(case)
+    # Load balancing is then about to choose the client's node, so no read may stay open.
+    is_balanced = home_of(case) is None and all_have_floor(case)
+    for _ in range(CLOSE_ROUNDS):
+        if not await close_reads(case, node.server if node and not is_balanced else ""):
+            break
+        node = best_node(case)
+    return node
+
+
+async def _best_after_release(case: Case) -> Node | None:
+    for _ in range(RELEASE_STEPS):
+        if case.record.is_held:
+            break
+        await case.refresh(release=True)
+        if node := best_node(case):
+            return node
+    return None

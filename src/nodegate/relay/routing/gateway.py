@@ -1,0 +1,142 @@
+"""The routing policies' I/O, over HAProxy's sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from http import HTTPStatus
+
+from nodegate.common.model.call_stats import CallOutcome
+from nodegate.common.model.node_errors import Classification
+from nodegate.common.model.trust import Trust
+from nodegate.haproxy.contract import referrals
+from nodegate.haproxy.contract.decision import BatchCall
+from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, REFERRAL
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.contract.referrals import RECORD_PATH, RecordQuery, RecordText, Referral
+from nodegate.relay.billing import Bill
+from nodegate.relay.guards import Guards
+from nodegate.relay.http.client import Client
+from nodegate.relay.http.messages import Content, Fields
+from nodegate.relay.members import MembersFile
+from nodegate.relay.memory.budget import MemoryBudget, OverBudget
+from nodegate.relay.requests.bodies import CHUNK_BYTES
+from nodegate.relay.requests.executor import Executor, Job
+from nodegate.relay.requests.sender import parse_heights
+from nodegate.relay.routing.ports import NodeRequest, Response
+from nodegate.relay.subscriptions.block_logs import IndexState
+from nodegate.relay.subscriptions.log_index import NodeIndex
+
+MAX_BODY_BYTES = 2**20
+"""Of a referral, a record or a block without its transactions' bodies."""
+
+LOG_CHECK_TIMEOUT = 10.0
+
+
+async def read_whole(content: Content) -> bytes:
+    """Raises OSError, also if the body is too large."""
+    if (body := content.read_if_complete(MAX_BODY_BYTES)) is not None:
+        return body
+    parts = bytearray()
+    while await content.read_into(parts, CHUNK_BYTES):
+        if len(parts) > MAX_BODY_BYTES:
+            raise ConnectionAbortedError("the body is too large")
+    return bytes(parts)
+
+
+class HaproxyGateway:
+    """Implements `ports.Gateway`. `calls` is the client for that frontend."""
+
+    def __init__(self, paths: Paths, calls: Client, budget: MemoryBudget, guards: Guards) -> None:
+        self._calls = calls
+        self._reads = Client(paths.reads_socket)
+        self._main_process = Client(paths.subscriptions_socket)
+        self._budget = budget
+        self._guards = guards
+        self._members = MembersFile(paths.members)
+
+    def close(self) -> None:
+        self._reads.close()
+        self._main_process.close()
+
+    def now(self) -> float:
+        return asyncio.get_running_loop().time()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def read_record(self, query: RecordQuery) -> RecordText:
+        fields = [("host", "reads"), (REFERRAL, "1")]
+        response = await _exchange(self._reads, "POST", RECORD_PATH, fields, referrals.encode(query))
+        if response.status != HTTPStatus.OK or response.body is None:
+            raise ConnectionRefusedError(f"HAProxy has no lane {query.backend}")
+        return referrals.decode(response.body, RecordText)
+
+    async def call(
+        self, pool: str, request: NodeRequest, node: Mapping[str, str], within: float
+    ) -> Response | None:
+        fields = {"host": "reads", POOL: pool, CLIENT: "127.0.0.1", **dict(request.headers), **node}
+        method = "POST" if request.body else "GET"
+        try:
+            async with asyncio.timeout(within):
+                return await _exchange(self._reads, method, request.target, fields.items(), request.body)
+        except OSError:
+            return None
+
+    async def log_states(self, pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
+        fields = [("host", "relay"), (POOL, pool), (LOG_INDEX, " ".join([block, *servers]))]
+        try:
+            async with asyncio.timeout(LOG_CHECK_TIMEOUT):
+                response = await _exchange(self._main_process, "GET", "/", fields, b"")
+        except OSError:
+            return None
+        if response.status != HTTPStatus.OK:
+            return None
+        lines = (line.split(" ") for line in response.start.decode().splitlines())
+        return {
+            server: NodeIndex(IndexState(state), int(height), name) for state, height, name, server in lines
+        }
+
+    async def execute(self, referral: Referral, job: Job) -> Response | None:
+        with self._budget.reserve(referral.client) as reservation, Bill(referral.pool) as bill:
+            executor = Executor(self._calls, reservation, bill, lambda: self._guards.for_pool(referral.pool))
+            try:
+                response = await executor.run(job)
+            except (OSError, OverBudget):
+                return None
+            with response:
+                if PICK in response.headers:  # the lane has no further node
+                    return None
+                fits = response.rest is None and len(response.body) <= referral.max_reply_bytes
+                start = bytes(response.body[: referral.max_reply_bytes])
+                return _response(response.status, response.headers, start, is_whole=fits)
+
+    def classify(self, pool: str, status: int, body: bytes) -> Classification:
+        guard = self._guards.for_pool(pool)
+        return guard.classify(status, body) if guard else Classification(outcome=CallOutcome.OK)
+
+    def calls_in(self, referral: Referral) -> Sequence[BatchCall]:
+        guard = self._guards.for_pool(referral.pool)
+        heights = parse_heights(referral.heights)
+        return guard.validate_calls((), referral.body or b"", heights=heights) if guard else ()
+
+    def policy_of(self, pool: str) -> str:
+        return self._guards.policy_of(pool)
+
+    def trust(self, pool: str) -> Trust:
+        return self._members.of(pool).trust
+
+
+async def _exchange(client: Client, method: str, target: str, fields: Fields, body: bytes) -> Response:
+    """For requests that change nothing, so one that has met a closing connection is sent again. Raises OSError."""
+    try:
+        reply = await client.request(method, target, fields, body, reuse=True)
+    except ConnectionResetError:
+        reply = await client.request(method, target, fields, body, reuse=False)
+    with reply:
+        return _response(reply.status, reply.headers, await read_whole(reply.content), is_whole=True)
+
+
+def _response(status: int, headers: Mapping[str, str], start: bytes, *, is_whole: bool) -> Response:
+    number, server, *_ = [*headers.get(ANSWERED, "").split(" "), ""]
+    return Response(status, headers, start, is_whole, int(number) if number.isdecimal() else 0, server)

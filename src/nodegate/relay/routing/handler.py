@@ -1,0 +1,43 @@
+"""Serves the referrals of HAProxy's lanes."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+from nodegate.haproxy.contract import referrals
+from nodegate.haproxy.contract.referrals import Referral
+from nodegate.relay.http.server import Request
+from nodegate.relay.routing.case import Case, Recent
+from nodegate.relay.routing.decide import decide
+from nodegate.relay.routing.gateway import HaproxyGateway, read_whole
+
+MAX_BYTES = 16 * 2**20
+"""For the referrals in flight. It is apart from the clients' memory budget, so that these cannot prevent a failover."""
+
+OVERHEAD_BYTES = 16_384
+"""Counted for each: its task, its connections and its record."""
+
+
+class Referrals:
+    def __init__(self, gateway: HaproxyGateway) -> None:
+        self._gateway = gateway
+        self._recent = Recent()
+        self._used_bytes = 0
+
+    def close(self) -> None:
+        self._gateway.close()
+
+    async def handle(self, request: Request) -> None:
+        """Without an instruction, the lane does what it can by itself."""
+        size = OVERHEAD_BYTES + 2 * (request.content_length or 0)
+        if self._used_bytes + size > MAX_BYTES:
+            return await request.respond(HTTPStatus.TOO_MANY_REQUESTS, {})
+        self._used_bytes += size
+        try:
+            referral = referrals.decode(await read_whole(request.content), Referral)
+            instruction = await decide(Case(referral, self._gateway, self._recent))
+        except OSError:
+            return await request.respond(HTTPStatus.BAD_GATEWAY, {})
+        finally:
+            self._used_bytes -= size
+        return await request.respond(HTTPStatus.OK, {}, referrals.encode(instruction))

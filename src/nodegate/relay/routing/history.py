@@ -1,0 +1,127 @@
+"""Policy: a pruned node's "not found" proves nothing, so the least-pruned nodes are asked."""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.lanes import HISTORY_LANE
+from nodegate.common.model.node_errors import ErrorClass
+from nodegate.haproxy.contract.attempts import Advice, Attempt
+from nodegate.haproxy.contract.headers import PICK, SOURCE
+from nodegate.haproxy.contract.referrals import NOT_FOUND, Action, Flag, Instruction
+from nodegate.relay.jsonrpc import json_object, to_bytes
+from nodegate.relay.requests import iri_transactions
+from nodegate.relay.routing import faults, steps
+from nodegate.relay.routing.case import LOOK_DELAYS, Case
+from nodegate.relay.routing.steps import Step
+
+NO_HISTORY = "the nodes with the oldest data are unavailable, try again later"
+TOO_LARGE = "the response from a node with longer history is too large, request less data at once"
+
+_NOT_FOUND = re.compile(NOT_FOUND.encode())
+_LACKS_DATA = frozenset({ErrorClass.NOT_FOUND, ErrorClass.MISSING, ErrorClass.PRUNED})
+
+_IN_HISTORY_LANE = Advice(lane=HISTORY_LANE)
+
+
+# Methods with `history`
+
+
+async def read_from_history(case: Case) -> Instruction | None:
+    """The instruction for a "not found" of such a method; None if the least-pruned nodes lack the item too."""
+    referral = case.referral
+    if referral.referred or not _is_not_found(case, referral.status, referral.text):
+        return None
+    if referral.text.startswith(b'{"trytes"'):
+        return await _fill_transactions(case)
+    case.discard(RetryReason.BEHIND)
+    response = await steps.execute(case, _IN_HISTORY_LANE)
+    if (
+        response is None
+        or not steps.is_result(response)
+        or _is_not_found(case, response.status, response.start)
+    ):
+        return None
+    return steps.deliver(case, Step(RetryReason.BEHIND, _IN_HISTORY_LANE, TOO_LARGE), response)
+
+
+def _is_not_found(case: Case, status: int, text: bytes) -> bool:
+    if status != HTTPStatus.OK or case.referral.verb != "POST":
+        return status == HTTPStatus.NOT_FOUND
+    if _NOT_FOUND.search(text):
+        return True
+    return (
+        b'"error"' in text
+        and case.gateway.classify(case.referral.pool, status, text).error_class in _LACKS_DATA
+    )
+
+
+async def _fill_transactions(case: Case) -> Instruction | None:
+    """IRI does not report its history, so one node after another is asked for the transactions that are still missing."""
+    referral = case.referral
+
+    async def fetch(body: bytes, pick: str) -> iri_transactions.Fetched | None:
+        response = await steps.execute(case, _IN_HISTORY_LANE, body, **{PICK: pick})
+        return response and (response.headers.get(SOURCE, ""), response.body or b"")
+
+    others = (node for node in case.members.values() if node.server != referral.server)
+    picks = [f"0 0 ={node.server}" for node in others if node.has(Flag.IN_HISTORY) and node.is_trusted]
+    trust = case.gateway.trust(referral.pool)
+    call = json_object(referral.body or b"")
+    transactions = await iri_transactions.completed(call, referral.text, picks, fetch, trust)
+    if transactions is None:
+        return None
+    # The first node's transactions stay, which no other node vouches for.
+    text = to_bytes(json_object(referral.text) | {"trytes": transactions})
+    return Instruction(
+        action=Action.RESPOND, status=HTTPStatus.OK, headers="content-type: application/json\n", text=text
+    )
+
+
+# Lookups by hash in a pool of unequal nodes: see `haproxy/config/retries/pruned.py`
+
+
+async def find_old_item(case: Case) -> Instruction | None:
+    """The instruction for a pruned node's "not found"; None if it is not pruned, or a least-pruned one lacks the item too."""
+    if not case.referral.lacks_old_item or case.responder.has(Flag.LEAST_PRUNED) or _lacking_member(case):
+        return None
+    attempt = Attempt(case.referral.server, RetryReason.BEHIND)
+    members = [node for node in faults.candidates(case) if node.has(Flag.LEAST_PRUNED)]
+    if not members or not faults.allows_another([*case.attempts, attempt], case.referral.retries):
+        return steps.refuse(NO_HISTORY)
+    return await steps.take(case, Step(RetryReason.BEHIND, Advice(members[0].server), NO_HISTORY))
+
+
+async def await_history(case: Case) -> Instruction | None:
+    """Ask a least-pruned node again once it has caught up with the nodes that cannot serve the call. None unless its
+    "not found" is in doubt for that reason."""
+    referral = case.referral
+    is_pruned = referral.fault == RetryReason.PRUNED
+    unable = [each.server for each in case.attempts if each.reason is RetryReason.PRUNED]
+    if is_pruned:
+        member = _lacking_member(case)
+        unable.append(referral.server)
+    else:
+        is_first = bool(unable) and case.attempts[-1].server != referral.server and not _lacking_member(case)
+        is_member = case.responder.has(Flag.LEAST_PRUNED)
+        member = referral.server if is_first and is_member and referral.alternatives else ""
+    if not member or not referral.lookups:
+        return None
+    newest = max([(await case.ask(server)).height or 0 for server in unable])
+    refusal = f"the nodes with the oldest data have not caught up with block {newest}, try again soon"
+    for delay in LOOK_DELAYS:
+        await case.pause(delay)
+        if (height := (await case.ask(member)).height) is None:
+            break
+        if height >= newest:
+            reason = RetryReason.PRUNED if is_pruned else RetryReason.BEHIND
+            return await steps.take(case, Step(reason, Advice(member), refusal))
+    return steps.refuse(refusal)
+
+
+def _lacking_member(case: Case) -> str:
+    """A least-pruned node that has not found the item."""
+    lacking = (case.members.get(each.server) for each in case.attempts if each.reason is RetryReason.BEHIND)
+    return next((node.server for node in lacking if node and node.has(Flag.LEAST_PRUNED)), "")

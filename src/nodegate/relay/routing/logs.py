@@ -1,0 +1,331 @@
+"""Policy: a call for logs avoids the nodes that have a new block, but have not yet indexed all of its logs.
+
+`subscriptions/log_index.py` checks the nodes. The response is checked again, because a reorg or a new block may come between."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from nodegate.haproxy.contract.attempts import Advice
+from nodegate.relay.routing import floors
+from nodegate.relay.routing.blocks import lane_nodes
+from nodegate.relay.routing.case import Case, Unavailable
+from nodegate.relay.subscriptions.block_logs import IndexState
+from nodegate.relay.subscriptions.log_index import NodeIndex
+
+NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
+
+RECENT_BLOCKS, RECENT_FINAL_BLOCKS = 128, 16
+"""Older blocks count as indexed."""
+
+MAX_NODES = 16
+
+RETRY_DELAYS = (0.1, 0.1, 0.2, 0.2, 0.4, 0.5, 0.5, 0.5)
+DEADLINE = 2.5
+NODE_TIMEOUT = 2.0
+
+REUSE = 0.1
+"""Seconds for which a check holds for further requests, unless a late node was seen."""
+
+REPEATABLE_REUSE = 10.0
+"""The same where a reorg only causes a repeat."""
+
+LATEST = "latest"
+
+FIXED, REORG, NEW = "fixed", "reorg", "new"
+"""What can change a range's last block after the check: nothing, a reorg, or also a new block."""
+
+States = Mapping[str, NodeIndex]
+
+_BLOCK_HASH = re.compile(rb'"blockHash"\s*:\s*"(0x[0-9a-fA-F]+)"')
+_OPEN_RANGE = re.compile(rb'"toBlock"\s*:\s*"latest"')
+_BLOCK_NUMBER = re.compile(rb'"blockNumber"\s*:\s*"0x([0-9a-fA-F]+)"')
+
+_USABLE = frozenset({IndexState.INDEXED, IndexState.UNKNOWN})
+
+
+class Check(NamedTuple):
+    """The nodes' `states` for `block`, which is a number, a hash or `LATEST`. `end` is `FIXED`, `REORG` or `NEW`, or the
+    block's hash if the call names one."""
+
+    block: str
+    end: str
+    states: dict[str, NodeIndex]
+
+
+# Before the attempt
+
+
+async def await_logs(case: Case) -> None:
+    """While some node is late, set `case.ahead` to one that is not. Raises Unavailable."""
+    if (last := _last_block(case)) is None:
+        return
+    block, end = last
+    deadline = case.gateway.now() + DEADLINE
+    await case.find_own_node()
+    for delay in RETRY_DELAYS:
+        if (awaited := await _route(case, block, end)) is None:
+            return
+        block = awaited
+        if case.gateway.now() + delay > deadline:
+            break
+        await case.pause(delay)
+    raise Unavailable(NOT_INDEXED)
+
+
+def _last_block(case: Case) -> tuple[str, str] | None:
+    """`Check.block` and `Check.end` for the request; None if its blocks are old."""
+    body = case.referral.body or b""
+    height = case.required_block
+    is_open = case.decision.is_batch and (b'"blockHash"' in body or _OPEN_RANGE.search(body))
+    if height is None or is_open:
+        return LATEST, _block_hash(case) or NEW
+    head, *_, final, _, _ = map(int, case.referral.heights.split("|"))
+    if height <= head - (RECENT_FINAL_BLOCKS if height <= final else RECENT_BLOCKS):
+        return None
+    return hex(height), FIXED if height <= final else _block_hash(case) or REORG
+
+
+def _block_hash(case: Case) -> str:
+    """The hash of the only block whose logs the request reads, if it names one."""
+    body = case.referral.body or b""
+    if case.decision.is_batch:
+        _, *calls = body.split(f'"{case.referral.logs_method}"'.encode())
+        body = calls[0].partition(b"}")[0] if len(calls) == 1 else b""
+    found = _BLOCK_HASH.search(body)
+    return found[1].decode() if found else ""
+
+
+async def _route(case: Case, block: str, end: str) -> str | None:
+    """None if the request can go; otherwise the block to wait for, since `LATEST` moves on."""
+    servers = [node.server for node in lane_nodes(case)]
+    if not servers or await _stays_with_own_node(case, block, end):
+        return None
+    states = await _check(case, block, end, servers[:MAX_NODES])
+    if states is None:
+        return block if _has_late_nodes(case) or case.record.text.has_checked_logs else None
+    if block == LATEST and _is_hash(end) and (_has_late_nodes(case) or case.attempts or _is_new(states, end)):
+        return await _route(case, end, end)
+    _keep(case, Check(block, end, states))
+    others = [server for server, index in states.items() if index.state not in _USABLE]
+    if not others and not _has_unchecked_nodes(case):
+        return None
+    if usable := await floors.with_floor(case, _indexed(case, states)):
+        case.unindexed = set(others)
+        if case.ahead not in usable:
+            case.ahead = case.own.server if case.own and case.own.server in usable else random.choice(usable)
+        return None
+    if late := [index.height for index in states.values() if index.state is IndexState.LATE]:
+        return hex(max(late)) if block == LATEST else block
+    return block if _has_slow_node(states) and _has_late_nodes(case) else None
+
+
+async def _stays_with_own_node(case: Case, block: str, end: str) -> bool:
+    """True if the request goes to a node that is known in advance, and that has the logs. In a large pool or one with third
+    parties, the few other nodes that would be checked are then spared a check for each call."""
+    server = case.own.server if case.own else _chosen_server(case)
+    node = case.record.nodes.get(server)
+    if node is None or not node.is_up or case.ahead not in {"", server}:
+        return False
+    block = end if block == LATEST and _is_hash(end) else block
+    states = await _check(case, block, end, [server])
+    if states is None or not _indexed(case, states):
+        return False
+    _keep(case, Check(block, end, states))
+    return True
+
+
+def _chosen_server(case: Case) -> str:
+    """In a large pool, the node that the request is about to go to; none for a client that is new, or spread over the nodes."""
+    if not _has_unchecked_nodes(case):
+        return ""
+    home_id = case.record.text.home_id if case.referral.affinity else 0
+    homes = (node.server for node in case.record.nodes.values() if node.id == home_id)
+    return case.referral.pinned or case.ahead or next(homes, "")
+
+
+async def _check(case: Case, block: str, end: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
+    """Like `_states`, unless these nodes have just been checked."""
+    pool = case.referral.pool
+    query = (block, *servers)
+    if (last := case.recent.log_checks.get(pool)) and last[0] == query and not _has_late_nodes(case):
+        _, checked_at, states = last
+        is_recent = case.gateway.now() - checked_at < _reuse_seconds(case, block, end, states)
+        if is_recent and not (block == LATEST and await case.any_node_has(_newest(states) + 1)):
+            return states
+    if (fresh := await _states(case, block, servers)) is not None:
+        case.recent.log_checks[pool] = (query, case.gateway.now(), fresh)
+    return fresh
+
+
+def _reuse_seconds(case: Case, block: str, end: str, states: States) -> float:
+    """If all nodes have indexed the block with its number, only a reorg can change that. The response's check finds it, and
+    the executor then repeats the request."""
+    if case.attempts:
+        return 0.0
+    if not _is_first_of_executor(case) or end != REORG or not states:
+        return REUSE
+    is_settled = all(
+        index.state is IndexState.INDEXED and hex(index.height) == block and index.hash != "-"
+        for index in states.values()
+    )
+    return REPEATABLE_REUSE if is_settled else REUSE
+
+
+def _keep(case: Case, check: Check) -> None:
+    if check.states:
+        case.indexed = msgspec.json.encode(check).decode()
+
+
+def _indexed(case: Case, states: States) -> list[str]:
+    complete = (server for server, index in states.items() if index.state is IndexState.INDEXED)
+    return [server for server in complete if case.has_block(server)]
+
+
+def _is_new(states: States, block_hash: str) -> bool:
+    """True if the block is the head of some nodes. The others may import it before they get the request."""
+    return len({index.hash == block_hash.lower() for index in states.values()}) > 1
+
+
+def _has_unchecked_nodes(case: Case) -> bool:
+    return case.record.text.lane_size > MAX_NODES and not case.record.text.has_third_parties
+
+
+# After the attempt
+
+
+async def find_gap(case: Case) -> Advice | None:
+    """None if the response has all logs; otherwise the advice for a repeat."""
+    if not case.indexed:
+        return None
+    check = msgspec.json.decode(case.indexed, type=Check)
+    index = await _index_at_response(case, check)
+    gap = Advice() if index is None else await _gap_since(case, check, index)
+    if gap is not None:
+        case.recent.log_checks.pop(case.referral.pool, None)
+    return gap
+
+
+async def _index_at_response(case: Case, check: Check) -> NodeIndex | None:
+    """The state of the responding node when it had the request; None if that cannot be known."""
+    server = case.referral.server
+    block = check.block
+    index = check.states.get(server)
+    if _is_hash(check.end) and block == LATEST and _may_have_lacked_block(case, check, index):
+        block = check.end
+        if index and index.state is IndexState.INDEXED:
+            index = NodeIndex(IndexState.ABSENT)
+    # A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
+    if index is None or index.state is IndexState.ABSENT:
+        can_repeat = _is_first_of_executor(case) or (index is not None and _has_executor(case))
+        if (states := await _states(case, block, [server])) is None:
+            return None
+        index = states.get(server, NodeIndex(IndexState.SLOW))
+        if index.state is IndexState.INDEXED and can_repeat:  # perhaps only since its response
+            return None
+    if index.state is IndexState.SLOW and not _has_late_nodes(case):
+        await _states(case, block, [server])  # the check may be about to find the first late node
+    return index
+
+
+async def _gap_since(case: Case, check: Check, index: NodeIndex) -> Advice | None:
+    server = case.referral.server
+    if index.state is not IndexState.INDEXED:
+        is_doubted = server in case.unindexed or (index.state is IndexState.SLOW and _has_late_nodes(case))
+        is_complete = index.state is IndexState.UNKNOWN or (
+            index.state is not IndexState.LATE and not is_doubted
+        )
+        return None if is_complete else Advice()
+    if check.end == FIXED or _is_hash(check.end) or index.hash == "-":
+        return None
+    if check.end == NEW:
+        if gap := await _late_new_block(case, index.height):
+            return gap
+    elif index.height < int(check.block, 16):  # the last height had no block, but a reorg may have filled it
+        now = (await _states(case, check.block, [server]) or {}).get(server)
+        if now is None or now.hash != index.hash:
+            return Advice()
+    # This also shows the guard which branch the logs are from, if they are too long for it to see.
+    body = (await case.ask(server, index.height, NODE_TIMEOUT)).body
+    is_same_block = not _has_late_nodes(case) if body is None else index.hash.lower().encode() in body.lower()
+    return None if is_same_block else Advice()
+
+
+def _may_have_lacked_block(case: Case, check: Check, index: NodeIndex | None) -> bool:
+    """For a call by hash, of which only the heads were checked. A slow node's head is unknown."""
+    if index is None or index.state is not IndexState.INDEXED:
+        return True
+    if index.height >= _newest(check.states) and not _has_slow_node(check.states):
+        return False
+    newest = None if case.decision.is_batch else _newest_in_response(case)
+    return not newest or newest > index.height
+
+
+async def _late_new_block(case: Case, height: int) -> Advice | None:
+    """The advice if the node may have added a part of the logs of a block that it imported after the check of `height`.
+    Adding none of them is correct, unless the client has seen that block."""
+    server = case.referral.server
+    seen = case.record.text.seen
+    if (newest := _newest_in_response(case)) is not None and max(newest, seen) <= height:
+        return None
+    if (states := await _states(case, LATEST, [server])) is None:
+        return Advice()  # the relay has died, perhaps before it could find the first late node
+    head = states[server].height if server in states else 0
+    # The first late index may be complete again by now, and so stay unknown.
+    if head == height or not (_has_late_nodes(case) or _is_first_of_executor(case)):
+        return None
+    return Advice(head=head if head >= seen else 0)
+
+
+def _newest_in_response(case: Case) -> int | None:
+    """The newest block of the response's logs, or 0; None if the text is compressed or only its beginning."""
+    text = case.referral.text.strip()
+    if not case.referral.is_whole or text[:1] + text[-1:] not in {b"{}", b"[]"}:
+        return None
+    return max((int(digits, 16) for digits in _BLOCK_NUMBER.findall(text)), default=0)
+
+
+# Both
+
+
+async def _states(case: Case, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
+    """A late node makes the checks stricter for all clients, so a third party does not count as one."""
+    states = await case.gateway.log_states(case.referral.pool, block, servers)
+    if states is None:
+        return None
+    late = (
+        case.record.nodes.get(server) for server, index in states.items() if index.state is IndexState.LATE
+    )
+    is_trusted_late = any(node is not None and node.is_trusted for node in late)
+    case.log_check = "late" if is_trusted_late or case.log_check == "late" else "complete"
+    return states
+
+
+def _has_late_nodes(case: Case) -> bool:
+    return case.record.text.has_late_nodes or case.log_check == "late"
+
+
+def _has_slow_node(states: States) -> bool:
+    return any(index.state is IndexState.SLOW for index in states.values())
+
+
+def _has_executor(case: Case) -> bool:
+    """True if discarding the response costs only a repeat."""
+    return case.referral.has_executor and not case.referral.pinned
+
+
+def _is_first_of_executor(case: Case) -> bool:
+    return _has_executor(case) and not case.attempts
+
+
+def _is_hash(end: str) -> bool:
+    return end.startswith("0x")
+
+
+def _newest(states: States) -> int:
+    return max((index.height for index in states.values()), default=0)

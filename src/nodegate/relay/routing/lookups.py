@@ -1,0 +1,165 @@
+"""Policy: what one node has not found, another one may have. `guard/failover/sightings.zig` names those nodes."""
+
+from __future__ import annotations
+
+import re
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.common.model.lanes import BLOCKS_LANE, HEAVY_LANE, MAIN_LANE, RECEIPTS_LANE
+from nodegate.haproxy.contract.attempts import Advice, Attempt
+from nodegate.haproxy.contract.headers import GRADES
+from nodegate.haproxy.contract.referrals import Flag, Instruction
+from nodegate.relay.routing import faults, floors, steps
+from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case
+from nodegate.relay.routing.ports import Response
+from nodegate.relay.routing.record import Node
+from nodegate.relay.routing.steps import Step
+
+UNDECIDED = "the nodes disagree on what you have asked for, try again soon"
+TOO_LARGE = "only another node has this block yet, and its response is too long for a retry, try again soon"
+
+MAX_COMPARED = 2
+"""Nodes whose responses are compared with the present one."""
+
+_MIN_HASH_LENGTH = 43
+"""32 bytes in base64; an EVM address is shorter."""
+
+_FIRST_ARGUMENT = re.compile(rb'"params"\s*:\s*(?:\[\s*|\{[^{}]*?:\s*)"([\w+/=]+)"')
+_SIGNS_OF_PRUNING = (re.compile(rb'"result"\s*:\s*\[\s*\]'), re.compile(rb'"error"\s*:\s*\{'))
+
+
+async def search(case: Case) -> Instruction | None:
+    """The instruction for a response that lacks something; None if no node has more."""
+    referral = case.referral
+    by_id = {str(node.id): node for node in case.members.values()}
+    named = referral.alternatives.split()
+    nodes = [by_id[number] for number in named if number in by_id]
+    if not referral.is_usable:
+        has_died = any(number not in by_id for number in named) or any(_is_dead(case, node) for node in nodes)
+        # Any other node may have got the dead one's block since it was last seen.
+        others = [node for node in case.members.values() if has_died and not _is_dead(case, node)]
+        nodes += [node for node in others if node not in nodes and node.server != referral.server]
+        if node := _next_in_lane(case, nodes):
+            return await steps.take(case, Step(RetryReason.BEHIND, Advice(node.server)))
+    if referral.referred:  # the first trip compares
+        return None
+    for node in [node for node in nodes if _is_worth_comparing(case, node)][:MAX_COMPARED]:
+        if instruction := await _replace_if_better(case, node):
+            return instruction
+    return None
+
+
+def _is_dead(case: Case, node: Node) -> bool:
+    return not node.has(Flag.IN_POOL) or case.has_failed(node.server)
+
+
+def _next_in_lane(case: Case, nodes: list[Node]) -> Node | None:
+    attempt = Attempt(case.referral.server, RetryReason.BEHIND)
+    if not faults.allows_another([*case.attempts, attempt], case.referral.retries):
+        return None
+    lacking = {each.server for each in case.attempts if each.reason is RetryReason.BEHIND}
+    eligible = {node.server for node in faults.candidates(case, may_return=True)} - lacking
+    return next((node for node in nodes if node.server in eligible), None)
+
+
+# Comparing two responses
+
+
+def _is_worth_comparing(case: Case, node: Node) -> bool:
+    """A usable response must be kept unless another is better. A new block may reach a pruned node first, which is outside
+    the lane of a lookup by hash. And a batch that was retried for one lookup may have lost the results of others."""
+    if (
+        not node.has(Flag.IN_POOL)
+        or node.has(Flag.BACKUP)
+        or not node.is_trusted
+        or not case.can_serve(node.server)
+    ):
+        return False
+    reasons = [each.reason for each in case.attempts if each.server == node.server]
+    if reasons:
+        return reasons == [RetryReason.BEHIND] and case.decision.is_batch
+    return case.referral.is_usable if node.is_up else _may_leave_lane(case)
+
+
+def _may_leave_lane(case: Case) -> bool:
+    """True if any node can serve each call, or it is a lookup by hash that may be about a new block."""
+    for call in case.gateway.calls_in(case.referral):
+        lane = call.decision.call.lane
+        first = _FIRST_ARGUMENT.search(call.text)
+        is_by_hash = first is not None and len(first[1]) >= _MIN_HASH_LENGTH
+        if lane not in {MAIN_LANE, HEAVY_LANE} and not (is_by_hash and lane in {BLOCKS_LANE, RECEIPTS_LANE}):
+            return False
+    return True
+
+
+async def _replace_if_better(case: Case, node: Node) -> Instruction | None:
+    if (
+        case.referral.is_usable
+    ):  # a real receipt has the grade of a preconfirmed one until its node has shown the block
+        await case.ask(node.server)
+    advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
+    case.discard(RetryReason.BEHIND)
+    response = await steps.execute(case, advice)
+    if response and UNDECIDED.encode() in (response.body or b"") and not case.referral.is_usable:
+        return steps.refuse(UNDECIDED)
+    if response and _is_better(case, response):
+        return steps.deliver(
+            case, Step(RetryReason.BEHIND, advice, "" if case.referral.is_usable else TOO_LARGE), response
+        )
+    case.attempts.pop()
+    return None
+
+
+def _is_better(case: Case, response: Response) -> bool:
+    """True if it lacks nothing that the present response has, and has something more."""
+    own = case.referral.grades
+    grades = response.headers.get(GRADES, own)
+    if not steps.is_result(response) or grades == own or any(map(str.__lt__, grades, own)):
+        return False
+    # A pruned node may return an empty list for what it lacks.
+    counts = ((len(sign.findall(text)) for text in (response.start, case.text)) for sign in _SIGNS_OF_PRUNING)
+    return all(theirs <= ours for theirs, ours in counts)
+
+
+# A result from another branch
+
+
+def has_found_more(case: Case) -> bool:
+    """True if the present response has found what an earlier one lacked."""
+    earlier = [each.found for each in case.attempts if each.reason is RetryReason.BEHIND]
+    return bool(earlier) and case.found > max(earlier)
+
+
+async def settle_branches(case: Case) -> Instruction:
+    """The responding node has found more than the others, but may lack the client's floor. It is then on another branch.
+    If that is the newer one, the client follows it, and if it is the older one, its result is an orphan. While nobody can
+    tell, either response may be wrong, so the request waits."""
+    finder = case.referral.server
+    again = Step(RetryReason.OLDER, Advice(finder), UNDECIDED)
+    is_first = Attempt(finder, RetryReason.OLDER, case.found) not in case.attempts
+    deadline = case.gateway.now() + LOOK_DEADLINE
+    for delay in LOOK_DELAYS:
+        await case.pause(delay)
+        await floors.close_reads(case, finder)
+        found = await _position(case, finder)
+        case.ticket = case.record.ticket
+        if found and (is_first or case.record.nodes[finder].has_floor):
+            return await steps.take(case, again)
+        if (node := await floors.await_floor(case)) is None:
+            return steps.refuse(floors.no_floor(case))
+        other = await _position(case, node.server) or (0, False)
+        case.ticket = case.record.ticket
+        if found is None or other > (found[0], False):
+            return await steps.take(case, Step(RetryReason.BEHIND, Advice(node.server), UNDECIDED))
+        if node.server == finder or found > (other[0], False):
+            return await steps.take(case, again)
+        if case.gateway.now() > deadline:
+            break
+    return steps.refuse(UNDECIDED)
+
+
+async def _position(case: Case, server: str) -> tuple[int, bool] | None:
+    """A node's height, and whether it is on the newest branch; None if it does not respond."""
+    if (height := (await case.ask(server)).height) is None:
+        return None
+    return height, case.record.nodes[server].is_on_newest_branch

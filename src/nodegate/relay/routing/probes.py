@@ -1,0 +1,51 @@
+"""The requests that show whether a node has a block, as its pool's policy describes them. Pure."""
+
+from __future__ import annotations
+
+from nodegate.haproxy.contract.referrals import Referral
+from nodegate.relay.jsonrpc import encode_call, to_bytes
+from nodegate.relay.routing.ports import NodeRequest, Response
+
+_HEADER_PREFIX = "@"
+"""A field with it is a header of the response, as in `guard/chain/shown_block.zig`."""
+
+_EMPTY_GRPC_MESSAGE = bytes(5)
+_GRPC_HEADERS = (("content-type", "application/grpc"), ("te", "trailers"))
+
+
+def form_headers(referral: Referral) -> tuple[tuple[str, str], ...]:
+    """The headers that the pool's nodes need in any call."""
+    version = (("x-iota-api-version", "1"),) if referral.form == "command" else ()
+    return (("content-type", "application/json"), ("accept", "application/json"), *version)
+
+
+def block_requests(referral: Referral, height: int | None) -> tuple[list[NodeRequest], str, str]:
+    """The requests for a block, by default the head; the field with its height; and what that proves. A policy with the
+    table `monotonic` can only ask for the head."""
+    if referral.head_field:
+        requests = [_head_request(referral, name) for name in referral.head_requests.split()]
+        return requests, referral.head_field, "head"
+    if not referral.block_call:
+        return [], "", ""
+    body = referral.block_call.replace("{height:hex}", "latest" if height is None else hex(height))
+    request = NodeRequest(body=body.encode(), headers=form_headers(referral))
+    return [request], referral.block_field, "head" if height is None else "present"
+
+
+def evidence_in(response: Response, field: str) -> bytes:
+    """The text in which the guard finds the field."""
+    if not field.startswith(_HEADER_PREFIX):
+        return response.body or b""
+    header = field.removeprefix(_HEADER_PREFIX)
+    return f"{header}: {response.headers.get(header, '')}\r\n".encode(errors="replace")
+
+
+def _head_request(referral: Referral, name: str) -> NodeRequest:
+    headers = form_headers(referral)
+    if referral.head_field.startswith(_HEADER_PREFIX):
+        return NodeRequest(name, _EMPTY_GRPC_MESSAGE, _GRPC_HEADERS)
+    if referral.form == "jsonrpc":
+        return NodeRequest(body=encode_call(name, []), headers=headers)
+    if referral.form == "command":
+        return NodeRequest(body=to_bytes({"command": name}), headers=headers)
+    return NodeRequest(name, headers=headers)

@@ -1,0 +1,99 @@
+"""Selects the node for an attempt, the first one or a repeat, if the guard cannot do so from its record alone."""
+
+from __future__ import annotations
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import parse_advice
+from nodegate.relay.routing import blocks, faults, floors, logs
+from nodegate.relay.routing.case import Case, Unavailable
+
+MIN_TRANSPORT_ATTEMPTS = 3
+"""Even if the lane has fewer nodes: the only one may just have closed an idle connection."""
+
+
+class Exhausted(Exception):
+    """No attempt is left for a request that the executor repeats."""
+
+
+async def select(case: Case) -> None:
+    """Set `case.ahead`, unless load balancing may choose. Raises Unavailable and Exhausted."""
+    referral = case.referral
+    is_repeat = bool(case.attempts) and not referral.pinned
+    advised = parse_advice(referral.tried).server if is_repeat else ""
+    if is_repeat and not advised and not faults.allows_another(case.attempts, referral.retries):
+        raise Exhausted
+    if advised:
+        case.name([advised])
+        case.ahead = advised
+    if referral.required:
+        await blocks.await_block(case)
+    if case.ticket.startswith("ask") and not is_repeat:
+        await _route_by_floor(case)
+    if referral.logs_method:
+        await logs.await_logs(case)
+    if advised and case.ahead == advised:
+        await _renew_ticket(case, advised)
+    elif is_repeat:
+        await _route_repeat(case)
+
+
+async def _route_by_floor(case: Case) -> None:
+    if not case.record.text.lane_size:  # HAProxy's own error says more
+        return
+    if case.record.text.has_third_parties:
+        if floors.home_of(case) is None:
+            await case.find_own_node()
+        if not floors.usable_nodes(case):  # load balancing chooses, and the response is checked
+            return
+    node = await floors.await_floor(case)
+    if not floors.usable_nodes(case):  # none responds, which HAProxy is about to find out
+        return
+    if node is None:
+        raise Unavailable(floors.no_floor(case))
+    if home := floors.home_of(case):
+        is_balanced = node.server == home.server and bool(case.referral.affinity)
+    else:
+        is_balanced = floors.all_have_floor(case) and not any(each.is_open for each in case.record.by_floor)
+    if not is_balanced or (case.referral.required and case.has_block(node.server)):
+        case.ahead = node.server
+
+
+async def _renew_ticket(case: Case, server: str) -> bool:
+    """For an attempt at this server. True if it has the floor."""
+    if not floors.usable_nodes(case):  # the request has no ticket, or the pool no heights
+        return True
+    await floors.close_reads(case, server)
+    case.ticket = case.record.ticket
+    return bool(await floors.with_floor(case, [server]))
+
+
+async def _route_repeat(case: Case) -> None:
+    has_discarded = faults.has_discarded_response(case.attempts)
+    if not has_discarded:
+        await case.find_own_node()  # the next one on the ring, if the first has died
+    if (server := await _with_floor_elsewhere(case)) and case.can_serve(server):
+        case.ahead = server
+        return
+    own = [
+        node
+        for node in faults.candidates(case, takes_third_party=True)
+        if case.own and node.id == case.own.id
+    ]
+    if nodes := own or faults.candidates(case, takes_third_party=not has_discarded):
+        case.ahead = nodes[0].server
+        return
+    reason = case.attempts[-1].reason
+    may_have_recovered = reason in faults.TRANSPORT and len(case.attempts) < MIN_TRANSPORT_ATTEMPTS
+    if reason is not RetryReason.OLDER and not may_have_recovered:
+        raise Exhausted
+
+
+async def _with_floor_elsewhere(case: Case) -> str:
+    """A server that has the floor and has not failed the request, if there is one in time."""
+    if not case.ticket or not floors.has_working_node(case):
+        return ""
+    # Routing by height knows what else the request needs, such as the block for a lookup deep in a batch.
+    if case.ahead and not case.has_failed(case.ahead) and await _renew_ticket(case, case.ahead):
+        return case.ahead
+    node = await floors.await_floor(case)
+    return node.server if node and not case.has_failed(node.server) else ""

@@ -1,0 +1,202 @@
+"""Makes the further attempt that a policy asks for, by the cheapest way that reaches its node.
+
+HAProxy's own retry streams a response of any size, but stays in its lane and tier, and avoids the node that has just
+responded. The executor reaches any node, but Lua can pass on only one buffer of its response."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import NamedTuple
+
+from msgspec.structs import replace
+from multidict import CIMultiDict
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.attempts import Advice, format_advice, format_attempts
+from nodegate.haproxy.contract.decision import SECOND_TRIP, AccountLimits
+from nodegate.haproxy.contract.headers import (
+    ANSWERED,
+    CHARGED,
+    CLIENT,
+    CONNECTION,
+    ID,
+    NODE,
+    PEER,
+    PREFIX,
+    REFERRAL,
+    RESENT,
+    ROUTE,
+    RULE,
+    SOURCE,
+)
+from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
+from nodegate.haproxy.guard import receipts
+from nodegate.relay.requests.executor import Job, advised, tried_header
+from nodegate.relay.requests.sender import HOP_HEADERS, call_headers
+from nodegate.relay.routing import faults
+from nodegate.relay.routing.case import Case
+from nodegate.relay.routing.ports import Response
+from nodegate.relay.routing.probes import form_headers
+from nodegate.relay.routing.record import Node
+
+_UNLIMITED = AccountLimits(SECOND_TRIP, SECOND_TRIP, SECOND_TRIP)
+"""The request has passed its account's limits on its first trip."""
+
+_CLIENTS_HEADERS = frozenset({NODE, RULE})
+
+
+class Step(NamedTuple):
+    """Discard the present response for `reason`, and follow the `advice`. `refusal` is the error for the client if that
+    fails; without one, it gets the present response."""
+
+    reason: RetryReason
+    advice: Advice = Advice()
+    refusal: str = ""
+
+
+async def take(case: Case, step: Step) -> Instruction:
+    referral = case.referral
+    case.discard(step.reason)
+    node = case.members.get(step.advice.server)
+    # A lane without a hash chooses the next node itself. That will do after a fault, since it is another one.
+    is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
+    if node and node.server != referral.server and is_exact and _can_retry_at(case, node):
+        return _retry(case, step, node)
+    is_too_large = referral.can_retry and not referral.is_whole  # another node's response would be too
+    if referral.has_executor and not referral.is_grpc:
+        return _repeat(case, step)
+    response = None if is_too_large and node and node.has(Flag.BALANCED) else await execute(case, step.advice)
+    if response and response.body is not None and not step.refusal and not is_result(response):
+        return Instruction()
+    return deliver(case, step, response)
+
+
+def deliver(case: Case, step: Step, response: Response | None) -> Instruction:
+    """Replace the present response, which is already discarded, with this one from the executor."""
+    if response and response.body is not None:
+        return _respond(case, response)
+    server = response.server if response else step.advice.server
+    node = case.members.get(server) or case.record.nodes.get(server)
+    if node and _can_retry_at(case, node):
+        if node.server != case.referral.server:
+            return _retry(case, step, node)
+        # The attempt after a detour returns here. It must not reach a third party.
+        if others := faults.candidates(case, may_return=True):
+            return _retry(case, step, others[0])
+        if not case.record.text.has_third_parties:
+            return _retry(case, step, node)
+    return _repeat(case, step._replace(advice=step.advice._replace(server=server)))
+
+
+async def execute(case: Case, advice: Advice, body: bytes | None = None, **headers: str) -> Response | None:
+    """Run the executor for the request, or for the same with another `body`. Its attempts are those of `case`."""
+    referral = case.referral
+    if referral.body is None or not referral.is_repeatable:
+        return None
+    decision = case.decision.admitted(rates_counted=True).without_cost()
+    fields = _request_headers(case) | tried_header(case.attempts, advice) | headers
+    if referral.transaction and (referral.doubtful or referral.resent):
+        fields[RESENT] = referral.transaction
+    job = Job(
+        method=referral.verb,
+        target=referral.target or "/",
+        fields=fields.items(),
+        body=referral.body if body is None else body,
+        decision=replace(decision, limits=_UNLIMITED),
+    )
+    return await case.gateway.execute(referral, advised(job, advice))
+
+
+def is_result(response: Response) -> bool:
+    """False for the gateway's own errors, and for a node that is unavailable."""
+    return RULE not in response.headers and response.status not in {
+        HTTPStatus.BAD_GATEWAY,
+        HTTPStatus.SERVICE_UNAVAILABLE,
+    }
+
+
+def refuse(message: str) -> Instruction:
+    """Replace the present response with an error, which is final."""
+    return Instruction(action=Action.REPEAT, refusal=message)
+
+
+def with_variables(case: Case, instruction: Instruction) -> Instruction:
+    """The instruction, with what has been chosen for the next attempt."""
+    return replace(
+        instruction,
+        ticket=case.ticket,
+        own_node=" ".join(map(str, case.own or ())),
+        indexed=case.indexed,
+        unindexed=f" {' '.join(sorted(case.unindexed))} " if case.unindexed else "",
+    )
+
+
+def _can_retry_at(case: Case, node: Node) -> bool:
+    return case.referral.can_retry and node.has(Flag.BALANCED)
+
+
+def _tried(case: Case) -> str:
+    return " " + format_attempts(case.attempts)
+
+
+def _retry(case: Case, step: Step, node: Node) -> Instruction:
+    instruction = Instruction(
+        action=Action.RETRY,
+        server_id=node.id,
+        steered_to=node.server if case.referral.is_sticky else "-",
+        ahead="" if node.is_trusted else node.server,  # or its lane would refuse it as a stray
+        tried=_tried(case),
+        is_blameless=step.reason in faults.BLAMELESS,
+    )
+    return with_variables(case, instruction)
+
+
+def _repeat(case: Case, step: Step) -> Instruction:
+    return Instruction(
+        action=Action.REPEAT, tried=_tried(case), advice=format_advice(step.advice), refusal=step.refusal
+    )
+
+
+def _respond(case: Case, response: Response) -> Instruction:
+    fields = ((name.lower(), text) for name, text in response.headers.items())
+    lines = (f"{name}: {text}\n" for name, text in fields if _is_for_client(name))
+    answered = response.headers.get(ANSWERED, "")
+    # The lane names the attempts of the executor too.
+    _, _, further = answered.partition(" ")[2].partition(" ")
+    return Instruction(
+        action=Action.RESPOND,
+        status=response.status,
+        headers="".join(lines),
+        text=response.body or b"",
+        tried=f" {further}" if "=" in further else _tried(case),
+        responder=answered,
+        resent_to=response.headers.get(SOURCE, ""),
+    )
+
+
+def _is_for_client(header: str) -> bool:
+    return header in _CLIENTS_HEADERS or not (header in HOP_HEADERS or header.startswith(PREFIX))
+
+
+def _request_headers(case: Case) -> dict[str, str]:
+    """A lane keeps the client's headers only where they can change the response."""
+    referral = case.referral
+    pairs = (line.partition(": ") for line in referral.headers.split("\r\n") if line)
+    given = [(name, text) for name, _, text in pairs] or list(form_headers(referral))
+    if not referral.headers and (trace := case.decision.call.traceparent):
+        given.append(("traceparent", trace))
+    identity = {
+        CLIENT: referral.client,
+        PEER: referral.peer or referral.client,
+        ID: referral.request_id,
+        ROUTE: f"{referral.pool}/0/{case.gateway.policy_of(referral.pool)}",
+        CONNECTION: referral.connection,
+        CHARGED: receipts.CHARGED,
+    }
+    kept = CIMultiDict(given)
+    kept.update(identity)
+    headers = call_headers(kept) | {REFERRAL: "1"}
+    if content_type := kept.get("content-type"):
+        return headers | {"content-type": content_type}
+    del headers["content-type"]
+    return headers
