@@ -12,6 +12,7 @@ import pytest
 
 from nodegate.common.model import ChangeKind, Heights
 from nodegate.core.policy.values import key_hash
+from nodegate.relay.routing import handler
 from support import until
 from support.dataplane.dataplane_support import CutOff, http, read_request, resting
 from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, encoded, gzipped, responding, rpc, rpc_pool
@@ -51,6 +52,21 @@ async def test_a_nodes_fault_is_retried_on_another_node_and_confirmed(binding: s
             assert (pool.reached[0], sum(pool.reached)) == (1, 2), name
             outcomes = (outcome, f"confirmed-{outcome}", "ok")
             assert await pool.counts() == {f"{each} {NONCE['method']}": 1 for each in outcomes}, name
+
+
+@pytest.mark.parametrize("state", ["down", "full"])
+async def test_a_fault_and_a_lost_connection_are_retried_without_the_relay(
+    state: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with rpc_pool() as pool:
+        if state == "down":
+            await pool.rig.stop_relay()
+        else:
+            monkeypatch.setattr(handler, "MAX_BYTES", 0)
+        for behaviour in (responding(MISSING), lambda _: None, lambda _: breaking(100)):
+            pool.reset(behaviour)
+            assert (await pool.call(NONCE))["result"] == "0x1"
+            assert (pool.reached[0], sum(pool.reached)) == (1, 2)
 
 
 async def test_the_second_response_may_have_any_size() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gzip
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -19,7 +18,7 @@ from nodegate.haproxy.runtime.key_files import KeyFiles
 from support import until
 from support.dataplane.dataplane_support import CutOff, Request, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig
-from support.dataplane.rpc_nodes import ADDRESS, encoded, rpc
+from support.dataplane.rpc_nodes import ADDRESS, encoded, gzipped, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -120,7 +119,7 @@ class Cell:
                     b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n%b\r\n" % (half, body[:half])
                 )
             case "compressed" if "gzip" in request.headers.get("accept-encoding", ""):
-                return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
+                return gzipped(body)
         return http(body)
 
 

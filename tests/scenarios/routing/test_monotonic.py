@@ -4,7 +4,6 @@ a test reports as probed, and what responses show."""
 from __future__ import annotations
 
 import asyncio
-import gzip
 import itertools
 import json
 import time
@@ -28,7 +27,7 @@ from nodegate.relay.jsonrpc import hash_prefix
 from support import until
 from support.dataplane.dataplane_support import Answer, CutOff, Node, Request, Response, drained, http, server
 from support.dataplane.policy_rig import BEHIND, PolicyRig, rule
-from support.dataplane.rpc_nodes import encoded, rpc
+from support.dataplane.rpc_nodes import encoded, gzipped, rpc
 
 pytestmark = pytest.mark.scenario
 
@@ -75,7 +74,7 @@ class Chain:
         result = self.result(call["method"], call["params"])
         body = json.dumps({"jsonrpc": "2.0", "id": call["id"], "result": result}).encode()
         if self.compresses:
-            return http(gzip.compress(body), headers="Content-Encoding: gzip\r\n")
+            return gzipped(body)
         return http(body)
 
 
@@ -226,6 +225,18 @@ async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what
         await until(has_moved, what="the client reads from the other node")
 
 
+async def test_without_the_relay_a_client_reads_where_it_has_been_and_gets_nothing_older() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = 6
+        await pool.read(*LATEST)
+        await pool.rig.stop_relay()
+        assert await pool.read(*NONCE) == "6a"
+        await pool.move_client()
+        assert await pool.read(*NONCE) == "6a"
+        await pool.own_node.stop()
+        assert rule(await pool.send(*NONCE)) == "block-unavailable"
+
+
 async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_longer_orphaned_branch() -> None:
     async with two_nodes() as pool:
         await pool.read(*LATEST)
@@ -276,7 +287,7 @@ async def test_a_failover_to_a_node_that_has_the_block_succeeds_although_no_prob
         response = await pool.send(*NONCE)
         assert response.json["result"] == "6a"
         assert response.headers["x-nodegate-node"] == pool.other_node.name
-        assert "x-nodegate-shown-node" not in response.headers
+        assert [name for name in response.headers if name.startswith("x-nodegate")] == ["x-nodegate-node"]
         (line,) = await until(lambda: [each for each in pool.rig.lines() if "tried" in each])
         assert (line["tried"], line["resent_to"]) == (f"{pool.other_node.name}=older", pool.other_node.name)
 
@@ -380,7 +391,7 @@ async def test_a_retry_goes_to_the_node_that_has_the_clients_block() -> None:
 
 @pytest.mark.parametrize("binding", ["auto", "lua"])
 @pytest.mark.parametrize("has_block", [True, False])
-async def test_a_large_result_that_may_be_older_is_replaced_without_the_relay(
+async def test_a_large_result_that_may_be_older_is_replaced_by_haproxys_retry(
     binding: str, has_block: bool
 ) -> None:
     """The client moves to the other node after it has been routed. No probe has seen block 6."""

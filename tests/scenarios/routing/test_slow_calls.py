@@ -9,7 +9,7 @@ import pytest
 from nodegate.common.model import ChangeKind, FleetHealth, Instant, NodeHealth, Status
 from support import until
 from support.dataplane.dataplane_support import Node, resting
-from support.dataplane.rpc_nodes import ADDRESS, MISSING, RpcPool, responding, rpc, rpc_pool
+from support.dataplane.rpc_nodes import ADDRESS, MISSING, NONCE, RpcPool, responding, rpc, rpc_pool
 
 pytestmark = pytest.mark.scenario
 
@@ -50,6 +50,23 @@ async def test_a_nodes_error_is_retried_however_long_the_node_has_taken() -> Non
         pool.nodes[0].gate.set()
         assert (await call)["result"] == "0x1"
         assert sum(pool.reached) == 2
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_so_is_the_error_of_a_plain_read_that_haproxy_no_longer_inspects(binding: str) -> None:
+    async with rpc_pool(guard_binding=binding) as pool:
+        pool.reset(responding(MISSING))
+        pool.nodes[0].gate.clear()
+        call = asyncio.create_task(pool.call(NONCE))  # no latency is known yet, so it is not hedged
+        assert await reached(pool, 1) == pool.nodes[:1]
+        await asyncio.sleep(LONGER_THAN_A_HEDGE)
+        pool.nodes[0].gate.set()
+        assert (await call)["result"] == "0x1"
+        line = await pool.rig.last_line()
+        assert (line["tried"], line["verdict"]) == (f"{pool.nodes[0].name}=missing", "served")
+        assert [node.name for node in await reached(pool, 2)] == [line["node"], line["resent_to"]]
+        outcomes = ("missing", "confirmed-missing", "ok")
+        assert await pool.counts() == {f"{each} {NONCE['method']}": 1 for each in outcomes}
 
 
 @pytest.mark.parametrize(("size", "waited"), [(4, LONGER_THAN_A_HEDGE), (20_000, 0)])

@@ -1,0 +1,192 @@
+"""A lane, its guard and its nodes, for the routing policies. Time passes only while they sleep or wait for a node."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from nodegate.common.model.call_stats import CallOutcome
+from nodegate.common.model.node_errors import Classification
+from nodegate.common.model.trust import Trust
+from nodegate.haproxy.contract.attempts import parse_advice
+from nodegate.haproxy.contract.decision import (
+    REQUIRED_BLOCK,
+    AccountLimits,
+    AllowedCall,
+    BatchCall,
+    Decision,
+    Outcome,
+)
+from nodegate.haproxy.contract.headers import GRADES, SERVER, TRIED
+from nodegate.haproxy.contract.referrals import Cause, Instruction, RecordQuery, RecordText, Referral
+from nodegate.relay.requests.executor import Job
+from nodegate.relay.routing.case import Case, Recent
+from nodegate.relay.routing.decide import decide
+from nodegate.relay.routing.ports import NodeRequest, Response
+from nodegate.relay.subscriptions.block_logs import IndexState
+from nodegate.relay.subscriptions.log_index import NodeIndex
+
+HEAD = 1000
+NEVER = float("inf")
+HOLD_SECONDS = 5.0
+MAX_REPLY_BYTES = 14_336
+
+
+@dataclass
+class SimulatedNode:
+    """It has `HEAD`, and the next block from `imports_at` on. The guard knows of the height `known`."""
+
+    name: str
+    imports_at: float = NEVER
+    indexes_at: float = 0.0
+    known: int = HEAD
+    is_trusted: bool = True
+    is_balanced: bool = True
+    is_least_pruned: bool = False
+    is_dead: bool = False
+    hangs: bool = False
+    is_reachable: bool = True
+    result: bytes = b'{"result":"0x1"}'
+    grades: str = ""
+    probes: int = 0
+
+
+@dataclass
+class LaneDouble:
+    """The client's own node is the first. It has seen the block `floor` at time 0, and has open reads at `open_reads`."""
+
+    nodes: list[SimulatedNode]
+    floor: int = HEAD
+    open_reads: set[str] = field(default_factory=set)
+    is_writing: bool = False
+    required: int = 0
+    time: float = 0.0
+    executed: list[str] = field(default_factory=list)
+    recent: Recent = field(default_factory=Recent)
+
+    async def refer(self, cause: Cause, **fields: Any) -> Instruction:
+        """A response's referral needs `server`."""
+        allowed = AllowedCall(
+            idempotent=True,
+            timeout_ms=10_000,
+            rate_key="evm/call",
+            newest_block=self.required and REQUIRED_BLOCK + self.required,
+        )
+        decision = Decision(outcome=Outcome.ALLOWED, limits=AccountLimits(1, 1, 1), allowed=allowed)
+        record = self._record()
+        defaults = {name: getattr(record, name) for name in record.__struct_fields__} | {
+            "pool": "main",
+            "backend": "pool_main",
+            "decision": decision.serialize(),
+            "retries": 5,
+            "is_sticky": True,
+            "max_reply_bytes": MAX_REPLY_BYTES,
+            "body": b"{}",
+            "affinity": "192.0.2.1",
+            "ticket": "ask" if cause is Cause.UNDECIDED and not self.required else "any",
+            "required": bool(self.required),
+            "heights": f"{HEAD}|0|0|0|0|0|0|-1|-1|0",
+            "status": 200,
+            "is_whole": True,
+            "is_repeatable": True,
+            "can_retry": True,
+            "form": "jsonrpc",
+            "block_field": "number",
+            "block_call": '"{height:hex}"',
+        }
+        return await decide(Case(Referral(cause=cause, **defaults | fields), self, self.recent))
+
+    def node(self, name: str) -> SimulatedNode:
+        return next(node for node in self.nodes if node.name == name)
+
+    def id_of(self, name: str) -> int:
+        return self.nodes.index(self.node(name)) + 1
+
+    def height_of(self, node: SimulatedNode) -> int:
+        return HEAD + (self.time >= node.imports_at)
+
+    def _record(self, learned: int | None = None) -> RecordText:
+        servers, by_floor, by_block = [], [], []
+        for number, node in enumerate(self.nodes, 1):
+            flags = {"t": node.is_trusted, "k": node.known >= self.required, "b": node.is_balanced}
+            flags |= {"p": node.is_least_pruned, "u": True, "m": not node.is_dead}
+            servers.append(f"{number} {node.name} {''.join(flag for flag in flags if flags[flag])}\n")
+            states = (1, node.known >= self.floor, node.name in self.open_reads, number == 1, node.is_reachable, 0)
+            by_floor.append(f"{number} {' '.join(str(int(each)) for each in states)} {node.name}\n")
+            by_block.append(f"{number} 1 0 {node.name}\n")
+        summary = f"{self.floor} {self.time < HOLD_SECONDS:d} {self.is_writing:d}"
+        return RecordText(
+            floor=f"ticket at {self.time:g}\n{summary}\n{''.join(by_floor)}",
+            by_block="".join(by_block),
+            is_plausible=self.required <= HEAD + 1,
+            servers="".join(servers),
+            lane_size=len(self.nodes),
+            home_id=1,
+            has_third_parties=not all(node.is_trusted for node in self.nodes),
+            learned=learned,
+        )
+
+    # `ports.Gateway`
+
+    def now(self) -> float:
+        return self.time
+
+    async def sleep(self, seconds: float) -> None:
+        self.time += seconds
+
+    async def read_record(self, query: RecordQuery) -> RecordText:
+        height = None
+        if query.release:
+            self.floor = max(node.known for node in self.nodes if node.is_reachable)
+        if query.unreachable:
+            self.node(query.unreachable).is_reachable = False
+            self.open_reads.discard(query.unreachable)
+        if query.learn and (block := json.loads(query.text)):
+            _, name, _, evidence, _ = query.learn.split("|")
+            height = block["number"]
+            self.node(name).known = max(self.node(name).known, height)
+            if evidence == "head" and name in self.open_reads:
+                self.open_reads.remove(name)
+                self.floor = max(self.floor, height)
+        return self._record(height)
+
+    async def call(self, _pool: str, request: NodeRequest, chosen: Mapping[str, str], within: float) -> Response | None:
+        node = self.node(chosen[SERVER]) if SERVER in chosen else self.nodes[0]
+        node.probes += 1
+        self.time += within * node.hangs
+        if node.is_dead or node.hangs:
+            return None
+        name = json.loads(request.body)
+        height = self.height_of(node) if name == "latest" else int(name, 16)
+        block = {"number": height, "hash": hex(height)} if height <= self.height_of(node) else None
+        return Response(200, {}, json.dumps(block).encode(), True, self.id_of(node.name), node.name)
+
+    async def log_states(self, _pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
+        def index_of(node: SimulatedNode) -> NodeIndex:
+            height = self.height_of(node) if block == "latest" else int(block, 16)
+            state = IndexState.INDEXED if self.time >= node.indexes_at else IndexState.LATE
+            return NodeIndex(state, height, hex(height))
+
+        return {name: index_of(self.node(name)) for name in servers}
+
+    async def execute(self, _referral: Referral, job: Job) -> Response | None:
+        advised = parse_advice(dict(job.fields)[TRIED]).server
+        node = self.node(advised) if advised else next(node for node in self.nodes if node.is_least_pruned)
+        self.executed.append(node.name)
+        fits = len(node.result) <= MAX_REPLY_BYTES
+        start = node.result[:MAX_REPLY_BYTES]
+        return Response(200, {GRADES: node.grades}, start, fits, self.id_of(node.name), node.name)
+
+    def classify(self, _pool: str, _status: int, _body: bytes) -> Classification:
+        return Classification(outcome=CallOutcome.OK)
+
+    def calls_in(self, _referral: Referral) -> Sequence[BatchCall]:
+        return ()
+
+    def policy_of(self, _pool: str) -> str:
+        return "evm"
+
+    def trust(self, _pool: str) -> Trust:
+        return Trust()

@@ -1,0 +1,148 @@
+"""The policies that follow a doubted response, in virtual time."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.common.model.call_stats import RetryReason
+from nodegate.haproxy.contract.referrals import Action, Cause
+from nodegate.relay.routing import faults, history
+from support.dataplane.lane_double import HEAD, LaneDouble, SimulatedNode
+
+LARGE = b'{"result":"%b"}' % bytes(100_000)
+NULL = b'{"result":null}'
+FAULTS = [reason for reason in faults.MAX_NODES if reason is not RetryReason.BEHIND]
+
+
+def lane_of(size: int, **fields: object) -> LaneDouble:
+    return LaneDouble([SimulatedNode(f"n{index}") for index in range(size)], **fields)
+
+
+@given(st.sampled_from(FAULTS), st.integers(0, 6), st.lists(st.booleans(), max_size=8))
+async def test_a_fault_reaches_each_trusted_node_once_within_its_limits(
+    fault: RetryReason, retries: int, are_trusted: list[bool]
+) -> None:
+    lane = lane_of(1 + len(are_trusted))
+    for node, is_trusted in zip(lane.nodes[1:], are_trusted, strict=True):
+        node.is_trusted = is_trusted
+    reached, tried = ["n0"], ""
+    while True:
+        instruction = await lane.refer(Cause.FAULT, server=reached[-1], fault=fault, tried=tried, retries=retries)
+        if instruction.action is Action.PROCEED:
+            break
+        reached.append(instruction.steered_to)
+        tried = instruction.tried
+    assert len(set(reached)) == len(reached) == min(1 + sum(are_trusted), 1 + retries, faults.MAX_NODES[fault])
+    assert all(lane.node(name).is_trusted for name in reached)
+
+
+async def test_a_fault_is_retried_on_a_node_that_has_the_clients_block() -> None:
+    lane = lane_of(5, floor=HEAD + 1)
+    lane.node("n3").known = HEAD + 1
+    assert (await lane.refer(Cause.FAULT, server="n0", fault="internal")).server_id == lane.id_of("n3")
+
+
+async def test_a_node_that_a_retry_has_missed_is_not_chosen_again() -> None:
+    lane = lane_of(3)
+    instruction = await lane.refer(Cause.FAULT, server="n0", fault="internal", tried="n0=internal", steered_to="n1")
+    assert (instruction.steered_to, instruction.tried) == ("n2", " n0=internal n1=failed n0=internal")
+
+
+@pytest.mark.parametrize(
+    ("fields", "result", "action", "executed"),
+    [
+        ({}, LARGE, Action.RETRY, []),
+        ({"can_retry": False}, NULL, Action.RESPOND, ["n1"]),
+        ({"can_retry": False, "has_executor": True}, LARGE, Action.REPEAT, []),
+        ({"can_retry": False}, LARGE, Action.REPEAT, ["n1"]),
+    ],
+)
+async def test_a_further_attempt_takes_the_cheapest_way_that_reaches_its_node(
+    fields: dict[str, bool], result: bytes, action: Action, executed: list[str]
+) -> None:
+    lane = lane_of(2)
+    lane.node("n1").result = result
+    instruction = await lane.refer(Cause.FAULT, server="n0", fault="missing", **fields)
+    assert (instruction.action, instruction.refusal, lane.executed) == (action, "", executed)
+
+
+async def test_an_older_response_is_checked_again_once_the_clients_other_reads_are_closed() -> None:
+    lane = lane_of(2, open_reads={"n0"})
+    assert (await lane.refer(Cause.OLDER, server="n1")).action is Action.RECHECK
+    assert not lane.open_reads
+
+
+@pytest.mark.parametrize(("result", "action", "server"), [(NULL, Action.RESPOND, ""), (LARGE, Action.RETRY, "n1")])
+async def test_the_node_of_an_older_response_gets_the_request_again_once_it_has_caught_up(
+    result: bytes, action: Action, server: str
+) -> None:
+    """HAProxy's retry avoids that node, so a large result takes a detour."""
+    lane = lane_of(2, floor=HEAD + 1)
+    lane.nodes[0].imports_at = 0.1
+    lane.nodes[0].result = result
+    instruction = await lane.refer(Cause.OLDER, server="n0")
+    assert (instruction.action, instruction.steered_to, lane.executed) == (action, server, ["n0"])
+
+
+async def test_a_wait_that_would_outlast_haproxys_inspection_goes_on_after_it() -> None:
+    lane = lane_of(2, floor=HEAD + 1)
+    lane.nodes[1].imports_at = 1.5
+    assert (await lane.refer(Cause.OLDER, server="n0", is_hurried=True)).action is Action.DEFER
+    assert lane.time < 0.5
+    assert (await lane.refer(Cause.OLDER, server="n0", can_retry=False)).action is Action.RESPOND
+
+
+async def test_older_responses_end_in_an_error_and_never_reach_the_client() -> None:
+    lane = lane_of(2)
+    tried = " ".join(["n0=older"] * faults.MAX_OLDER)
+    assert (await lane.refer(Cause.OLDER, server="n1", tried=tried)).refusal
+
+
+@pytest.mark.parametrize(("dead", "server"), [("", "n3"), ("n3", "n2")])
+async def test_a_lookup_goes_to_the_best_node_that_is_ahead_and_alive(dead: str, server: str) -> None:
+    lane = lane_of(4)
+    if dead:
+        lane.node(dead).is_dead = True
+        lane.node(dead).is_balanced = False
+    instruction = await lane.refer(Cause.LOOKUP, server="n0", alternatives="4 3", grades="0")
+    assert (instruction.steered_to, instruction.is_blameless) == (server, True)
+
+
+@pytest.mark.parametrize(("grades", "is_replaced"), [("33", True), ("13", False), ("30", False), ("03", False)])
+async def test_a_usable_response_is_replaced_only_by_one_that_has_more_and_lacks_nothing(
+    grades: str, is_replaced: bool
+) -> None:
+    lane = lane_of(2)
+    lane.node("n1").grades = grades
+    instruction = await lane.refer(Cause.LOOKUP, server="n0", alternatives="2", grades="13", is_usable=True)
+    assert instruction.action is (Action.RESPOND if is_replaced else Action.PROCEED)
+
+
+@pytest.mark.parametrize(
+    ("result", "action"), [(b'{"result":1}', Action.RESPOND), (LARGE, Action.RETRY), (NULL, Action.PROCEED)]
+)
+async def test_pruned_data_of_any_size_comes_from_the_longest_history(result: bytes, action: Action) -> None:
+    lane = lane_of(3)
+    lane.node("n2").is_least_pruned = True
+    lane.node("n2").result = result
+    instruction = await lane.refer(Cause.HISTORY, server="n0", text=NULL)
+    assert (instruction.action, instruction.server_id) == (action, 3 if action is Action.RETRY else 0)
+
+
+async def test_a_pruned_nodes_not_found_is_an_error_while_no_least_pruned_node_serves() -> None:
+    instruction = await lane_of(2).refer(Cause.LOOKUP, server="n0", grades="0", lacks_old_item=True)
+    assert instruction.refusal == history.NO_HISTORY
+
+
+@pytest.mark.parametrize(("imports_at", "action"), [(1.0, Action.RETRY), (9.0, Action.REPEAT)])
+async def test_a_least_pruned_node_that_is_behind_is_asked_again_once_it_has_caught_up(
+    imports_at: float, action: Action
+) -> None:
+    lane = lane_of(2)
+    lane.nodes[0].is_least_pruned = True
+    lane.nodes[0].imports_at = imports_at
+    lane.nodes[1].imports_at = 0
+    instruction = await lane.refer(Cause.FAULT, server="n1", fault="pruned", tried="n0=behind", lookups=b"x")
+    assert (instruction.action, bool(instruction.refusal)) == (action, action is Action.REPEAT)

@@ -1,0 +1,115 @@
+"""The policies that wait for a node before an attempt, in virtual time."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nodegate.haproxy.contract.referrals import Action, Cause
+from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, PROBE_TIMEOUT
+from nodegate.relay.routing.logs import NOT_INDEXED
+from support.dataplane.lane_double import HEAD, HOLD_SECONDS, NEVER, LaneDouble, SimulatedNode
+
+WAIT = sum(LOOK_DELAYS)
+LOGS = {"logs_method": "eth_getLogs"}
+
+
+def lane_of(*imports_at: float, **fields: object) -> LaneDouble:
+    return LaneDouble([SimulatedNode(f"n{index}", at) for index, at in enumerate(imports_at)], **fields)
+
+
+def chosen(lane: LaneDouble, ahead: str) -> SimulatedNode:
+    return lane.nodes[0] if ahead == "-" else lane.node(ahead)
+
+
+@given(st.lists(st.sampled_from([0, 0.3, 1.2, 3, NEVER]), min_size=1, max_size=3))
+async def test_a_request_gets_a_node_with_its_clients_block_if_any_has_it_in_time(imports_at: list[float]) -> None:
+    lane = lane_of(*imports_at, floor=HEAD + 1)
+    instruction = await lane.refer(Cause.UNDECIDED)
+    if min(imports_at) > WAIT:
+        assert f"block {HEAD + 1}, which you have seen" in instruction.refusal
+    else:
+        assert lane.height_of(chosen(lane, instruction.ahead)) == HEAD + 1
+        assert lane.time <= min(imports_at) + max(LOOK_DELAYS)
+    assert lane.time <= LOOK_DEADLINE
+
+
+async def test_a_client_stays_with_its_own_node_and_only_that_is_asked_if_it_has_the_block() -> None:
+    lane = lane_of(0, 0, 0, floor=HEAD + 1)
+    assert (await lane.refer(Cause.UNDECIDED)).ahead == "-"
+    assert [node.probes for node in lane.nodes] == [1, 0, 0]
+
+
+async def test_a_read_at_another_node_is_closed_first_and_raises_the_floor() -> None:
+    lane = lane_of(NEVER, 0, open_reads={"n1"})
+    assert (await lane.refer(Cause.UNDECIDED)).ahead == "n1"
+    assert lane.floor == HEAD + 1
+
+
+@pytest.mark.parametrize(("is_writing", "ahead"), [(True, "-"), (False, "n1")])
+async def test_only_a_client_that_has_just_written_waits_for_its_own_node(is_writing: bool, ahead: str) -> None:
+    lane = lane_of(1.0, 0, floor=HEAD + 1, is_writing=is_writing)
+    assert (await lane.refer(Cause.UNDECIDED)).ahead == ahead
+
+
+async def test_a_block_that_no_node_has_is_given_up_after_its_hold() -> None:
+    lane = lane_of(NEVER, NEVER, floor=HEAD + 1)
+    while (await lane.refer(Cause.UNDECIDED)).refusal:
+        assert lane.time < HOLD_SECONDS
+    assert lane.time >= HOLD_SECONDS
+
+
+async def test_hung_nodes_do_not_stretch_the_wait() -> None:
+    lane = lane_of(NEVER, NEVER, NEVER, floor=HEAD + 1)
+    lane.nodes[0].hangs = lane.nodes[1].hangs = True
+    assert (await lane.refer(Cause.UNDECIDED)).refusal
+    assert lane.time <= LOOK_DEADLINE + PROBE_TIMEOUT + max(LOOK_DELAYS)
+    assert [node.probes for node in lane.nodes[:2]] == [1, 1]
+
+
+async def test_another_clients_third_party_never_serves_in_place_of_a_lagging_node() -> None:
+    lane = lane_of(NEVER, 0, floor=HEAD + 1)
+    lane.nodes[1].is_trusted = False
+    lane.nodes[1].known = HEAD + 1
+    assert (await lane.refer(Cause.UNDECIDED)).refusal
+
+
+@given(st.lists(st.sampled_from([0, 0.3, 3, NEVER]), min_size=1, max_size=3))
+async def test_a_range_goes_only_to_a_node_that_has_its_last_block(imports_at: list[float]) -> None:
+    lane = lane_of(*imports_at, required=HEAD + 1)
+    instruction = await lane.refer(Cause.UNDECIDED)
+    if min(imports_at) > WAIT:
+        assert f"block {HEAD + 1} is not available" in instruction.refusal
+    else:
+        assert lane.height_of(lane.node(instruction.ahead)) == HEAD + 1
+
+
+async def test_an_implausible_block_is_not_waited_for() -> None:
+    lane = lane_of(NEVER, NEVER, required=10**9)
+    assert (await lane.refer(Cause.UNDECIDED)).refusal
+    assert (lane.time, sum(node.probes for node in lane.nodes)) == (0, 1)
+
+
+@given(st.lists(st.sampled_from([0, 0.3, 1.5, NEVER]), min_size=1, max_size=4))
+async def test_logs_come_only_from_a_node_that_has_indexed_them(indexes_at: list[float]) -> None:
+    nodes = [SimulatedNode(f"n{index}", indexes_at=at) for index, at in enumerate(indexes_at)]
+    lane = LaneDouble(nodes)
+    instruction = await lane.refer(Cause.UNDECIDED, ticket="any", **LOGS)
+    if min(indexes_at) == NEVER:
+        assert instruction.refusal == NOT_INDEXED
+    else:
+        assert chosen(lane, instruction.ahead).indexes_at <= lane.time
+    assert instruction.log_check == ("late" if max(indexes_at) else "complete")
+
+
+async def test_a_range_up_to_latest_is_repeated_up_to_a_block_that_arrived_after_the_check() -> None:
+    lane = lane_of(1.0)
+    checked = await lane.refer(Cause.UNDECIDED, ticket="any", **LOGS)
+    lane.time = 1.0
+    text = b'{"result":[{"blockNumber":"%b"}]}' % hex(HEAD + 1).encode()
+    instruction = await lane.refer(
+        Cause.RANGE, server="n0", indexed=checked.indexed, text=text, has_executor=True, **LOGS
+    )
+    assert (instruction.action, instruction.advice) == (Action.REPEAT, f" {HEAD + 1}")
+    assert instruction.refusal == NOT_INDEXED
