@@ -6,7 +6,8 @@ is not billed if its response is lost in between."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Self
 
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import CHARGED, ROUTE, RULE
 from nodegate.haproxy.guard import receipts
+from nodegate.relay.http.messages import Content
 
 NO_KEY = "-"
 
@@ -37,7 +39,17 @@ class Bill:
     """The receipts for one response in `pool`. As a context manager, it cancels those that were not committed. `outer`
     is the header `CHARGED` of the client's request. `key` and `method` are known from the first receipt on."""
 
-    __slots__ = ("_is_closed", "_is_committed", "_outer", "_receipts", "_replaced", "key", "method", "pool")
+    __slots__ = (
+        "_is_closed",
+        "_is_committed",
+        "_is_postponed",
+        "_outer",
+        "_receipts",
+        "_replaced",
+        "key",
+        "method",
+        "pool",
+    )
 
     def __init__(self, pool: str, outer: str = "") -> None:
         self.pool = pool
@@ -47,6 +59,7 @@ class Bill:
         self._receipts: list[str] = []
         self._replaced: list[str] = []  # their holds last until the commit
         self._is_committed = False
+        self._is_postponed = False
         self._is_closed = False
 
     @classmethod
@@ -97,10 +110,24 @@ class Bill:
         if self.key and not is_served(status, headers):
             self.cancel()
 
+    @contextmanager
+    def postponed(self, rest: Content | None) -> Iterator[None]:
+        """While the `rest` of a response is passed on. Its calls are billed afterwards, unless its node has broken it off."""
+        self._is_postponed = rest is not None
+        try:
+            yield
+        finally:
+            self._is_postponed = False
+            if rest is not None and rest.is_cut_off():
+                self.cancel()
+            elif rest is not None and self._is_committed:
+                self.commit()
+
     def commit(self) -> None:
         """Bill the calls so far: their responses are being written to the client."""
         self._is_committed = True
-        self._settle(is_served=True)
+        if not self._is_postponed:
+            self._settle(is_served=True)
 
     def _void_outer(self) -> None:
         if self._outer:

@@ -15,6 +15,7 @@ from eth_utils import keccak
 
 from nodegate.core.policy.values import key_hash
 from nodegate.haproxy.runtime.key_files import KeyFiles
+from nodegate.relay.requests.bodies import MAX_HELD_BYTES
 from support import until
 from support.dataplane.dataplane_support import CutOff, Request, http
 from support.dataplane.policy_rig import BEHIND, PolicyRig
@@ -138,7 +139,7 @@ def cells(kind: str, read: str) -> Iterator[Cell]:
 async def send(session: aiohttp.ClientSession, cell: Cell) -> Any:
     try:
         if cell.over_websocket:
-            async with session.ws_connect("/") as socket:
+            async with session.ws_connect("/", max_msg_size=0) as socket:
                 await socket.send_str(cell.body)
                 return await socket.receive_json()
         async with session.post("/", data=cell.body) as response:
@@ -188,3 +189,36 @@ async def test_a_second_node_serves_the_call_and_it_is_billed_once(
         expected = sum(len(cell.calls) for cell in cells(kind, read))
         await until(lambda: billed_calls(rig) >= expected, what="all calls are billed")
         assert billed_calls(rig) == expected
+
+
+@pytest.mark.parametrize("binding", ["auto", "lua"])
+async def test_a_response_that_is_too_large_to_hold_back_is_billed_only_if_it_is_complete(
+    binding: str,
+) -> None:
+    headers = {"X-Forwarded-For": "192.0.2.1", "X-Api-Key": SECRET, "Content-Type": "application/json"}
+    async with (
+        PolicyRig(POLICY, kind="evm", gateway={"guard_binding": binding}) as rig,
+        aiohttp.ClientSession(f"http://127.0.0.1:{rig.port}", headers=headers) as session,
+    ):
+        node = await rig.serve()
+        cells = [
+            Cell("nonce", 0, LARGE, False, False, False, "broken"),
+            Cell("nonce", 0, LARGE, False, False, False, "broken chunks"),
+            *(
+                Cell(read, padding, 3 * MAX_HELD_BYTES, False, over_websocket, False, "broken")
+                for read, padding, over_websocket in (
+                    ("logs", 0, False),
+                    ("nonce", 40_000, False),
+                    ("nonce", 0, True),
+                )
+            ),
+        ]
+        for count, cell in enumerate(cells, 1):
+            node.answer = partial(cell.respond, node.name)
+            assert await send(session, cell) != cell.success(cell.calls[0])
+            node.answer = partial(cell.respond, "as a second node")
+            assert await send(session, cell) == cell.success(cell.calls[0])
+            await until(
+                lambda count=count: billed_calls(rig) >= count, what="the complete response is billed"
+            )
+        assert billed_calls(rig) == len(cells)

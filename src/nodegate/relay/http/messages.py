@@ -78,6 +78,10 @@ class Content:
         """Whether the whole body has arrived."""
         return self._is_complete
 
+    def is_cut_off(self) -> bool:
+        """Whether the rest of the body will never arrive."""
+        return bool(self._error) and not self._is_complete
+
     def at_eof(self) -> bool:
         """Whether the whole body has been read."""
         return self._is_complete and not self._chunks

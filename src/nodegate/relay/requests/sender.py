@@ -205,8 +205,7 @@ class Sender:
             if response.rest is None and request.method != "HEAD":  # one write wakes HAProxy only once
                 await request.respond(response.status, headers, response.body)
                 return
-            request.start(response.status, headers, int(length) if length else None)
-            await self._copy(response)
+            await self._stream(response, headers, int(length) if length else None)
 
     async def relay(self, response: HttpResponse, call_id: str = "") -> None:
         """Stream a response to the client. A small one that lacks the response to `call_id` becomes an error."""
@@ -217,15 +216,16 @@ class Sender:
         if response.rest is None:
             await self.request.respond(response.status, headers, response.body)
             return
-        self.request.start(response.status, headers)
-        await self._copy(response)
+        await self._stream(response, headers, None)
 
-    async def _copy(self, response: HttpResponse) -> None:
-        async for chunk in chunks_of(response.body):
-            await self.request.write(chunk)
+    async def _stream(self, response: HttpResponse, headers: Mapping[str, str], length: int | None) -> None:
         rest = response.rest
-        while rest and (chunk := await rest.read(CHUNK_BYTES)):
-            await self.request.write(chunk)
+        with self.bill.postponed(rest):
+            self.request.start(response.status, headers, length)
+            async for chunk in chunks_of(response.body):
+                await self.request.write(chunk)
+            while rest and (chunk := await rest.read(CHUNK_BYTES)):
+                await self.request.write(chunk)
         await self.request.end(rest.trailers if rest else None)
 
     def _exchange(

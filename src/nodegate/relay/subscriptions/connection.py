@@ -204,6 +204,7 @@ class Connection:
             if response.rest is not None:  # buffer one at a time; the others wait in their sockets
                 await stack.enter_async_context(self._large_response)
             bill.check(response.status, response.headers)
+            stack.enter_context(bill.postponed(response.rest))
             if not self.dropped and not self.transport.is_closing():
                 bill.commit()
             await self._respond(response, body, ids, reservation)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from nodegate.common.model.api_keys import KEY_PREFIX, POOL_KEY_PREFIX
 from nodegate.common.model.lanes import SUBSCRIPTIONS_LANE
-from nodegate.haproxy.config.firewall.counters import TRACK_TUNNEL, TUNNELS
+from nodegate.haproxy.config.firewall.counters import STREAMED, TRACK_STREAMED, TRACK_TUNNEL, TUNNELS
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import (
     cond,
@@ -26,7 +26,7 @@ from nodegate.haproxy.config.language.conditions import (
 from nodegate.haproxy.config.language.syntax import SETTLE, Words, words
 from nodegate.haproxy.contract import errors
 from nodegate.haproxy.contract.decision import Outcome
-from nodegate.haproxy.contract.headers import CHARGED
+from nodegate.haproxy.contract.headers import CHARGED, RULE
 from nodegate.haproxy.contract.variables import Var
 
 HEADER = "X-Api-Key"
@@ -106,14 +106,39 @@ def charging_lines(gateway: GatewaySpec, *when: str, returned: bool) -> Iterator
     yield set_var(Var.RULE, f"var({Var.CHARGED})", *cond(f"var({Var.CHARGED})", "-m", "beg", "key-"))
 
 
-def settling_line(*, returned: bool) -> Words:
+def settling_lines(*, returned: bool) -> tuple[Words, ...]:
     """Bill the calls of a request if its response serves them. The relay does that for the requests that it has `returned`,
     so it gets their receipts."""
-    if not returned:
-        return words("http-after-response", f"set-var({Var.STORED})", SETTLE, "if", *if_found(Var.CHARGED))
-    receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
     has_receipt = cond(f"var({Var.CHARGED})", "-m", "beg", "charged:")
-    return words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt)
+    if returned:
+        receipt = f"%[status,concat(|,{Var.VERDICT}),concat(|,{Var.CHARGED}),lua.nodegate_hand_over]"
+        return (words("http-after-response", "set-header", CHARGED, receipt, "if", *has_receipt),)
+    # No rule runs at the end of a response. But HAProxy counts one that breaks off in the table entries that it tracks.
+    is_streamed = (
+        *has_receipt,
+        "!",
+        *cond("internal.htx.has_eom"),
+        *cond("status", 200),
+        *unless_found(Var.TUNNEL),
+        "!",
+        *cond("res.hdr(content-type)", "-m", "beg", "application/grpc", "text/event-stream"),
+        "!",
+        *cond(f"res.hdr({RULE})", "-m", "found"),
+        "!",
+        *cond("stopping"),
+    )
+    return (
+        words(
+            "http-response",
+            f"track-sc{TRACK_STREAMED}",
+            "lua.nodegate_bill_at_end",
+            "table",
+            STREAMED,
+            "if",
+            *is_streamed,
+        ),
+        words("http-after-response", f"set-var({Var.STORED})", SETTLE, "if", *if_found(Var.CHARGED)),
+    )
 
 
 def closed_pool_lines(gateway: GatewaySpec) -> Iterator[Words]:

@@ -37,6 +37,9 @@ TRACK_FIRST = TRACK_BAN
 TRACK_BACKLOG = TRACK_RULE
 """Tracks a lane's backlog (`shedding`). The slot is free in lanes, because only refusals count their rule."""
 
+TRACK_STREAMED = TRACK_RULE
+"""Tracks a response with an API key that is billed only at its end (`api_keys`), unless its request was in a backlog."""
+
 TRACK_TUNNEL = TRACK_BAN
 """Tracks a WebSocket or event stream with an API key (`api_keys`). The slot is free: it is neither refused nor coalesced."""
 
@@ -57,6 +60,7 @@ KEY_BANS = "st_key_bans"
 FIRST = "st_first"
 BACKLOGS = "st_backlogs"
 TUNNELS = "st_tunnels"
+STREAMED = "st_streamed"
 
 TABLES: Mapping[str, tuple[int, str, str, str]] = {
     # name: (key length, entries, expiry, counters)
@@ -75,6 +79,7 @@ TABLES: Mapping[str, tuple[int, str, str, str]] = {
     KEY_BANS: (MAX_CLIENT_ID_BYTES, "100k", "595h", "gpt0,gpc0"),
     FIRST: (24, "50k", "10m", "conn_cur,gpt0,gpc0"),
     TUNNELS: (128, "200k", "10s", "conn_cur"),
+    STREAMED: (32, "100k", "10s", "conn_cur,http_fail_cnt"),
     BACKLOGS: (12, "10k", "10m", f"conn_cur,conn_rate(1s),gpc0,gpc0_rate({THROUGHPUT_SECONDS}s)"),
 }
 """Always created, so that any limit can change at run time. An entry takes about 200 bytes. A ban's entry expires a fixed
@@ -85,7 +90,7 @@ automatic bans. Keys have their own table, because peers of earlier releases sha
 
 BY_NODE = 1_000_000_000
 
-PER_PROCESS_TABLES = (CONNECTIONS, FIRST, TUNNELS, BACKLOGS)
+PER_PROCESS_TABLES = (CONNECTIONS, FIRST, TUNNELS, STREAMED, BACKLOGS)
 """Tables of one process's in-flight work, which are not handed to its successor."""
 
 RATE_LIMIT_TABLES = (CLIENTS, CLIENTS_1M, RATES)

@@ -48,7 +48,7 @@ def request_rules(
         yield from failover.pick_lines(gateway)
     if gateway.policies:
         yield from api_keys.unguarded_lines(gateway)
-        yield api_keys.settling_line(returned=returned)
+        yield from api_keys.settling_lines(returned=returned)
     if speaks_grpc:
         yield from grpc.call_lines(gateway)
     if gateway.policies:

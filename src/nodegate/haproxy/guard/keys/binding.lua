@@ -9,6 +9,7 @@
 --   lua.nodegate_logged_path         from a path to its start, with anything that may be a key masked
 --   lua.nodegate_charge              from a decision to a receipt for its key's calls (usage.zig), or the rule of a quota
 --   lua.nodegate_hand_over           from STATUS|VERDICT|RECEIPT to the receipt for the relay
+--   lua.nodegate_bill_at_end         a sample: takes the receipt over, and returns the key under which to track its response
 --   ${NODEGATE_SETTLE}               a sample without a value: settles the receipt in txn.charged for the current response
 
 local DIRECTORY = string.match(LIBRARY, "^(.*)/")
@@ -43,6 +44,31 @@ if not native then
 end
 local NATIVE_SETTLE = "var(" .. Var.CHARGED .. "),nodegate_settle"
 guard.setenv("NODEGATE_SETTLE", native and NATIVE_SETTLE or "lua.nodegate_settle")
+
+do
+  local STREAMED_TABLE = "st_streamed" -- as in counters.py
+  local streamed = {} -- this thread's receipts and their pools, by ticket
+
+  core.register_fetches("nodegate_bill_at_end", function(txn)
+    local receipt = txn:get_var(Var.CHARGED)
+    local ticket = string.match(receipt, "^[^|]+")
+    streamed[ticket] = { receipt = receipt, pool = txn:get_var(Var.POOL) }
+    txn:unset_var(Var.CHARGED)
+    return ticket
+  end)
+
+  -- After a reload, this process exits with its last response, so it cannot wait for that.
+  table.insert(on_poll, function()
+    local is_stopping = next(streamed) and core.get_info().Stopping == 1
+    for ticket, each in pairs(streamed) do
+      local entry = core.backends[STREAMED_TABLE].stktable:lookup(ticket) or { conn_cur = 0, http_fail_cnt = 0 }
+      if entry.conn_cur == 0 or is_stopping then
+        guard.settle(each.receipt, each.pool, "served", entry.http_fail_cnt == 0 and 200 or 502)
+        streamed[ticket] = nil
+      end
+    end
+  end)
+end
 
 -- The headers stay, because their presence matters: a request with Origin or Via is never local, in the relay either.
 core.register_action("nodegate_redact_keys", { "http-req" }, function(txn)
