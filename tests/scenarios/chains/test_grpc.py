@@ -152,7 +152,11 @@ async def test_a_client_reads_no_older_checkpoint_after_its_node_has_died(is_web
             _, own = await checkpoint_seen(gateway, channel, is_web)
             for node in set(ids(nodes)) - {own}:
                 await lab.fault(node, "late", seconds=1.0)
-            before, served_by = await checkpoint_seen(gateway, channel, is_web)
+            # The others have gone back, which clients follow as a rewind if a probe has seen the same checkpoint there.
+            common, _ = await checkpoint_seen(gateway, channel, is_web)
+            before, served_by = common, own
+            while before <= common:
+                before, served_by = await checkpoint_seen(gateway, channel, is_web)
             assert served_by == own
             await lab.fault(own, "refuse")
             after, _ = await checkpoint_seen(gateway, channel, is_web)

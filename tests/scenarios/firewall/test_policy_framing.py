@@ -13,7 +13,7 @@ from nodegate.core.policy.values import MAX_INSPECTED_BODY_BYTES
 from support import TEST_TIMEOUT
 from support.dataplane.dataplane_support import Response, http
 from support.dataplane.haproxies import VERSIONS, haproxy
-from support.dataplane.policy_rig import PolicyRig, rule, running_relay
+from support.dataplane.policy_rig import PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 
@@ -25,7 +25,7 @@ TRAILER = b"content-encoding: gzip\r\n"
 async def beacon(request: pytest.FixtureRequest) -> AsyncIterator[PolicyRig]:
     program = haproxy(request.param)
     settings = {"haproxy": str(program)} if program else {}
-    async with PolicyRig(kind="beacon", gateway=settings) as rig, running_relay(rig.state):
+    async with PolicyRig(kind="beacon", gateway=settings) as rig:
         yield rig
 
 
@@ -58,7 +58,7 @@ async def test_trailers_reach_no_node(beacon: PolicyRig) -> None:
 
 
 async def test_a_chunked_body_may_exceed_what_the_guard_inspects_up_to_a_limit() -> None:
-    async with PolicyRig("[body]\nmax_bytes = 100_000_000", kind="beacon") as rig, running_relay(rig.state):
+    async with PolicyRig("[body]\nmax_bytes = 100_000_000", kind="beacon") as rig:
         node = await rig.serve()
         refused = await post_chunked(rig, b" " * (MAX_UNSIZED_BODY_BYTES + 1))
         assert (refused.status, rule(refused), refused.json["code"]) == (411, "length-required", 411)
@@ -67,7 +67,7 @@ async def test_a_chunked_body_may_exceed_what_the_guard_inspects_up_to_a_limit()
 
 
 async def test_max_bytes_holds_for_a_chunked_body_that_the_guard_does_not_read() -> None:
-    async with PolicyRig("[body]\nmax_bytes = 200000\n", kind="beacon") as rig, running_relay(rig.state):
+    async with PolicyRig("[body]\nmax_bytes = 200000\n", kind="beacon") as rig:
         node = await rig.serve()
         refused = await post_chunked(rig, b" " * 200_001)
         assert (refused.status, rule(refused), node.requests) == (413, "body-size", [])

@@ -10,7 +10,7 @@ from aiohttp import ClientSession
 
 from nodegate.core.policy.values import key_hash
 from support.dataplane.dataplane_support import Request, http
-from support.dataplane.policy_rig import PolicyRig, rule, running_relay
+from support.dataplane.policy_rig import PolicyRig, rule
 
 pytestmark = pytest.mark.scenario
 
@@ -29,7 +29,7 @@ REFUSED = (
 async def test_only_a_local_validator_or_one_with_a_key_sets_fee_recipients() -> None:
     path = "/eth/v1/validator/prepare_beacon_proposer"
     entry = {"validator_index": "1", "fee_recipient": "0x" + "ee" * 20}
-    async with PolicyRig(KEY, kind="beacon") as rig, running_relay(rig.state):
+    async with PolicyRig(KEY, kind="beacon") as rig:
         node = await rig.serve()
         for body in (json.dumps([entry] * count).encode() for count in (1, 2000)):
             for headers in REFUSED:

@@ -225,13 +225,11 @@ async def test_a_client_that_moves_keeps_its_old_node_until_the_new_one_has_what
         await until(has_moved, what="the client reads from the other node")
 
 
-async def test_without_the_relay_a_client_reads_where_it_has_been_and_gets_nothing_older() -> None:
+async def test_without_the_relay_a_client_is_served_by_its_node_and_gets_nothing_older_from_another() -> None:
     async with two_nodes() as pool:
         pool.own.height = 6
         await pool.read(*LATEST)
         await pool.rig.stop_relay()
-        assert await pool.read(*NONCE) == "6a"
-        await pool.move_client()
         assert await pool.read(*NONCE) == "6a"
         await pool.own_node.stop()
         assert rule(await pool.send(*NONCE)) == "block-unavailable"

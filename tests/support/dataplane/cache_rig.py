@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from hashlib import sha256
-from typing import Any, Self
+from typing import Any
 
 import aiohttp
 import pytest
@@ -146,12 +146,6 @@ class CacheRig(PolicyRig):
         self.cache.close()
         self.cache = self._new_service()
         await self.start_relay()
-
-    async def __aenter__(self) -> Self:
-        await super().__aenter__()
-        if self.kind == "beacon":
-            await self.start_relay()
-        return self
 
     async def __aexit__(self, *details: object) -> None:
         await super().__aexit__(*details)

@@ -113,7 +113,14 @@ class LaneDouble:
             flags = {"t": node.is_trusted, "k": node.known >= self.required, "b": node.is_balanced}
             flags |= {"p": node.is_least_pruned, "u": True, "m": not node.is_dead}
             servers.append(f"{number} {node.name} {''.join(flag for flag in flags if flags[flag])}\n")
-            states = (1, node.known >= self.floor, node.name in self.open_reads, number == 1, node.is_reachable, 0)
+            states = (
+                1,
+                node.known >= self.floor,
+                node.name in self.open_reads,
+                number == 1,
+                node.is_reachable,
+                0,
+            )
             by_floor.append(f"{number} {' '.join(str(int(each)) for each in states)} {node.name}\n")
             by_block.append(f"{number} 1 0 {node.name}\n")
         summary = f"{self.floor} {self.time < HOLD_SECONDS:d} {self.is_writing:d}"
@@ -152,7 +159,9 @@ class LaneDouble:
                 self.floor = max(self.floor, height)
         return self._record(height)
 
-    async def call(self, _pool: str, request: NodeRequest, chosen: Mapping[str, str], within: float) -> Response | None:
+    async def call(
+        self, _pool: str, request: NodeRequest, chosen: Mapping[str, str], within: float
+    ) -> Response | None:
         node = self.node(chosen[SERVER]) if SERVER in chosen else self.nodes[0]
         node.probes += 1
         self.time += within * node.hangs

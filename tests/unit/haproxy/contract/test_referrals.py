@@ -27,13 +27,18 @@ def test_any_text_passes_unchanged(action: Action, text: str, data: bytes, numbe
     assert decode(encode(instruction), Instruction) == instruction
 
 
-@pytest.mark.parametrize("data", [b"text", b"text:9:short", b"text:-9:", b"text:x:", b"status:1:x", b"action:1:x"])
+@pytest.mark.parametrize(
+    "data", [b"text", b"text:9:short", b"text:-9:", b"text:x:", b"status:1:x", b"action:1:x"]
+)
 def test_a_damaged_message_is_refused(data: bytes) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 -- Python's own messages differ
         decode(data, Instruction)
 
 
-@given(st.lists(ATTEMPTS, min_size=1), st.builds(Advice, NAMES | st.just(""), NAMES | st.just(""), st.integers(0)))
+@given(
+    st.lists(ATTEMPTS, min_size=1),
+    st.builds(Advice, NAMES | st.just(""), NAMES | st.just(""), st.integers(0)),
+)
 def test_attempts_and_advice_share_a_header(attempts: list[Attempt], advice: Advice) -> None:
     header = format_attempts(attempts) + format_advice(advice)
     assert (list(parse_attempts(header)), parse_advice(header)) == (attempts, advice)

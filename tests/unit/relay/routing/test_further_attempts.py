@@ -29,12 +29,16 @@ async def test_a_fault_reaches_each_trusted_node_once_within_its_limits(
         node.is_trusted = is_trusted
     reached, tried = ["n0"], ""
     while True:
-        instruction = await lane.refer(Cause.FAULT, server=reached[-1], fault=fault, tried=tried, retries=retries)
+        instruction = await lane.refer(
+            Cause.FAULT, server=reached[-1], fault=fault, tried=tried, retries=retries
+        )
         if instruction.action is Action.PROCEED:
             break
         reached.append(instruction.steered_to)
         tried = instruction.tried
-    assert len(set(reached)) == len(reached) == min(1 + sum(are_trusted), 1 + retries, faults.MAX_NODES[fault])
+    assert (
+        len(set(reached)) == len(reached) == min(1 + sum(are_trusted), 1 + retries, faults.MAX_NODES[fault])
+    )
     assert all(lane.node(name).is_trusted for name in reached)
 
 
@@ -46,7 +50,9 @@ async def test_a_fault_is_retried_on_a_node_that_has_the_clients_block() -> None
 
 async def test_a_node_that_a_retry_has_missed_is_not_chosen_again() -> None:
     lane = lane_of(3)
-    instruction = await lane.refer(Cause.FAULT, server="n0", fault="internal", tried="n0=internal", steered_to="n1")
+    instruction = await lane.refer(
+        Cause.FAULT, server="n0", fault="internal", tried="n0=internal", steered_to="n1"
+    )
     assert (instruction.steered_to, instruction.tried) == ("n2", " n0=internal n1=failed n0=internal")
 
 
@@ -74,7 +80,9 @@ async def test_an_older_response_is_checked_again_once_the_clients_other_reads_a
     assert not lane.open_reads
 
 
-@pytest.mark.parametrize(("result", "action", "server"), [(NULL, Action.RESPOND, ""), (LARGE, Action.RETRY, "n1")])
+@pytest.mark.parametrize(
+    ("result", "action", "server"), [(NULL, Action.RESPOND, ""), (LARGE, Action.RETRY, "n1")]
+)
 async def test_the_node_of_an_older_response_gets_the_request_again_once_it_has_caught_up(
     result: bytes, action: Action, server: str
 ) -> None:
@@ -110,7 +118,9 @@ async def test_a_lookup_goes_to_the_best_node_that_is_ahead_and_alive(dead: str,
     assert (instruction.steered_to, instruction.is_blameless) == (server, True)
 
 
-@pytest.mark.parametrize(("grades", "is_replaced"), [("33", True), ("13", False), ("30", False), ("03", False)])
+@pytest.mark.parametrize(
+    ("grades", "is_replaced"), [("33", True), ("13", False), ("30", False), ("03", False)]
+)
 async def test_a_usable_response_is_replaced_only_by_one_that_has_more_and_lacks_nothing(
     grades: str, is_replaced: bool
 ) -> None:

@@ -24,7 +24,9 @@ def chosen(lane: LaneDouble, ahead: str) -> SimulatedNode:
 
 
 @given(st.lists(st.sampled_from([0, 0.3, 1.2, 3, NEVER]), min_size=1, max_size=3))
-async def test_a_request_gets_a_node_with_its_clients_block_if_any_has_it_in_time(imports_at: list[float]) -> None:
+async def test_a_request_gets_a_node_with_its_clients_block_if_any_has_it_in_time(
+    imports_at: list[float],
+) -> None:
     lane = lane_of(*imports_at, floor=HEAD + 1)
     instruction = await lane.refer(Cause.UNDECIDED)
     if min(imports_at) > WAIT:
@@ -48,7 +50,9 @@ async def test_a_read_at_another_node_is_closed_first_and_raises_the_floor() -> 
 
 
 @pytest.mark.parametrize(("is_writing", "ahead"), [(True, "-"), (False, "n1")])
-async def test_only_a_client_that_has_just_written_waits_for_its_own_node(is_writing: bool, ahead: str) -> None:
+async def test_only_a_client_that_has_just_written_waits_for_its_own_node(
+    is_writing: bool, ahead: str
+) -> None:
     lane = lane_of(1.0, 0, floor=HEAD + 1, is_writing=is_writing)
     assert (await lane.refer(Cause.UNDECIDED)).ahead == ahead
 
