@@ -3,8 +3,9 @@
 HAProxy passes such requests to it on a UNIX socket. The relay reaches nodes only through HAProxy, so limits, routing
 and the access log still apply. Like HAProxy, it outlives the daemon.
 
-- `server`: the HTTP server, which routes each request to one of the next four. Start reading here.
+- `server`: the HTTP server, which routes each request to one of the next five. Start reading here.
 - `requests`: large bodies, split batches and block ranges, broadcasts. Start at `dispatch`. `executor` repeats failed calls.
+- `routing`: what happens to a request whose lane cannot choose a node, or doubts a response.
 - `subscriptions`: WebSockets, subscriptions and filters. Slow consumers and backpressure are in `channel`.
 - `event_streams`: beacon event streams.
 - `grpc`: gRPC-Web and gRPC streams.

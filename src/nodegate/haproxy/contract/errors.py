@@ -76,8 +76,8 @@ def rpc_error(code: int | str, message: str) -> str:
     """The `error` field of a gateway-generated JSON-RPC response, for a single call or each call of a batch. `message` is
     JSON-escaped, without the quotes. Both arguments may be log-format strings.
 
-    Other errors are built elsewhere: refusals by `provider-*` rules (`firewall/provider_terms.lua`), oversized history
-    responses (`retries/history.lua`), and the relay's own responses (`nodegate.relay`)."""
+    Other errors are built elsewhere: refusals by `provider-*` rules (`firewall/provider_terms.lua`),
+    `block-unavailable` (`retries/referrals.lua`), and the relay's own responses (`nodegate.relay`)."""
     return f'{{"code":{code},"message":"{message}"}}'
 
 

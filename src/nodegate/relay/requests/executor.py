@@ -1,7 +1,7 @@
 """The executor: sends a client's request through HAProxy until a response is accepted, under one deadline and one bill.
 
-The request's lane selects each node, given the attempts so far, and checks the beginning of each response. The executor
-has the whole request and sees the whole response, so it makes the attempts that HAProxy's buffer cannot.
+For each attempt, the request's lane has `relay.routing` select the node, and checks the beginning of the response. The
+executor has the whole request and sees the whole response, so it makes the attempts that HAProxy's retry cannot.
 See docs/decisions/failover.md."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reports to HAProxy which nodes have indexed the logs of a new block, before it sends them eth_getLogs (`guard/routing/log_index.lua`).
+"""Finds out which nodes have indexed the logs of a new block, before they get eth_getLogs (`routing/logs.py`).
 
 Nodes index blocks in order. So one that returns all logs of the newest block with any also has those of older blocks."""
 

@@ -39,7 +39,7 @@ MAX_BUFFERED_BYTES = 14_336
 ones go through the relay (`relay.large_bodies`), because larger buffers would slow down every request."""
 
 MAX_HISTORY_BYTES = 98_304
-"""The largest response that can replace a node's 404: a HORNET block as JSON."""
+"""A response of this size replaces a node's 404 without a second fetch: a HORNET block as JSON."""
 
 MAX_TRANSACTIONS = MAX_BUFFERED_BYTES // 2676
 """IRI transactions per response up to which HAProxy can fill in those that a node lacks."""

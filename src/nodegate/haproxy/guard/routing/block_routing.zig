@@ -1,5 +1,5 @@
 //! Routing by height: picks a node that has the block which a request needs (`Blocks.newest`). The HAProxy rules are in
-//! config/backend/affinity.py, the Lua part in `block_routing.lua`.
+//! config/backend/affinity.py; whatever must wait is in relay/routing/blocks.py.
 
 const std = @import("std");
 const accounts = @import("../accounts.zig");
@@ -18,7 +18,7 @@ const writes = @import("../chain/writes.zig");
 const Lua = api.Lua;
 const eql = std.mem.eql;
 
-/// Instead of a server: the request must not go to a node without its block, so `block_routing.lua` chooses.
+/// Instead of a server: the request must not go to a node without its block, so the relay chooses.
 const undecided = "?";
 
 /// The most that `luaNodesByBlock` writes for one node.

@@ -1,4 +1,4 @@
-//! What `log_index.lua` remembers about a pool, across threads and reloads.
+//! What the relay's checks of log indexes have found in a pool. It outlives the relay, and reloads.
 
 const api = @import("../lua.zig");
 const clock = @import("../clock.zig");

@@ -1,6 +1,6 @@
 //! Monotonic reads in the lanes: routes a request by its client's floor (`floors.zig`), checks the response, and
 //! records what it shows. The HAProxy rules are in config/retries/monotonic.py; whatever must wait is in
-//! `monotonic.lua`.
+//! relay/routing/floors.py.
 
 const std = @import("std");
 const api = @import("../lua.zig");
@@ -51,7 +51,7 @@ const Route = enum {
     any,
     /// The ticket, with its `server`.
     use,
-    /// `monotonic.lua`.
+    /// The relay.
     ask,
 
     pub fn text(self: Route) []const u8 {
@@ -835,16 +835,6 @@ fn luaLearnBlock(lua: *Lua) callconv(.c) c_int {
     return pushFound(lua, protect(learn, .{ api.toString(lua, 1), api.toString(lua, 2) }));
 }
 
-/// decompressed(BODY): as much of its JSON text as the guard reads; empty if that fails.
-fn luaDecompressed(lua: *Lua) callconv(.c) c_int {
-    return api.pushString(lua, protect(writeDecompressed, .{api.toString(lua, 1)}));
-}
-
-fn writeDecompressed(body: []const u8, _: i64, out: *Writer) !void {
-    const text = classify.decompressed(body, .all);
-    try out.writeAll(text[0..@min(text.len, out.unusedCapacityLen())]);
-}
-
 /// head_requests(POOL): the field with the height and the methods or paths, separated by spaces, by which its policy
 /// asks a node for its head; nil if it has none.
 fn luaHeadRequests(lua: *Lua) callconv(.c) c_int {
@@ -901,7 +891,6 @@ fn luaSetHeads(lua: *Lua) callconv(.c) c_int {
 pub const functions = .{
     .{ "floor_route", luaRoute },
     .{ "floor_check", luaCheck },
-    .{ "decompressed", luaDecompressed },
     .{ "floor_state", luaState },
     .{ "floor_for_relay", luaHandOver },
     .{ "stamp", luaStamp },

@@ -1,6 +1,6 @@
 //! Which of a pool's nodes Lua gets to see. It spends thousands of instructions on each, several times per waiting
 //! request. So of a large pool it gets those that it names, and a few of each sort from the request's lane.
-//! `shortlisted` in `block_routing.lua` is the other side. Needs the lock of `shared.zig`.
+//! config/retries/record.lua is the other side. Needs the lock of `shared.zig`.
 
 const std = @import("std");
 const api = @import("../lua.zig");
