@@ -1,6 +1,6 @@
 """Referrals: a lane asks the relay what to do with a request, and gets an instruction. Pure.
 
-`config/retries/referrals.lua` is the other side. Both directions are a sequence of `NAME:LENGTH:VALUE`, which Lua reads and
+The Lua in `config/retries` is the other side. Both directions are a sequence of `NAME:LENGTH:VALUE`, which Lua reads and
 writes without a parser. An absent field has its default.
 """
 

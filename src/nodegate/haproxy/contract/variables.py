@@ -91,7 +91,9 @@ class Var(StrEnum):
     HEADERS = "txn.headers"  # and its headers
     HAS_EXECUTOR = "txn.has_executor"  # the request is from the relay, which can repeat it
     REFERRED = "txn.referred"  # it is a further trip for a request that a lane has referred
-    IN_DOUBT = "txn.in_doubt"  # the response's checks are incomplete: its server, if HAProxy has not inspected it at all
+    IN_DOUBT = (
+        "txn.in_doubt"  # the server of a response that HAProxy has not inspected, or `=` if a referral is due
+    )
     STEERED_TO = "txn.steered_to"  # the server that the relay has chosen for this attempt
     ADVICE = "txn.advice"  # for the executor's next attempt (`contract.attempts`)
     RESENT_TO = "txn.resent_to"  # the id of the node whose response has replaced the first one

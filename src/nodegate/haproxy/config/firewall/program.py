@@ -36,6 +36,7 @@ PARTS = (
     ("nodegate.haproxy.config.retries", "record.lua"),
     ("nodegate.haproxy.config.retries", "failover.lua"),
     ("nodegate.haproxy.config.retries", "referrals.lua"),
+    ("nodegate.haproxy.config.retries", "reviews.lua"),
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "provider_terms.lua"),
     ("nodegate.haproxy.config.relay", "audits.lua"),

@@ -1,94 +1,92 @@
 
 ---------------------------------------------------------------------------------------------------------
--- Appended to guard.lua: refers a request to the relay, and carries out its instruction. referrals.py has the rules, and
+-- Appended to guard.lua: refers a request to the relay, and takes over its instruction. referrals.py has the rules, and
 -- contract/referrals.py the fields. LANE stands for the arguments SOCKET RETRIES MAX_BYTES TRAITS.
 --
---   ${NODEGATE_LOOKUPS}                 a sample: the value for txn.lookups, if the request is a lookup or a write
---   ${NODEGATE_FOUND_ELSEWHERE}         a sample: absent if the native binding knows no better node for the lookup
---   ${NODEGATE_INSPECTED}               a sample: present if the native binding has found no fault in the response
---   lua.nodegate_own_or_trusted LANE    an action: sets txn.ahead to a trusted node if the lane lacks the client's own
---   lua.nodegate_select LANE            an action on a request for which no suitable node is known
---   lua.nodegate_review CHECK LANE      an action on a response that a rule doubts, while HAProxy can still retry
---   lua.nodegate_finish LANE            an action on the last response, if it is not the first or is still in doubt
---   lua.nodegate_confirm LANE           an action on the response to a resent transaction
+--   lua.nodegate_own_or_trusted LANE   an action: sets txn.ahead to a trusted node if the lane lacks the client's own
+--   lua.nodegate_select LANE           an action on a request for which no suitable node is known
 
-guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
-guard.setenv("NODEGATE_LOOKUPS", native and "var(" .. Var.DECISION .. "),nodegate_lookups" or "lua.nodegate_lookups")
-guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
-
-core.register_fetches("nodegate_lookups", function(txn)
-  local f = txn.f
-  return guard.lookups(f:be_name(), txn:get_var(Var.DECISION) or "", f:pathq() or "", f:req_body() or "")
-end)
+local referrals = { NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon" }
 
 do
   local RELAY_TIMEOUT_MS = 10 * 1000 -- the first referral may start the relay, which takes seconds on a busy machine
   local RELAY_DELAYS_MS = { 0, 20, 100 } -- the daemon listens in place of a dead relay within that time
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
-  local BODY_POLLS, BODY_POLL_MS = 20, 5
   local RECENT_BLOCKS = 128 -- as in relay/routing/logs.py
-  local UNAVAILABLE = "no node is known to have the newest block, try again soon"
-  local NOT_INDEXED = "the logs of the newest blocks are not available yet, try again soon"
-  local REFERRED = "=" -- in txn.in_doubt, which otherwise has a server's name
-  local SENT = { "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
-    "has_executor", "referred", "tried", "ahead", "pinned", "serving", "own_node", "steered_to", "indexed", "unindexed", "doubtful", "resent" }
-  local RECEIVED = { "ahead", "own_node", "steered_to", "indexed", "unindexed" }
 
-  local function lane_of(socket, retries, max_bytes, traits)
+  -- Fields that are named like their variables.
+  local RECEIVED = { "ahead", "own_node", "steered_to", "indexed", "unindexed" }
+  local SENT = {
+    "pool", "decision", "target", "headers", "peer", "connection", "lookups", "transaction", "required", "history_lane",
+    "has_executor", "referred", "tried", "pinned", "serving", "doubtful", "resent", table.unpack(RECEIVED),
+  }
+
+  function referrals.lane_of(socket, retries, max_bytes, traits)
     local lane = { socket = socket, retries = tonumber(retries), max_bytes = max_bytes }
     for trait in string.gmatch(traits, "[^,]+") do lane[trait] = true end
     return lane
   end
 
-  local function has_whole_body(txn)
-    local length = txn.f:res_body_len() or 0
-    if length == 0 then return txn.f:res_hdr("content-length") == "0" end
-    return length >= txn.f:res_body_size()
-  end
-
-  -- ---- Referring
-
-  local function describe_request(txn, lane, referral)
-    for _, name in ipairs(SENT) do referral[name] = referral[name] or txn:get_var(Var[string.upper(name)]) end
-    local f, pool = txn.f, referral.pool
-    referral.backend, referral.verb, referral.request_id = f:be_name(), f:method(), f:unique_id()
-    referral.retries, referral.max_reply_bytes, referral.is_sticky, referral.is_grpc = lane.retries, lane.max_bytes, lane.sticky, lane.grpc
-    referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
-    referral.affinity = match(tostring(txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
-    referral.ticket = txn:get_var(Var.FLOOR)
-    if referral.server then referral.body = txn:get_var(Var.RESEND) end
-    referral.form, referral.heights = guard.form(pool), guard.get_heights(pool)
-    referral.head_field, referral.head_requests = guard.head_requests(pool)
-    referral.block_field, referral.block_call = guard.block_call(pool)
+  -- The servers that the record must have, even that of a large pool.
+  local function named_in(referral)
     local named = { match(referral.own_node or "", "%S+$") }
     for _, field in ipairs({ "server", "pinned", "ahead", "serving", "tried" }) do
       for word in string.gmatch(referral[field] or "", "[^ ,>]+") do named[#named + 1] = match(word, "^[^#=]+") end
     end
-    referral.named = concat(named, " ")
+    return concat(named, " ")
+  end
+
+  local function describe_request(txn, lane, referral)
+    for _, name in ipairs(SENT) do referral[name] = referral[name] or txn:get_var(Var[string.upper(name)]) end
+    local f, pool = txn.f, referral.pool
+    referral.backend = f:be_name()
+    referral.retries = lane.retries
+    referral.max_reply_bytes = lane.max_bytes
+    referral.is_sticky = lane.sticky
+    referral.is_grpc = lane.grpc
+    referral.verb = f:method()
+    referral.request_id = f:unique_id()
+    referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
+    referral.affinity = match(tostring(txn:get_var(Var.HASH_KEY) or ""), ".*%D.*") -- a random number is none
+    referral.ticket = txn:get_var(Var.FLOOR)
+    if referral.server then referral.body = txn:get_var(Var.RESEND) end
+    referral.named = named_in(referral)
+    referral.form = guard.form(pool)
+    referral.heights = guard.get_heights(pool)
+    referral.head_field, referral.head_requests = guard.head_requests(pool)
+    referral.block_field, referral.block_call = guard.block_call(pool)
+  end
+
+  -- The status of the relay's response, and its body if that is complete. HAProxy's client reports no error if it is not.
+  local function post(socket, body, timeout)
+    local headers = { [Header.REFERRAL] = { "1" }, ["content-length"] = { tostring(#body) } }
+    local response = core.httpclient():post({ url = "http://relay/", dst = "unix@" .. socket, timeout = timeout, headers = headers, body = body })
+    if not response then return end
+    local length = response.status == 200 and response.headers["content-length"]
+    return response.status, length and #(response.body or "") == tonumber(length[0]) and response.body
   end
 
   -- The relay's instruction; nil if it is down or full. A referral changes nothing, so a relay that has died may get it again.
-  local function refer(txn, lane, referral)
+  function referrals.refer(txn, lane, referral)
     if not txn:get_var(Var.ARRIVAL) then return end -- the relay's own call
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
+    local needs_members = referral.tried or (referral.server and referral.cause ~= "range")
     for _, delay in ipairs(RELAY_DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
-      record.write(txn.f, referral, referral, referral.tried or (referral.server and referral.cause ~= "range"))
-      local body, started = record.encode(referral), now_ms()
-      local headers = { [Header.REFERRAL] = { "1" }, ["content-length"] = { tostring(#body) } }
-      local response = core.httpclient():post({ url = "http://relay/", dst = "unix@" .. lane.socket, timeout = timeout, headers = headers, body = body })
-      local length = response and response.status == 200 and response.headers["content-length"]
-      if length and #(response.body or "") == tonumber(length[0]) then
-        local instruction = record.decode(response.body)
+      record.write(txn.f, referral, referral, needs_members)
+      local started = now_ms()
+      local status, body = post(lane.socket, record.encode(referral), timeout)
+      if body then
+        local instruction = record.decode(body)
         if instruction.log_check then guard.record_log_check(referral.pool, instruction.log_check == "late") end
         return instruction
       end
-      if (response and response.status == RELAY_IS_FULL) or now_ms() - started >= RELAY_TIMEOUT_MS then return end
+      if status == RELAY_IS_FULL or now_ms() - started >= RELAY_TIMEOUT_MS then return end
     end
   end
 
-  local function take_variables(txn, instruction)
+  function referrals.take_variables(txn, instruction)
     for _, name in ipairs(RECEIVED) do
       local variable, value = Var[string.upper(name)], instruction[name]
       if value == "-" then txn:unset_var(variable) elseif value then txn:set_var(variable, value) end
@@ -97,15 +95,13 @@ do
   end
 
   -- For other forms than JSON-RPC, it has the fields that the clients of IRI, HORNET and beacon nodes read.
-  local function error_body(txn, message)
+  function referrals.error_body(txn, message)
     local pool = txn:get_var(Var.POOL)
     if guard.form(pool) ~= "jsonrpc" then return string.format('{"code":503,"message":"%s","error":"%s"}', message, message), 503 end
     local calls, is_batch = calls_of(txn, pool)
     local errors = concat(errors_for(calls, '{"code":-32603,"message":"' .. message .. '"}'), ",")
     return is_batch and "[" .. errors .. "]" or errors, 200
   end
-
-  -- ---- Before an attempt
 
   -- The policy's method for logs, if the request may read those of recent blocks. Only the relay can tell for a batch.
   local function checked_logs_method(txn)
@@ -119,22 +115,22 @@ do
   -- The response is checked in any case, so a guess does no harm.
   local function select_without_relay(txn, logs_method)
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
-    if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = NOT_INDEXED } end
+    if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
     local server, has_floor = failover.next_server(txn, false)
     local is_better = server and (has_floor or txn:get_var(Var.REQUIRED) or txn:get_var(Var.TRIED))
     return { ahead = is_better and not txn:get_var(Var.PINNED) and server.name }
   end
 
   core.register_action("nodegate_select", { "http-req" }, function(txn, ...)
-    local lane, is_repeat = lane_of(...), txn:get_var(Var.TRIED)
+    local lane, is_repeat = referrals.lane_of(...), txn:get_var(Var.TRIED)
     local logs_method = checked_logs_method(txn)
     if not (logs_method or is_repeat or txn:get_var(Var.REQUIRED) or match(txn:get_var(Var.FLOOR) or "", "^ask")) then return end
     if is_repeat then attempts.log(txn) end
     local referral = { cause = "undecided", logs_method = logs_method }
     if logs_method then referral.body = txn.f:req_body() end
-    local instruction = refer(txn, lane, referral) or select_without_relay(txn, logs_method)
-    take_variables(txn, instruction)
-    if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (error_body(txn, instruction.refusal))) end
+    local instruction = referrals.refer(txn, lane, referral) or select_without_relay(txn, logs_method)
+    referrals.take_variables(txn, instruction)
+    if instruction.refusal then txn:set_var(Var.UNAVAILABLE, (referrals.error_body(txn, instruction.refusal))) end
     if instruction.action ~= "exhausted" then return end
     txn:set_loglevel(core.debug) -- the previous attempt's line stays the last
     end_uncached(txn)
@@ -145,7 +141,7 @@ do
     local pool, backend = txn:get_var(Var.POOL), txn.f:be_name()
     if not has_third_parties(txn) or txn:get_var(Var.PINNED) or servers.is_up(txn.f, backend, txn:get_var(Var.AHEAD) or "?") then return end
     local own_id = guard.home_of(pool, txn:get_var(Var.DECISION))
-    if own_id == 0 then take_variables(txn, refer(txn, lane_of(...), { cause = "own_node" }) or {}) end
+    if own_id == 0 then referrals.take_variables(txn, referrals.refer(txn, referrals.lane_of(...), { cause = "own_node" }) or {}) end
     own_id = tonumber(match(txn:get_var(Var.OWN_NODE) or "", "^%d+")) or own_id
     local balanced = servers.balanced(backend)
     for _, server in ipairs(balanced) do
@@ -153,222 +149,5 @@ do
     end
     local best = servers.ranked(pool, balanced, own_id, function(server) return is_trusted(txn, server.id) end)[1]
     if best then txn:set_var(Var.AHEAD, best.name) end
-  end, 4)
-
-  -- ---- After an attempt. Each check returns the fields of a referral if it doubts the response.
-
-  local checks = {}
-
-  -- Also records what the node has and lacks.
-  local function read_lookups(txn)
-    local f = txn.f
-    local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
-    for poll = 0, BODY_POLLS do
-      local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
-      local ids, is_usable, grades, lacks_old = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
-      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, lacks_old_item = lacks_old } end
-      core.msleep(BODY_POLL_MS)
-    end
-  end
-
-  function checks.lookup(txn)
-    if not txn:get_var(Var.LOOKUPS) then return end
-    local found = read_lookups(txn)
-    if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
-    found.lacks_old_item = found.lacks_old_item and txn:get_var(Var.HISTORY_LANE) ~= nil
-    if found.alternatives ~= "" or found.lacks_old_item then return found end
-  end
-
-  function checks.fault(txn, is_counted)
-    local f = txn.f
-    local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "") end
-    local outcome, method, needs_more, _, unmatched = classify()
-    if not outcome then return end
-    if not is_counted then -- do the converter's work
-      for _ = 1, BODY_POLLS do
-        if not needs_more or has_whole_body(txn) then break end
-        core.msleep(BODY_POLL_MS)
-        outcome, method, needs_more, _, unmatched = classify()
-      end
-      guard.count(f:be_name(), f:srv_name(), outcome, method)
-      if unmatched then guard.count(f:be_name(), f:srv_name(), "unmatched", unmatched) end
-    end
-    if outcome == "ok" or outcome == "client" or f:status() == 502 or f:status() == 503 then return end -- HAProxy retries on these
-    if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
-    if failover.is_repeatable(txn) then return { fault = outcome } end
-  end
-
-  function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
-
-  function checks.history(txn) return txn:get_var(Var.HISTORIC) and { history_lane = "history" } end
-
-  function checks.range(txn)
-    if txn.f:status() ~= 200 then return end
-    if txn:get_var(Var.INDEXED) then return { logs_method = guard.logs_method(txn:get_var(Var.POOL)) } end
-    if not has_block(txn, txn.f:srv_name()) then return {} end
-  end
-
-  function checks.older(txn, is_older_already)
-    if not txn:get_var(Var.FLOOR) or txn.f:status() ~= 200 or not (is_older_already or is_older(txn)) then return end
-    return txn:get_var(Var.LOOKUPS) and read_lookups(txn) or {}
-  end
-
-  -- One plain retry can replace most responses. Without that, those that may be wrong are refused.
-  local function review_without_relay(txn, referral)
-    local cause, is_wrong = referral.cause, referral.cause == "older" or referral.cause == "range" or referral.lacks_old_item
-    local is_worth_retry = cause == "older" or ((cause == "fault" or cause == "lookup") and not failover.has_discarded_response(txn))
-    local server = referral.can_retry and is_worth_retry and not (is_wrong and cause == "lookup") and failover.next_server(txn, false)
-    if not server or (cause == "lookup" and referral.is_usable) then
-      return { action = is_wrong and "repeat" or "proceed", refusal = is_wrong and (referral.logs_method and NOT_INDEXED or UNAVAILABLE) }
-    end
-    local reason = referral.fault or (cause == "lookup" and "behind" or cause)
-    local tried = (txn:get_var(Var.TRIED) or "") .. " " .. txn.f:srv_name() .. "=" .. reason
-    return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
-  end
-
-  local function retry(txn, instruction)
-    if txn:get_var(Var.FLOOR) then txn:set_var(Var.FORMER_FLOOR, txn:get_var(Var.FLOOR)) end
-    take_variables(txn, instruction)
-    servers.steer(txn, math.tointeger(tonumber(instruction.server_id)))
-    if instruction.is_blameless then guard.count(txn.f:be_name(), txn.f:srv_name(), "redispatched", "-") end
-    failover.discard_response(txn)
-  end
-
-  local function kept_instruction(txn)
-    local instruction = txn:get_priv()
-    if instruction and instruction.server == txn.f:srv_name() then return instruction end
-  end
-
-  -- Refer the response if `checks[name]` doubts it. True if it is not to be checked further. An instruction that replaces
-  -- the response is kept for `nodegate_finish`, and so is the doubt if HAProxy ends its inspection meanwhile.
-  local function review(txn, lane, name, is_inspecting, is_checked)
-    local f = txn.f
-    if kept_instruction(txn) then return true end
-    for _, is_rechecked in ipairs({ false, true }) do
-      local referral = checks[name](txn, is_checked and not is_rechecked)
-      if not referral then return false end
-      referral.cause = referral.cause or name
-      referral.server, referral.status, referral.text, referral.is_whole = f:srv_name(), f:status(), f:res_body(), has_whole_body(txn)
-      referral.is_rechecked, referral.is_repeatable = is_rechecked, failover.is_repeatable(txn) ~= nil
-      referral.can_retry = is_inspecting and referral.is_repeatable and not txn:get_var(Var.UNBUFFERED) and #attempts.of(txn) < lane.retries
-      referral.is_hurried = is_inspecting and lane.hurried
-      txn:set_var(Var.IN_DOUBT, REFERRED)
-      local instruction = refer(txn, lane, referral) or review_without_relay(txn, referral)
-      local action = instruction.action
-      instruction.server = referral.server
-      if action == "proceed" or action == "recheck" or action == "retry" then txn:unset_var(Var.IN_DOUBT) end
-      if action == "proceed" then return false end
-      if instruction.tried then txn:set_var(Var.TRIED, instruction.tried) end
-      if action == "retry" then retry(txn, instruction) elseif action ~= "recheck" then txn:set_priv(instruction) end
-      if instruction.tried then attempts.log(txn) end
-      if action ~= "recheck" then return true end
-    end
-  end
-
-  core.register_action("nodegate_review", { "tcp-res" }, function(txn, name, ...)
-    review(txn, lane_of(...), name, true, native or name == "older")
-  end, 5)
-
-  -- HAProxy had no retry left for a response that was discarded, so it counts again.
-  local function restore_response(txn, status)
-    txn.http:res_set_status(status)
-    txn:set_var(Var.TRIED, (string.gsub(txn:get_var(Var.TRIED), " ?#?%d* ?%S+$", "")))
-    txn:unset_var(Var.STEERED_TO)
-    txn:set_var(Var.IN_DOUBT, REFERRED)
-    -- A ticket holds only for a request that starts after it.
-    if txn:get_var(Var.FORMER_FLOOR) then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
-  end
-
-  -- For a response that HAProxy has not inspected to the end.
-  local function review_again(txn, lane)
-    local doubt = txn:get_var(Var.IN_DOUBT)
-    local is_uninspected = doubt == txn.f:srv_name()
-    if doubt ~= REFERRED and not is_uninspected then return end
-    if (kept_instruction(txn) or {}).action == "defer" then txn:set_priv(nil) end
-    for _, name in ipairs({ "lookup", "fault", "history", "range", "older" }) do
-      if review(txn, lane, name, false, name == "fault" and not is_uninspected) then return end
-    end
-  end
-
-  -- On a trip for a referral, the first trip concludes. The relay may compare the two responses.
-  local function accept(txn)
-    if not txn:get_var(Var.REFERRED) then
-      if txn:get_var(Var.TRIED) then attempts.conclude(txn, txn.f:status(), txn.f:res_body() or "") end
-    elseif txn:get_var(Var.LOOKUPS) then
-      txn.http:res_set_header(Header.GRADES, read_lookups(txn).grades or "")
-    end
-  end
-
-  local function node_reply(txn, instruction)
-    local text = instruction.text or ""
-    local reply = txn:reply({ status = tonumber(instruction.status), body = text })
-    for name, value in string.gmatch(instruction.headers or "", "([^:\n]+): ([^\n]*)") do reply:add_header(name, value) end
-    local id, server = match(instruction.responder or "", "^(%d+) (%S+)")
-    if id then txn:set_var(Var.RESPONDER, id .. " " .. server) end
-    -- The lane of the least-pruned nodes does not record what its responses show.
-    if id and txn:get_var(Var.HISTORIC) and txn:get_var(Var.FLOOR) then guard.floor_check(id .. "|=behind|" .. txn:get_var(Var.FLOOR), server, text) end
-    if instruction.resent_to then txn:set_var(Var.RESENT_TO, instruction.resent_to) end
-    if not reply.headers[Header.RULE] then txn:set_var(Var.VERDICT, "served") end
-    attempts.log(txn)
-    attempts.conclude(txn, reply.status, text)
-    return reply
-  end
-
-  local function error_reply(txn, message)
-    local body, status = error_body(txn, message)
-    local headers = { ["content-type"] = { "application/json" }, ["cache-control"] = { "no-store" }, [Header.RULE] = { "block-unavailable" } }
-    return txn:reply({ status = status, body = body .. "\n", headers = headers })
-  end
-
-  core.register_action("nodegate_finish", { "http-res" }, function(txn, ...)
-    local lane = lane_of(...)
-    local discarded, status = match(txn:get_var(Var.REPLACED) or "", "^(.+) (%d+)$")
-    if discarded == txn.f:srv_name() and txn.f:status() == failover.RETRIED_STATUS then
-      if match(txn:get_var(Var.TRIED), "=broken$") then
-        if failover.is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
-        return act.INVALID
-      end
-      restore_response(txn, tonumber(status))
-    end
-    review_again(txn, lane)
-    local instruction = kept_instruction(txn)
-    if not instruction then
-      if not txn:get_var(Var.REJECTED) then accept(txn) end
-      return
-    end
-    if instruction.action == "repeat" and instruction.tried then
-      txn:set_var(Var.REJECTED, 1)
-      txn:set_var(Var.ADVICE, instruction.advice or "")
-    end
-    if lane.grpc or not (instruction.refusal or instruction.action == "respond") then return end -- a rule refuses gRPC's
-    end_uncached(txn)
-    end_with(txn, instruction.refusal and error_reply(txn, instruction.refusal) or node_reply(txn, instruction))
-  end, 4)
-
-  -- ---- Transactions
-
-  core.register_action("nodegate_confirm", { "http-res" }, function(txn, ...)
-    local f, pool = txn.f, txn:get_var(Var.POOL)
-    local hash, decision = txn:get_var(Var.RESENT), txn:get_var(Var.DECISION)
-    local id = guard.cut(decision, "id")
-    if hash == "-" or not id or id == NO_ID then return end
-    local class = guard.error_class(pool, f:status(), f:res_body() or "")
-    if class == "maybe-known" then
-      local referral = { cause = "transaction", server = f:srv_name(), transaction_lookup = guard.transaction_lookup(pool, decision) }
-      if (refer(txn, lane_of(...), referral) or {}).action == "confirm" then class = "known" end
-    end
-    if class ~= "known" then return end
-    local body = '{"jsonrpc":"2.0","id":' .. id .. ',"result":"' .. hash .. '"}'
-    -- Read-your-writes: record that this node has the transaction, as for its own success.
-    local lookups = txn:get_var(Var.LOOKUPS)
-    if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body, false) end
-    txn:set_var(Var.VERDICT, "served")
-    if txn:get_var(Var.TRIED) then attempts.conclude(txn, 200, body) end
-    local reply = txn:reply({ status = 200, body = body })
-    for name, values in pairs(txn.http:res_get_headers()) do
-      local describes_body = name == "connection" or name == "content-encoding" or name == "content-length" or name == "transfer-encoding"
-      if not describes_body then reply:add_header(name, values[0]) end
-    end
-    end_with(txn, reply)
   end, 4)
 end

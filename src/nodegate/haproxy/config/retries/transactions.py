@@ -1,7 +1,7 @@
 """Transactions survive a dying node: a method with `resend` is retried like an idempotent one.
 
 The first node may have accepted the transaction and passed it on, so that the next one returns an error such as "already
-known". `referrals.lua` then responds with the transaction's hash, which the guard has computed from the request. It does
+known". `reviews.lua` then responds with the transaction's hash, which the guard has computed from the request. It does
 so only if an earlier attempt has reached a node, because a client's own duplicate must get the node's error. The relay
 resends what HAProxy cannot, and says so in the header `RESENT`. See docs/decisions/failover.md.
 """

@@ -1,0 +1,266 @@
+
+---------------------------------------------------------------------------------------------------------
+-- Appended to guard.lua: refers a response that a rule doubts, and carries out the relay's instruction. failover.py has the
+-- rules, and referrals.lua explains LANE.
+--
+--   ${NODEGATE_LOOKUPS}              a sample: the value for txn.lookups, if the request is a lookup or a write
+--   ${NODEGATE_FOUND_ELSEWHERE}      a sample: absent if the native binding knows no better node for the lookup
+--   ${NODEGATE_INSPECTED}            a sample: present if the native binding has found no fault in the response
+--   lua.nodegate_review CHECK LANE   an action on a response, while HAProxy can still retry
+--   lua.nodegate_finish LANE         an action on the last response, if it is not the first or is still in doubt
+--   lua.nodegate_confirm LANE        an action on the response to a resent transaction
+
+guard.setenv("NODEGATE_INSPECTED", native and "status,nodegate_inspect" or "var(txn.never_set)")
+guard.setenv("NODEGATE_LOOKUPS", native and "var(" .. Var.DECISION .. "),nodegate_lookups" or "lua.nodegate_lookups")
+guard.setenv("NODEGATE_FOUND_ELSEWHERE", native and "status,nodegate_alternatives" or "status")
+
+core.register_fetches("nodegate_lookups", function(txn)
+  local f = txn.f
+  return guard.lookups(f:be_name(), txn:get_var(Var.DECISION) or "", f:pathq() or "", f:req_body() or "")
+end)
+
+do
+  local BODY_POLLS, BODY_POLL_MS = 20, 5
+  local UNAVAILABLE = "no node is known to have the newest block, try again soon"
+  local REFERRED = "=" -- in txn.in_doubt
+
+  local function has_whole_body(txn)
+    local length = txn.f:res_body_len() or 0
+    if length == 0 then return txn.f:res_hdr("content-length") == "0" end
+    return length >= txn.f:res_body_size()
+  end
+
+  -- ---- Each check returns the fields of a referral if it doubts the response.
+
+  local checks = {}
+
+  -- Also records what the node has and lacks.
+  local function read_lookups(txn)
+    local f = txn.f
+    local is_diverted = (txn:get_var(Var.AHEAD) or f:srv_name()) ~= f:srv_name()
+    for poll = 0, BODY_POLLS do
+      local is_partial = not native and poll < BODY_POLLS and not has_whole_body(txn) -- the converter has waited
+      local ids, is_usable, grades, lacks_old = guard.alternatives(f:be_name(), txn:get_var(Var.DECISION), txn:get_var(Var.LOOKUPS), f:srv_id(), f:status(), f:res_body() or "", is_partial, is_diverted)
+      if ids then return { alternatives = ids, is_usable = is_usable, grades = grades, lacks_old_item = lacks_old } end
+      core.msleep(BODY_POLL_MS)
+    end
+  end
+
+  function checks.lookup(txn)
+    if not txn:get_var(Var.LOOKUPS) then return end
+    local found = read_lookups(txn)
+    if txn:get_var(Var.PINNED) then return end -- the relay wants this node's own response
+    found.lacks_old_item = found.lacks_old_item and txn:get_var(Var.HISTORY_LANE) ~= nil
+    if found.alternatives ~= "" or found.lacks_old_item then return found end
+  end
+
+  function checks.fault(txn, is_counted)
+    local f = txn.f
+    local function classify() return guard.classify(txn:get_var(Var.DECISION) or "", f:be_name(), f:status(), f:res_body() or "") end
+    local outcome, method, needs_more, _, unmatched = classify()
+    if not outcome then return end
+    if not is_counted then -- do the converter's work
+      for _ = 1, BODY_POLLS do
+        if not needs_more or has_whole_body(txn) then break end
+        core.msleep(BODY_POLL_MS)
+        outcome, method, needs_more, _, unmatched = classify()
+      end
+      guard.count(f:be_name(), f:srv_name(), outcome, method)
+      if unmatched then guard.count(f:be_name(), f:srv_name(), "unmatched", unmatched) end
+    end
+    if outcome == "ok" or outcome == "client" or f:status() == 502 or f:status() == 503 then return end -- HAProxy retries on these
+    if outcome == "internal" then txn:set_var(Var.DOUBTFUL, 1) end -- the node may have taken a transaction first
+    if failover.is_repeatable(txn) then return { fault = outcome } end
+  end
+
+  function checks.elsewhere(txn) return failover.is_repeatable(txn) and { cause = "fault", fault = "elsewhere" } end
+
+  function checks.history(txn) return txn:get_var(Var.HISTORIC) and { history_lane = "history" } end
+
+  function checks.range(txn)
+    if txn.f:status() ~= 200 then return end
+    if txn:get_var(Var.INDEXED) then return { logs_method = guard.logs_method(txn:get_var(Var.POOL)) } end
+    if not has_block(txn, txn.f:srv_name()) then return {} end
+  end
+
+  function checks.older(txn, is_older_already)
+    if not txn:get_var(Var.FLOOR) or txn.f:status() ~= 200 or not (is_older_already or is_older(txn)) then return end
+    return txn:get_var(Var.LOOKUPS) and read_lookups(txn) or {}
+  end
+
+  -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
+  local function review_without_relay(txn, referral)
+    local cause = referral.cause
+    local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
+    local is_worth_retry = cause == "older" or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
+    local server = referral.can_retry and is_worth_retry and failover.next_server(txn, false)
+    if server then
+      local attempt = referral.server .. "=" .. (referral.fault or (is_miss and "behind" or "older"))
+      local tried = (txn:get_var(Var.TRIED) or "") .. " " .. attempt
+      return { action = "retry", server_id = server.id, tried = tried, is_blameless = not referral.fault }
+    end
+    if cause ~= "older" and cause ~= "range" and not (cause == "lookup" and referral.lacks_old_item) then return { action = "proceed" } end
+    return { action = "repeat", refusal = referral.logs_method and referrals.NOT_INDEXED or UNAVAILABLE }
+  end
+
+  local function describe_response(txn, lane, referral, is_inspecting)
+    local f = txn.f
+    referral.server = f:srv_name()
+    referral.status = f:status()
+    referral.text = f:res_body()
+    referral.is_whole = has_whole_body(txn)
+    referral.is_repeatable = failover.is_repeatable(txn) ~= nil
+    local has_request = is_inspecting and referral.is_repeatable and not txn:get_var(Var.UNBUFFERED)
+    referral.can_retry = has_request and #attempts.of(txn) < lane.retries
+    referral.is_hurried = is_inspecting and lane.hurried
+  end
+
+  local function retry(txn, instruction)
+    if txn:get_var(Var.FLOOR) then txn:set_var(Var.FORMER_FLOOR, txn:get_var(Var.FLOOR)) end
+    referrals.take_variables(txn, instruction)
+    servers.steer(txn, math.tointeger(tonumber(instruction.server_id)))
+    if instruction.is_blameless then guard.count(txn.f:be_name(), txn.f:srv_name(), "redispatched", "-") end
+    failover.discard_response(txn)
+  end
+
+  local function kept_instruction(txn)
+    local instruction = txn:get_priv()
+    if instruction and instruction.server == txn.f:srv_name() then return instruction end
+  end
+
+  -- Refer the response if `checks[name]` doubts it. True if it is not to be checked further. An instruction that replaces
+  -- the response is kept for `nodegate_finish`, and so is the doubt if HAProxy ends its inspection meanwhile. `is_checked`: a
+  -- rule's converter has counted the fault, or found the response older.
+  local function review(txn, lane, name, is_inspecting, is_checked)
+    if kept_instruction(txn) then return true end
+    for _, is_rechecked in ipairs({ false, true }) do
+      local referral = checks[name](txn, is_checked and not is_rechecked)
+      if not referral then return false end
+      referral.cause = referral.cause or name
+      referral.is_rechecked = is_rechecked
+      describe_response(txn, lane, referral, is_inspecting)
+      txn:set_var(Var.IN_DOUBT, REFERRED)
+      local instruction = referrals.refer(txn, lane, referral) or review_without_relay(txn, referral)
+      local action = instruction.action
+      instruction.server = referral.server
+      if action == "proceed" or action == "recheck" or action == "retry" then txn:unset_var(Var.IN_DOUBT) end
+      if action == "proceed" then return false end
+      if instruction.tried then txn:set_var(Var.TRIED, instruction.tried) end
+      if action == "retry" then retry(txn, instruction) elseif action ~= "recheck" then txn:set_priv(instruction) end
+      if instruction.tried then attempts.log(txn) end
+      if action ~= "recheck" then return true end
+    end
+  end
+
+  core.register_action("nodegate_review", { "tcp-res" }, function(txn, name, ...)
+    review(txn, referrals.lane_of(...), name, true, native or name == "older")
+  end, 5)
+
+  -- HAProxy had no retry left for a response that was discarded, so it counts again.
+  local function restore_response(txn, status)
+    txn.http:res_set_status(status)
+    txn:set_var(Var.TRIED, (string.gsub(txn:get_var(Var.TRIED), " ?#?%d* ?%S+$", "")))
+    txn:unset_var(Var.STEERED_TO)
+    txn:set_var(Var.IN_DOUBT, REFERRED)
+    -- A ticket holds only for a request that starts after it.
+    if txn:get_var(Var.FORMER_FLOOR) then txn:set_var(Var.FLOOR, txn:get_var(Var.FORMER_FLOOR)) end
+  end
+
+  -- For a response that HAProxy has not inspected to the end.
+  local function review_again(txn, lane)
+    local doubt = txn:get_var(Var.IN_DOUBT)
+    local is_uninspected = doubt == txn.f:srv_name()
+    if doubt ~= REFERRED and not is_uninspected then return end
+    if (kept_instruction(txn) or {}).action == "defer" then txn:set_priv(nil) end
+    for _, name in ipairs({ "lookup", "fault", "history", "range", "older" }) do
+      if review(txn, lane, name, false, name == "fault" and not is_uninspected) then return end
+    end
+  end
+
+  -- On a trip for a referral, the first trip concludes. The relay may compare the two responses.
+  local function accept(txn)
+    if not txn:get_var(Var.REFERRED) then
+      if txn:get_var(Var.TRIED) then attempts.conclude(txn, txn.f:status(), txn.f:res_body() or "") end
+    elseif txn:get_var(Var.LOOKUPS) then
+      txn.http:res_set_header(Header.GRADES, read_lookups(txn).grades or "")
+    end
+  end
+
+  local function node_reply(txn, instruction)
+    local text = instruction.text or ""
+    local reply = txn:reply({ status = tonumber(instruction.status), body = text })
+    for name, value in string.gmatch(instruction.headers or "", "([^:\n]+): ([^\n]*)") do reply:add_header(name, value) end
+    local id, server = match(instruction.responder or "", "^(%d+) (%S+)")
+    if id then txn:set_var(Var.RESPONDER, id .. " " .. server) end
+    -- The lane of the least-pruned nodes does not record what its responses show.
+    if id and txn:get_var(Var.HISTORIC) and txn:get_var(Var.FLOOR) then guard.floor_check(id .. "|=behind|" .. txn:get_var(Var.FLOOR), server, text) end
+    if instruction.resent_to then txn:set_var(Var.RESENT_TO, instruction.resent_to) end
+    if not reply.headers[Header.RULE] then txn:set_var(Var.VERDICT, "served") end
+    attempts.log(txn)
+    attempts.conclude(txn, reply.status, text)
+    return reply
+  end
+
+  local function error_reply(txn, message)
+    local body, status = referrals.error_body(txn, message)
+    local headers = { ["content-type"] = { "application/json" }, ["cache-control"] = { "no-store" }, [Header.RULE] = { "block-unavailable" } }
+    return txn:reply({ status = status, body = body .. "\n", headers = headers })
+  end
+
+  core.register_action("nodegate_finish", { "http-res" }, function(txn, ...)
+    local lane = referrals.lane_of(...)
+    local discarded, status = match(txn:get_var(Var.REPLACED) or "", "^(.+) (%d+)$")
+    if discarded == txn.f:srv_name() and txn.f:status() == failover.RETRIED_STATUS then
+      if match(txn:get_var(Var.TRIED), "=broken$") then
+        if failover.is_repeatable(txn) then txn:set_var(Var.REJECTED, 1) end
+        return act.INVALID
+      end
+      restore_response(txn, tonumber(status))
+    end
+    review_again(txn, lane)
+    local instruction = kept_instruction(txn)
+    if not instruction then
+      if not txn:get_var(Var.REJECTED) then accept(txn) end
+      return
+    end
+    if instruction.action == "repeat" and instruction.tried then
+      txn:set_var(Var.REJECTED, 1)
+      txn:set_var(Var.ADVICE, instruction.advice or "")
+    end
+    if lane.grpc then return end -- a rule refuses its older responses
+    if instruction.action ~= "respond" and not instruction.refusal then
+      -- The client gets this response if no further attempt follows, so it has to pass the remaining checks.
+      if not (checks.range(txn) or checks.older(txn)) then return end
+      instruction.refusal = UNAVAILABLE
+    end
+    end_uncached(txn)
+    end_with(txn, instruction.refusal and error_reply(txn, instruction.refusal) or node_reply(txn, instruction))
+  end, 4)
+
+  -- ---- Transactions
+
+  core.register_action("nodegate_confirm", { "http-res" }, function(txn, ...)
+    local f, pool = txn.f, txn:get_var(Var.POOL)
+    local hash, decision = txn:get_var(Var.RESENT), txn:get_var(Var.DECISION)
+    local id = guard.cut(decision, "id")
+    if hash == "-" or not id or id == NO_ID then return end
+    local class = guard.error_class(pool, f:status(), f:res_body() or "")
+    if class == "maybe-known" then
+      local referral = { cause = "transaction", server = f:srv_name(), transaction_lookup = guard.transaction_lookup(pool, decision) }
+      if (referrals.refer(txn, referrals.lane_of(...), referral) or {}).action == "confirm" then class = "known" end
+    end
+    if class ~= "known" then return end
+    local body = '{"jsonrpc":"2.0","id":' .. id .. ',"result":"' .. hash .. '"}'
+    -- Read-your-writes: record that this node has the transaction, as for its own success.
+    local lookups = txn:get_var(Var.LOOKUPS)
+    if lookups then guard.alternatives(f:be_name(), decision, lookups, f:srv_id(), 200, body, false) end
+    txn:set_var(Var.VERDICT, "served")
+    if txn:get_var(Var.TRIED) then attempts.conclude(txn, 200, body) end
+    local reply = txn:reply({ status = 200, body = body })
+    for name, values in pairs(txn.http:res_get_headers()) do
+      local describes_body = name == "connection" or name == "content-encoding" or name == "content-length" or name == "transfer-encoding"
+      if not describes_body then reply:add_header(name, values[0]) end
+    end
+    end_with(txn, reply)
+  end, 4)
+end
