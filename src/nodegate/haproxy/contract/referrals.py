@@ -105,7 +105,6 @@ class Referral(RecordText, frozen=True, kw_only=True):
     # The lane.
     retries: int
     is_sticky: bool = False
-    is_grpc: bool = False
     max_reply_bytes: int
     """Of a response that replaces the present one."""
 

@@ -154,7 +154,7 @@ class Executor:
                 return None
             if rejection.may_have_arrived:
                 headers[RESENT] = transaction
-        if rejection.advice.lane:
+        if rejection.advice.lane:  # HAProxy would validate the job again, and return it to its own lane
             job = replace(job, decision=decision)
         return self._free(advised(job, rejection.advice), headers)
 

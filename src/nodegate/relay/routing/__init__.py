@@ -3,7 +3,7 @@
 - `decide`: from a referral to an instruction. Start reading here.
 - `selection`: the node for an attempt. It waits by the policies `blocks`, `floors` and `logs`.
 - `steps`: the ways to make a further attempt, which `faults`, `lookups`, `history`, `floors` and `logs` ask for.
-- `case`: one referral's state, and its questions to nodes. `record`: what the guard knows; pure.
+- `case`: one referral's state, and its requests to nodes. `record`: what the guard knows; pure.
 - `ports`: the I/O that these need. `gateway` implements it, and `handler` serves the referrals.
 
 Nothing is kept between the referrals of a request: its attempts travel with it. See docs/decisions/failover.md.

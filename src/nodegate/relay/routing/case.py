@@ -1,4 +1,4 @@
-"""One referral while it is decided: the newest record, what has been chosen so far, and the questions to nodes."""
+"""One referral while it is decided: the newest record, what has been chosen so far, and the requests to nodes."""
 
 from __future__ import annotations
 
@@ -185,7 +185,7 @@ class Case:
         self.record = parse_record(await self.gateway.read_record(query))
         return self.record
 
-    # Questions to nodes
+    # Requests to nodes
 
     async def ask(self, server: str, height: int | None = None, timeout: float = PROBE_TIMEOUT) -> Asked:
         """Ask a node for a block, by default its head, and report the response to the guard."""

@@ -1,4 +1,4 @@
-"""Policy: after a node's fault, which node gets the request next, and whether any does. Pure."""
+"""Policy: after a node's fault, which node gets the request next, and whether any does."""
 
 from __future__ import annotations
 

@@ -62,9 +62,9 @@ async def take(case: Case, step: Step) -> Instruction:
     is_exact = referral.is_sticky or step.reason not in {RetryReason.BEHIND, RetryReason.OLDER}
     if node and node.server != referral.server and is_exact and _can_retry_at(case, node):
         return _retry(case, step, node)
-    is_too_large = referral.can_retry and not referral.is_whole  # another node's response would be too
-    if referral.has_executor and not referral.is_grpc:
+    if referral.has_executor:
         return _repeat(case, step)
+    is_too_large = referral.can_retry and not referral.is_whole  # another node's response would be too
     response = None if is_too_large and node and node.has(Flag.BALANCED) else await execute(case, step.advice)
     if response and response.body is not None and not step.refusal and not is_result(response):
         return Instruction()

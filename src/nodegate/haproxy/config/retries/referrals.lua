@@ -43,7 +43,6 @@ do
     referral.retries = lane.retries
     referral.max_reply_bytes = lane.max_bytes
     referral.is_sticky = lane.sticky
-    referral.is_grpc = lane.grpc
     referral.verb = f:method()
     referral.request_id = f:unique_id()
     referral.client = txn:get_var(Var.CLIENT) or txn:get_var(Var.SESS_CLIENT)
