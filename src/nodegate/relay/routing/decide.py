@@ -85,8 +85,7 @@ async def _after_older(case: Case) -> Instruction:
     # Mostly the client has only changed nodes, and the head of its previous one shows that the response is new enough.
     if not referral.is_rechecked and await floors.close_reads(case, referral.server):
         return Instruction(action=Action.RECHECK)
-    attempt = Attempt(referral.server, RetryReason.OLDER)
-    if not faults.allows_another([*case.attempts, attempt], referral.retries):
+    if not faults.may_retry(case, RetryReason.OLDER):
         return steps.refuse(floors.no_floor(case))
     if not case.responder.is_trusted and not faults.has_discarded_response(case.attempts):
         case.own = OwnNode(case.responder.id, 0, referral.server)  # load balancing has chosen it

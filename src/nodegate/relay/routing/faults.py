@@ -50,6 +50,11 @@ def allows_another(attempts: Sequence[Attempt], retries: int) -> bool:
     return len(attempts) - older <= retries and len(alike) < MAX_NODES.get(reason, len(alike) + 1)
 
 
+def may_retry(case: Case, reason: RetryReason) -> bool:
+    """Whether an attempt may follow if the present response is discarded for this reason."""
+    return allows_another([*case.attempts, Attempt(case.referral.server, reason)], case.referral.retries)
+
+
 def has_discarded_response(attempts: Iterable[Attempt]) -> bool:
     return any(each.reason not in TRANSPORT for each in attempts)
 
@@ -69,13 +74,12 @@ def candidates(case: Case, *, may_return: bool = False, takes_third_party: bool 
 
 def node_after(case: Case, fault: RetryReason) -> Node | None:
     """The node for the attempt after the present response, which has this fault."""
-    if not allows_another([*case.attempts, Attempt(case.referral.server, fault)], case.referral.retries):
+    if not may_retry(case, fault):
         return None
     nodes = candidates(case)
     if fault is RetryReason.PRUNED:
         nodes.sort(key=lambda node: not node.has(Flag.LEAST_PRUNED))
-    if (
-        not nodes and fault not in BLAMELESS
-    ):  # the "not found" of a node that was only behind is better than an error
+    if not nodes and fault not in BLAMELESS:
+        # The "not found" of a node that was only behind is better than an error.
         nodes = candidates(case, may_return=True)
     return nodes[0] if nodes else None

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from nodegate.common.model.call_stats import RetryReason
 from nodegate.common.model.lanes import HISTORY_LANE
 from nodegate.common.model.node_errors import ErrorClass
-from nodegate.haproxy.contract.attempts import Advice, Attempt
+from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.headers import PICK, SOURCE
 from nodegate.haproxy.contract.referrals import NOT_FOUND, Action, Flag, Instruction
 from nodegate.relay.jsonrpc import json_object, to_bytes
@@ -87,9 +87,8 @@ async def find_old_item(case: Case) -> Instruction | None:
     """The instruction for a pruned node's "not found"; None if it is not pruned, or a least-pruned one lacks the item too."""
     if not case.referral.lacks_old_item or case.responder.has(Flag.LEAST_PRUNED) or _lacking_member(case):
         return None
-    attempt = Attempt(case.referral.server, RetryReason.BEHIND)
     members = [node for node in faults.candidates(case) if node.has(Flag.LEAST_PRUNED)]
-    if not members or not faults.allows_another([*case.attempts, attempt], case.referral.retries):
+    if not members or not faults.may_retry(case, RetryReason.BEHIND):
         return steps.refuse(NO_HISTORY)
     return await steps.take(case, Step(RetryReason.BEHIND, Advice(members[0].server), NO_HISTORY))
 

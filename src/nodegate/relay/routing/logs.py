@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from nodegate.haproxy.contract.attempts import Advice
+from nodegate.relay.block_ids import LATEST
 from nodegate.relay.routing import floors
 from nodegate.relay.routing.blocks import lane_nodes
 from nodegate.relay.routing.case import Case, Unavailable
@@ -34,8 +35,6 @@ REUSE = 0.1
 
 REPEATABLE_REUSE = 10.0
 """The same where a reorg only causes a repeat."""
-
-LATEST = "latest"
 
 FIXED, REORG, NEW = "fixed", "reorg", "new"
 """What can change a range's last block after the check: nothing, a reorg, or also a new block."""

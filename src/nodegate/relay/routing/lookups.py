@@ -54,8 +54,7 @@ def _is_dead(case: Case, node: Node) -> bool:
 
 
 def _next_in_lane(case: Case, nodes: list[Node]) -> Node | None:
-    attempt = Attempt(case.referral.server, RetryReason.BEHIND)
-    if not faults.allows_another([*case.attempts, attempt], case.referral.retries):
+    if not faults.may_retry(case, RetryReason.BEHIND):
         return None
     lacking = {each.server for each in case.attempts if each.reason is RetryReason.BEHIND}
     eligible = {node.server for node in faults.candidates(case, may_return=True)} - lacking

@@ -90,14 +90,14 @@ do
   end
 
   -- The ids of all servers of a backend, for a `Query` of shortlist.zig.
-  local packed = {}
+  local id_lists = {}
   function servers.ids(backend)
-    local now, lane = core.now().sec, packed[backend]
+    local now, lane = core.now().sec, id_lists[backend]
     if lane and now - lane.at < LIST_SECONDS then return lane.ids end
     local ids = {}
     for _, server in pairs(core.backends[backend].servers) do ids[#ids + 1] = string.pack("I4", tonumber(server:get_puid())) end
-    packed[backend] = { at = now, ids = concat(ids) }
-    return packed[backend].ids
+    id_lists[backend] = { at = now, ids = concat(ids) }
+    return id_lists[backend].ids
   end
 
   -- The SDBM hash of the keys that fall on a server's first point of HAProxy's ring. Early releases of 3.0 to 3.2, such as
