@@ -470,7 +470,7 @@ async def test_a_batch_that_reads_its_clients_own_transaction_stays_on_the_node_
         ):
             responses = await pool.call([own, receipt(1, 2)])
             assert [each["result"] for each in responses] == [hash_of(1), None]
-        assert reached(pool)[0] == 3
+        assert reached(pool) == [3, 1, 0]  # the node that is ahead gets only the comparing call
 
 
 @asynccontextmanager
