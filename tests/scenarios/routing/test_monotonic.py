@@ -593,6 +593,32 @@ async def test_a_client_whose_orphaned_block_is_given_up_does_not_return_to_a_st
         assert await until(result, what="the client gets a result") == "8b"
 
 
+@pytest.mark.parametrize(("moved", "result"), [(2, "6b"), (1, "5a")])
+async def test_a_quorums_block_is_left_at_once_for_one_that_two_nodes_have_replaced_it_with(
+    moved: int, result: str
+) -> None:
+    async with two_nodes() as pool:
+        reads_socket = pool.rig.driver.paths.reads_socket
+        hashes = hash_prefix(pool.own.hash(5))
+        await announce_block(reads_socket, "main", height=5, hashes=hashes, clients=["192.0.2.2"])
+        for chain in (pool.own, pool.other)[:moved]:
+            await pool.reorganise(chain, "b")
+            chain.height = 6
+        assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == result
+
+
+async def test_a_client_leaves_the_branch_of_a_node_that_was_ejected_for_its_fork() -> None:
+    async with two_nodes() as pool:
+        await pool.reorganise(pool.own, "b")
+        await pool.read(*LATEST)
+        assert await pool.read(*NONCE) == "5b"
+        await pool.move_client()
+        other = NodeHeight(server=server(pool.other_node), height=5, preferred=True)
+        report = PoolHeights(height=5, block_time=None, nodes=(other,), forked=(server(pool.own_node),))
+        await pool.rig.driver.set_node_heights({"main": report})
+        assert await pool.read(*NONCE) == "5a"
+
+
 async def test_a_client_whose_block_no_node_has_keeps_the_newest_one_that_it_has_seen_since() -> None:
     """The relay is late with a rewind, so it may announce a block that all nodes have dropped."""
     async with two_nodes() as pool:

@@ -32,11 +32,13 @@ class NodeHeight:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolHeights:
-    """A pool's quorum `height`, its block time (None until learned), and its nodes."""
+    """A pool's quorum `height`, its block time (None until learned), and its nodes. The `forked` ones are out of service
+    for a fork."""
 
     height: int
     block_time: Seconds | None
     nodes: tuple[NodeHeight, ...]
+    forked: tuple[Server, ...] = ()
 
     @property
     def common(self) -> int:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import Instant, Observation, Reading, Routing, ServerState
+from nodegate.common.model import Instant, Observation, Reading, Routing, Server, ServerState
+from nodegate.common.model.consensus import Check
 from nodegate.common.model.lanes import ONCE_LANE, Lanes, backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
 from nodegate.core.facts import ReconcileFacts
@@ -18,10 +19,13 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
     }
     if not nodes:
         return {}
+    forked: dict[str, list[Server]] = {pool: [] for pool in nodes}
     for node in facts.inventory.nodes:
         server = outcome.servers.get((backend_name(node.pool), node.id))
         health = facts.health.nodes.get(node.id)
-        if node.pool in nodes and health and server and server.state is ServerState.READY and server.weight:
+        if node.pool not in nodes or health is None or server is None:
+            continue
+        if server.state is ServerState.READY and server.weight:
             preferred = health.status.is_healthy and not health.reserve and not server.backup
             nodes[node.pool].append(
                 NodeHeight(
@@ -33,8 +37,12 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
                     head=_probed_head(facts.observations.get(node.id)),
                 )
             )
+        elif Check.FORK in health.rules:
+            forked[node.pool].append(replace(server, sessions=0))
     return {
-        pool: PoolHeights(height=view.height, block_time=view.step, nodes=tuple(each))
+        pool: PoolHeights(
+            height=view.height, block_time=view.step, nodes=tuple(each), forked=tuple(forked[pool])
+        )
         for pool, each in nodes.items()
         if (view := facts.health.pools.get(pool)) is not None and view.height is not None
     }

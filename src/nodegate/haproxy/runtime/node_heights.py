@@ -46,7 +46,7 @@ RunningIds = Mapping[tuple[str, str | None], int]
 def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
     """The records of a report on these `nodes` of the pool: `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then
     `ID,HEIGHT,PREFERRED,SERVER` for each. The ids of those with backends follow COMPLETE, where an older guard ignores
-    them. `ids` are by node id."""
+    them. So do those of forked nodes, each after a `!`. `ids` are by node id."""
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
     with_backends = (ids[node.server.name] for node in nodes if node.has_backends)
     header = (
@@ -56,6 +56,7 @@ def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int
         pool.common,
         int(len(nodes) == len(pool.nodes)),
         *with_backends,
+        *(f"!{ids[server.name]}" for server in pool.forked[:SHORT_REPORT_NODES]),
     )
     return [
         ",".join(map(str, header)),
@@ -91,7 +92,7 @@ def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bo
     nodes = sorted(pool.nodes, key=lambda node: (not node.trusted, not node.preferred, -node.height))
     if short or len(nodes) > MAX_LISTED_NODES:
         nodes = nodes[:SHORT_REPORT_NODES]
-    ids = _ids_of(nodes, running)
+    ids = _ids_of([*(node.server for node in nodes), *pool.forked], running)
     word = command_word(name)
     records = encode(pool, nodes, ids)
     if len(nodes) <= SHORT_REPORT_NODES:
@@ -104,9 +105,9 @@ def commands_for(name: str, pool: PoolHeights, running: RunningIds, *, short: bo
         yield f"nodegate heads {word} {part}"
 
 
-def _ids_of(nodes: Sequence[NodeHeight], running: RunningIds) -> dict[str, int]:
+def _ids_of(servers: Sequence[Server], running: RunningIds) -> dict[str, int]:
     """The numeric ids by node id. A name's hash does not suffice: among 1,000 nodes, two often have the same."""
-    found = {node.server.name: running.get((node.server.name, node.server.host)) for node in nodes}
+    found = {server.name: running.get((server.name, server.host)) for server in servers}
     hashed = server_ids(name for name, number in found.items() if number is None)
     return {name: number or hashed[name] for name, number in found.items()}
 

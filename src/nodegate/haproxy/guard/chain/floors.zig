@@ -189,7 +189,7 @@ pub const Floor = struct {
         }
         const node = pool.byId(read.node) orelse return false;
         if (node.history.contained(self.block, read.started)) return true;
-        if (needs_hash) return false;
+        if (needs_hash) return self.isReplacedFor(pool, read);
         const known = node.history.highest(read.started);
         if (known.height != self.block.height) return known.height > self.block.height;
         if (self.block.hash == 0) return true;
@@ -215,6 +215,14 @@ pub const Floor = struct {
         const node = pool.byId(read.node) orelse return false;
         if (!pool.isLagging(node) or read.started < node.history.doubted_at) return false;
         return self.isAboveBackend(pool, read.node, node.history.ceiling);
+    }
+
+    /// True if the node of `read` had the block that has replaced the floor. One node alone may be on a fork.
+    fn isReplacedFor(self: Floor, pool: *Pool, read: Read) bool {
+        const winner = pool.branches.winnerAt(self.block.height);
+        const node = pool.byId(read.node) orelse return false;
+        if (!pool.branches.isNewer(winner, self.block) or !node.history.contained(winner, read.started)) return false;
+        return pool.countHolders(winner) > @max(1, pool.countHolders(self.block));
     }
 
     /// For a floor on `either_branch`: true if the node of `read` had a higher block, or the one that has won.
@@ -299,10 +307,21 @@ pub const Client = struct {
             self.recordAnnounced(pool, pool.announced, pool.announced_reorg_at > self.announced_at);
             self.announced_at = pool.announced.at;
         }
+        if (pool.isForked(now)) self.leaveForks(pool);
         for (&self.open) |*read| {
             if (read.node != 0 and self.floor.close(pool, read.*, now)) read.* = .{};
         }
         if (is_fuzzing) self.verifyOpenReads();
+    }
+
+    /// No other node will ever have the blocks of one that was ejected for a fork, so only their height counts.
+    fn leaveForks(self: *Client, pool: *Pool) void {
+        if (pool.hasEjectedFork(self.floor.node)) {
+            self.floor = .{ .block = .{ .height = self.floor.block.height }, .at = self.floor.at };
+        }
+        for (&self.open) |*read| {
+            if (pool.hasEjectedFork(read.node)) read.* = .{};
+        }
     }
 
     fn verifyOpenReads(self: *const Client) void {

@@ -68,6 +68,8 @@ pub const Node = struct {
     preferred: bool = true,
     /// Several nodes may respond at its address, so a later response may be older.
     has_backends: bool = false,
+    /// It is out of service, because the daemon has proved that it is on a fork.
+    is_ejected_fork: bool = false,
     listed: bool = false,
     listed_at: i64 = 0,
     probed: u64 = 0,
@@ -450,6 +452,21 @@ pub const Pool = struct {
         return self.table.byId(id);
     }
 
+    pub fn hasEjectedFork(self: *Pool, id: u64) bool {
+        const node = self.byId(id) orelse return false;
+        return node.is_ejected_fork;
+    }
+
+    /// The listed, trusted nodes that were last seen with this block.
+    pub fn countHolders(self: *Pool, block: Block) usize {
+        var count: usize = 0;
+        for (self.nodes()) |*node| {
+            if (!node.listed or !self.trust.includes(node.id)) continue;
+            count += @intFromBool(node.history.contained(block, self.last_stamp));
+        }
+        return count;
+    }
+
     /// The listed, trusted node with the highest block, even if that is doubted.
     pub fn highestNode(self: *Pool) ?*Node {
         var highest: ?*Node = null;
@@ -658,9 +675,11 @@ pub fn update(name: []const u8, text: []const u8, now: i64) error{Invalid}!void 
     const outcome = listNodes(pool, &records, now);
     pool.prune(complete != 0, now);
     try outcome;
-    while (header.peek() != null) {
-        const id = (try numbers(1, &header))[0];
-        if (pool.byId(id)) |node| node.has_backends = true;
+    while (header.next()) |field| {
+        const forked = std.mem.cutPrefix(u8, field, "!");
+        const id = std.fmt.parseInt(u64, forked orelse field, 10) catch return error.Invalid;
+        const node = pool.byId(id) orelse continue;
+        if (forked != null) node.is_ejected_fork = true else node.has_backends = true;
     }
 }
 
@@ -680,6 +699,7 @@ fn listNodes(pool: *Pool, records: *std.mem.SplitIterator(u8, .scalar), now: i64
         node.listed = true;
         node.listed_at = now;
         node.has_backends = false;
+        node.is_ejected_fork = false;
         if (node.height(now) != before) node.changed_at = now;
     }
 }
