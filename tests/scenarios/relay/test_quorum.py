@@ -101,6 +101,22 @@ async def test_nodes_at_different_heights_are_compared_at_the_newest_block_that_
         assert (await pool.call(BALANCE))["result"] == hex(101)
 
 
+async def test_nodes_on_rival_branches_are_compared_again_once_one_branch_has_won() -> None:
+    def on(branch: int) -> Answer:
+        def respond(call: dict[str, Any]) -> dict[str, object]:
+            present = branch if sum(votes(pool)) <= 6 else 1  # after two rounds
+            if call["method"] == "eth_getBlockByNumber":
+                return {"result": {"number": hex(100), "hash": "0x" + f"{present}" * 64}}
+            return {"result": hex(present)}
+
+        return responding(respond)
+
+    async with rpc_pool(TWO) as pool:
+        await pool.rig.driver.set_heights({"main": Heights(head=90)})
+        pool.reset(on(1), on(2), on(3))
+        assert (await pool.call(BALANCE)).get("result") == "0x1"
+
+
 async def test_a_keys_quorum_covers_its_batches_and_websockets_but_no_transaction() -> None:
     def methods(requests: list[Request]) -> list[str]:
         return [json.loads(each.body)["method"] for each in requests]

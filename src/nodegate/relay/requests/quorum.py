@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -30,7 +30,10 @@ from nodegate.relay.tasks import cancel_all
 HEDGE_DELAY = 1.0
 """Seconds without a response after which a further node gets the call."""
 
-SECOND_ROUND_DELAY = 0.5
+MAX_REPEATS = 3
+"""Of a call on which nodes disagree, while they have different heads."""
+
+REPEAT_DELAY = 0.5
 """Seconds before nodes that disagree get the call again, unless their heights explain it: one of them may have been
 importing a block."""
 
@@ -162,15 +165,17 @@ async def _decide(
     if votes.winner is None and votes.has_duplicate and votes.refusal is None:
         # A node has died meanwhile. That renumbers the others, so the picks may have missed one.
         votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
-    if votes.winner is None and len(votes.groups) > 1:
-        heads = await _heads(sender, decision, votes.picks.values()) if at_latest else {}
+    voters = list(votes.picks.values())
+    for _ in range(MAX_REPEATS):
+        if votes.winner is not None or len(votes.groups) < 2:
+            break
+        heads = await _heads(sender, decision, voters) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
-            await asyncio.sleep(SECOND_ROUND_DELAY)
-        common = newest_common(heads.values(), needed)
-        if common is not None and (at_common := at_block(call, common.height)) is not call:
-            call = at_common
-            picks = [pick for pick, head in heads.items() if head.height >= common.height]
-        votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
+            await asyncio.sleep(REPEAT_DELAY)
+        repeated, able = _at_common_block(call, heads, needed) or (call, picks)
+        votes = await _vote(sender, decision, repeated.text, _Round(needed, members.trust), able)
+        if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
+            break
     if votes.winner is None or not is_evm:
         return votes, None
     shown = await block_in_response(sender, votes.winner)
@@ -178,6 +183,14 @@ async def _decide(
         heads = await _heads(sender, decision, [votes.picks[node] for node in votes.majority])
         shown = min(heads.values(), key=lambda head: head.height, default=None)
     return votes, shown
+
+
+def _at_common_block(call: Call, heads: Mapping[str, BlockRef], needed: int) -> tuple[Call, list[str]] | None:
+    """The call at the newest block that enough nodes have, and their picks; None if it cannot name a block."""
+    common = newest_common(heads.values(), needed)
+    if common is None or (pinned := at_block(call, common.height)) is call:
+        return None
+    return pinned, [pick for pick, head in heads.items() if head.height >= common.height]
 
 
 def _picks(members: Members, count: int) -> list[str]:
