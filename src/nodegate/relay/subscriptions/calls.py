@@ -174,7 +174,7 @@ class SubscriptionCalls:
         number = 0
         while (name := subscription_id(caller.pool, topic, number)) in connection.subscriptions:
             number += 1
-        close = partial(connection.drop, code=WSCloseCode.INTERNAL_ERROR)
+        close = partial(connection.drop_when_idle, code=WSCloseCode.INTERNAL_ERROR)
         new = Subscription(
             id=name, topic=topic, client=caller.client, notify=connection.notify, close=close, charge=charge
         )

@@ -7,6 +7,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 
 from aiohttp import WSCloseCode, WSMsgType, web
 
@@ -44,6 +45,9 @@ IDLE_TIMEOUT = 600.0
 CLOSE_TIMEOUT = 4.0
 """Seconds for a dropped client to read the reason."""
 
+IDLE_GRACE = 5.0
+"""Seconds for which a connection that has to close waits for its calls in flight."""
+
 EXHAUSTED = "the quota of this API key is exhausted"
 
 _CHANGES_QUERIES = re.compile(rb'"method"\s*:\s*"(un)?subscribe(_all)?"')
@@ -74,6 +78,7 @@ class Connection:
     declared: dict[str, str] = field(default_factory=dict)
     held: dict[str, list[bytes]] = field(default_factory=dict)
     dropped: bool = False
+    _drop_when_idle: Callable[[], None] | None = None
     _api_key: str = ""  # its name, from the receipt of the first call
     _channel: Channel = field(init=False)
     _held_memory: Reservation = field(init=False)
@@ -91,7 +96,7 @@ class Connection:
         return limit_key_of(self.headers[CLIENT]).removesuffix("/64")
 
     def notify(self, subscription: str, frame: bytes) -> None:
-        if self.dropped:
+        if self.dropped or self._drop_when_idle:
             return
         if self.held and (waiting := self.held.get(subscription)) is not None:
             waiting.append(frame)
@@ -130,6 +135,14 @@ class Connection:
         if not self.transport.is_closing():
             self.transport.write(bytes((0x88, len(text))) + text)
         asyncio.get_running_loop().call_later(CLOSE_TIMEOUT, self.transport.abort)
+
+    def drop_when_idle(self, reason: str, code: int) -> None:
+        """Like `drop`, for a client that is not at fault. Its notifications end at once, but its calls get their responses."""
+        if self._drop_when_idle is None:
+            self._drop_when_idle = partial(self.drop, reason, code)
+            asyncio.get_running_loop().call_later(IDLE_GRACE, self._drop_when_idle)
+        if not self._calls:
+            self._drop_when_idle()
 
     async def serve(self, gateway: Client) -> None:
         """Serve the client's calls until it leaves."""
@@ -181,10 +194,15 @@ class Connection:
             return
         task = asyncio.create_task(self._call(gateway, body, ids, reservation))
         self._calls[task] = reservation.size
-        task.add_done_callback(self._calls.pop)
+        task.add_done_callback(self._end_call)
         task.add_done_callback(lambda _: reservation.release())
         if _CHANGES_QUERIES.search(body, 0, REQUEST_BYTES):
             await asyncio.wait([task])
+
+    def _end_call(self, task: asyncio.Task[None]) -> None:
+        del self._calls[task]
+        if self._drop_when_idle and not self._calls:
+            self._drop_when_idle()
 
     async def _call(self, gateway: Client, body: bytes, ids: list[str], reservation: Reservation) -> None:
         """Send a message through the gateway, and the response to the client."""

@@ -145,7 +145,7 @@ class DeclaredSubscriptions:
         del self._upstreams[upstream.connection]
         self._limits.sockets -= 1
         if upstream.socket.done():
-            upstream.connection.drop(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
+            upstream.connection.drop_when_idle(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
         else:
             upstream.socket.set_result(None)
         for each in upstream.pending.values():

@@ -25,7 +25,7 @@ from nodegate.relay.jsonrpc import hash_prefix, to_bytes
 from nodegate.relay.memory.budget import MemoryBudget
 from nodegate.relay.subscriptions import polling
 from nodegate.relay.subscriptions.block_logs import BlockLogs
-from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, parse_block
+from nodegate.relay.subscriptions.chain import MAX_BLOCKS, Block, Chain, Change, parse_block
 from nodegate.relay.subscriptions.feed import Feed
 from nodegate.relay.subscriptions.forwarding import Forwarder
 from nodegate.relay.subscriptions.log_index import LogIndex
@@ -85,7 +85,7 @@ class Follower:
         # Blocks whose logs have yet to be published: (True if added and False if removed, block).
         self._due: deque[tuple[bool, Block]] = deque(maxlen=2 * MAX_BLOCKS)
         self._logs_due = asyncio.Event()
-        # Compressed logs by block hash, while a reorg is possible; None once they have been evicted.
+        # Compressed logs by block hash, while a reorg is possible; None if they have to be fetched.
         self._retained: dict[str, bytes | None] = {}
         self._reservation = budget.reserve(f"pool {pool}")
         runs = (self._watch, self._socket.run, self._poller.run, self._publish_due_logs, self._review_logs)
@@ -194,9 +194,9 @@ class Follower:
                 return False
             while isinstance(change := self.chain.offer(head), str):
                 await self._fetch_ancestor(change, number)
-            heads = change.added
             if change.has_gap and change.removed:
-                heads = (*await self._start_of_branch(change.removed[-1], heads[0], number), *heads)
+                change = await self._from_start_of_branch(change, number)
+            heads = change.added
             if (top := self.chain.head) and head.hash == top.hash:
                 # A notified client may request the block at once.
                 await announce_block(
@@ -218,25 +218,30 @@ class Follower:
             self._logs_due.set()
             return bool(change.added)
 
-    async def _start_of_branch(self, old: Block, new: Block, number: int) -> list[Block]:
-        """The ancestors of `new` that `old` does not share, oldest first, as far as they can be found.
+    async def _from_start_of_branch(self, change: Change, number: int) -> Change:
+        """A reorg with the earlier blocks of both branches, as far as they can be found.
 
         A chain that has just started, as after a restart, lacks the block at which even a short reorg begins."""
-        ancestors: list[Block] = []
-        lowest = old.number - MAX_TRACED_DEPTH
+        removed = list(change.removed)
+        added = list(reversed(change.added))
+        lowest = removed[-1].number - MAX_TRACED_DEPTH
         try:
             for _ in range(2 * MAX_TRACED_DEPTH):
+                old, new = removed[-1], added[-1]
+                if (
+                    old.parent == new.hash
+                ):  # heights are skipped, so the last step has reached the common ancestor
+                    added.pop()
                 if old.parent in (new.parent, new.hash) or new.number <= lowest:
                     break
-                if old.number > new.number:
-                    old = await self._fetch_block(old.parent, number)
-                else:
-                    new = await self._fetch_block(new.parent, number)
-                    ancestors.append(new)
+                branch = removed if old.number > new.number else added
+                branch.append(await self._fetch_block(branch[-1].parent, number))
         except (Malformed, Unavailable):
-            ancestors += await self._ancestors_since(old.timestamp, new, number)
-        # Where heights are skipped, the last step may have reached the common ancestor itself.
-        return [block for block in reversed(ancestors) if block.hash != old.parent]
+            added += await self._ancestors_since(removed[-1].timestamp, added[-1], number)
+        has_gap = not added or removed[-1].parent != added[-1].parent
+        if not has_gap:  # subscribers may have got the logs of these blocks from eth_getLogs
+            self._retained |= {block.hash: None for block in removed if block.hash not in self._retained}
+        return Change(removed=tuple(removed), added=tuple(reversed(added)), has_gap=has_gap)
 
     async def _ancestors_since(self, timestamp: int, block: Block, number: int) -> list[Block]:
         """The ancestors of `block` that were made after `timestamp`, newest first.
@@ -319,18 +324,22 @@ class Follower:
                 if added and self.feed.has_log_subscribers:
                     await self._publish_logs(self._retain(block, await self._logs_of(block)))
                 elif not added and block.hash in self._retained:
-                    await self._publish_removed(self._retained.pop(block.hash))
+                    await self._publish_removed(block, self._retained.pop(block.hash))
 
-    async def _publish_removed(self, retained: bytes | None) -> None:
-        if retained is None:
-            self.feed.lose_logs()
+    async def _publish_removed(self, block: Block, retained: bytes | None) -> None:
+        if not self.feed.has_log_subscribers:
             return
-        await self._publish_logs({**each, "removed": True} for each in json.loads(zlib.decompress(retained)))
+        try:
+            logs = json.loads(zlib.decompress(retained)) if retained else await self.logs.complete(block)
+        except Unavailable:
+            self.feed.lose_logs()
+        else:
+            await self._publish_logs({**each, "removed": True} for each in logs)
 
     def _retain(self, block: Block, logs: list[dict[str, Any]]) -> list[dict[str, Any]]:
         """Retain a block's `logs` for a reorg, evicting the oldest ones, and return them."""
         self._retained[block.hash] = zlib.compress(to_bytes(logs), 1)
-        if len(self._retained) > MAX_BLOCKS:
+        while len(self._retained) > MAX_BLOCKS:
             del self._retained[next(iter(self._retained))]
         size = sum(len(each) for each in self._retained.values() if each)
         for block_hash, retained in self._retained.items():

@@ -173,7 +173,7 @@ class QuerySubscriptions:
         upstream.decided.set()
         for connection in list(upstream.subscriptions):
             if upstream.error is None:
-                connection.drop(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
+                connection.drop_when_idle(INTERRUPTED, WSCloseCode.SERVICE_RESTART)
             self._withdraw(connection, upstream)
 
     async def _follow(self, pool: str, upstream: _Upstream) -> None:

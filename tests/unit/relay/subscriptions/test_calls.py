@@ -56,7 +56,7 @@ class Socket:
     def notify(self, subscription: str, frame: bytes) -> None:
         """Nothing comes."""
 
-    def drop(self, reason: str, code: int) -> None:
+    def drop_when_idle(self, reason: str, code: int) -> None:
         self.dropped = True
 
 

@@ -112,6 +112,17 @@ async def test_notifications_wait_for_the_end_of_a_large_response(service: Servi
         assert [await client.receive_str(timeout=TEST_TIMEOUT) for _ in range(2)] == [ANSWER.decode(), "news"]
 
 
+async def test_a_connection_whose_subscription_is_lost_closes_after_its_calls(service: Service) -> None:
+    async with not_reading(service) as (client, connection):
+        await client.send_str(CALL)
+        await until(lambda: is_blocked(connection))
+        connection.drop_when_idle("lost", WSCloseCode.INTERNAL_ERROR)
+        connection.notify("0x1", text_frame(b"after the gap"))
+        transport_of(client).resume_reading()
+        assert await client.receive_str(timeout=TEST_TIMEOUT) == ANSWER.decode()
+        assert (await client.receive(timeout=TEST_TIMEOUT)).data == WSCloseCode.INTERNAL_ERROR
+
+
 async def test_a_client_that_does_not_read_starts_no_further_calls_and_loses_none(service: Service) -> None:
     async with not_reading(service) as (client, connection):
         await client.send_str(CALL)

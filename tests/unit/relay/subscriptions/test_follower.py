@@ -58,7 +58,7 @@ async def test_logs_are_retained_for_reorgs_up_to_a_limit(
     follower._due += [(False, block) for block in reversed(blocks)]
     follower._logs_due.set()
     publishing = asyncio.create_task(follower._publish_due_logs())
-    await until(lambda: filter_.lost)  # the oldest block's logs were evicted
+    await until(lambda: filter_.lost)  # the oldest block's logs were evicted, and no node has them
     publishing.cancel()
     assert changes(filter_) == [{**log, "removed": True} for log in (logs[2], logs[1])]
 
@@ -260,16 +260,22 @@ async def test_subscribers_follow_the_majority(
 
 
 @pytest.mark.parametrize(
-    ("old", "new", "forgotten", "published"),
+    ("old", "new", "forgotten", "published", "removed"),
     [
-        ("a1 a2 a3 a4", "a1 b2 b3 b4 b5", "", "b2 b3 b4 b5"),
-        ("a1 a2 a4", "a1 b4 b5", "", "b4 b5"),
-        ("a1 a4", "a1 b2 b4 b5", "", "b2 b4 b5"),
-        ("a1 a2 a3 a4", "a1 b2 b3 b4 b5", "a3", "b3 b4 b5"),
+        ("a1 a2 a3 a4", "a1 b2 b3 b4 b5", "", "b2 b3 b4 b5", "a4 a3 a2"),
+        ("a1 a2 a4", "a1 b4 b5", "", "b4 b5", "a4 a2"),
+        ("a1 a4", "a1 b2 b4 b5", "", "b2 b4 b5", "a4"),
+        ("a1 a2 a3 a4", "a1 b2 b3 b4 b5", "a3", "b3 b4 b5", None),
     ],
 )
 async def test_a_reorg_that_begins_before_the_first_known_block_is_published_from_its_start(
-    follower: Follower, monkeypatch: pytest.MonkeyPatch, old: str, new: str, forgotten: str, published: str
+    follower: Follower,
+    monkeypatch: pytest.MonkeyPatch,
+    old: str,
+    new: str,
+    forgotten: str,
+    published: str,
+    removed: str | None,
 ) -> None:
     blocks = {
         name: {"hash": name, "parentHash": parent, "number": name[1:]}
@@ -292,7 +298,19 @@ async def test_a_reorg_that_begins_before_the_first_known_block_is_published_fro
     logs = wish(follower, "logs")
     await follower._offer(parse_block(blocks["b5"]), 1)
     assert changes(heads) == published.split()
-    assert logs.lost  # the old branch's logs cannot be removed
+    assert logs.lost is (removed is None)
+    if removed is None:
+        return
+
+    async def complete(block: Block) -> list[dict[str, Any]]:
+        return [{"address": "0x1", "topics": [], "blockHash": block.hash, "removed": False}]
+
+    monkeypatch.setattr(follower.logs, "complete", complete)
+    publishing = asyncio.create_task(follower._publish_due_logs())
+    expected = [(name, True) for name in removed.split()] + [(name, False) for name in published.split()]
+    await until(lambda: len(logs.items) == len(expected))
+    publishing.cancel()
+    assert [(log["blockHash"], log["removed"]) for log in changes(logs)] == expected
 
 
 async def test_a_rewind_that_deletes_the_old_branch_skips_no_new_head(
