@@ -13,7 +13,7 @@ from http import HTTPStatus
 
 from nodegate.common.addresses import limit_key_of
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.haproxy.contract.attempts import Attempt, format_attempts
+from nodegate.haproxy.contract.attempts import Attempt, format_attempts, parse_responder
 from nodegate.haproxy.contract.decision import Decision
 from nodegate.haproxy.contract.headers import (
     ANSWERED,
@@ -176,9 +176,8 @@ def _is_event_stream(reply: Reply) -> bool:
 def _after(attempts: list[Attempt], reply: Reply) -> list[Attempt]:
     """The attempts including that of `reply`, or none if the lane has no further node, so that the search starts again.
     After a node's error, the lane chooses only trusted nodes."""
-    number, _, rest = reply.headers.get(ANSWERED, "").partition(" ")
-    server = rest.partition(" ")[0]
-    if not number.isdigit() or not server:
+    number, server, _ = parse_responder(reply.headers.get(ANSWERED, ""))
+    if not number or not server:
         return []
     is_lost = _is_event_stream(reply) or RULE in reply.headers
     return [*attempts, Attempt(server, RetryReason.FAILED if is_lost else RetryReason.ELSEWHERE)]

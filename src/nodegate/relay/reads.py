@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 import aiohttp
 
 from nodegate.common.errors import Unavailable
+from nodegate.haproxy.contract.attempts import parse_responder
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, NODE, ONCE, POOL, SERVER
 from nodegate.nodes.kinds.fields import optional_hash
 from nodegate.relay.jsonrpc import encode_call, json_field
@@ -81,7 +82,7 @@ class Response(NamedTuple):
 async def _require_server(response: aiohttp.ClientResponse) -> None:
     """Raises ClientError if HAProxy has failed over from the server that the request names."""
     wanted = response.request_info.headers.get(SERVER)
-    if wanted is not None and response.headers.get(ANSWERED, "").partition(" ")[2] != wanted:
+    if wanted is not None and parse_responder(response.headers.get(ANSWERED, "")).server != wanted:
         response.close()
         raise aiohttp.ClientConnectionError(f"{wanted} is not available")
 

@@ -10,7 +10,7 @@ from typing import Any
 from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.trust import Trust
-from nodegate.haproxy.contract.attempts import parse_advice
+from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import (
     REQUIRED_BLOCK,
     AccountLimits,
@@ -19,7 +19,7 @@ from nodegate.haproxy.contract.decision import (
     Decision,
     Outcome,
 )
-from nodegate.haproxy.contract.headers import GRADES, SERVER, TRIED
+from nodegate.haproxy.contract.headers import GRADES, SERVER
 from nodegate.haproxy.contract.referrals import Cause, Instruction, RecordQuery, RecordText, Referral
 from nodegate.relay.requests.executor import Job
 from nodegate.relay.routing.case import Case, Recent
@@ -180,8 +180,8 @@ class LaneDouble:
 
         return {name: index_of(self.node(name)) for name in servers}
 
-    async def execute(self, _referral: Referral, job: Job) -> Response | None:
-        advised = parse_advice(dict(job.fields)[TRIED]).server
+    async def execute(self, _referral: Referral, _job: Job, advice: Advice) -> Response | None:
+        advised = advice.server
         node = self.node(advised) if advised else next(node for node in self.nodes if node.is_least_pruned)
         self.executed.append(node.name)
         fits = len(node.result) <= MAX_REPLY_BYTES

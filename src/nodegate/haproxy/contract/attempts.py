@@ -1,7 +1,7 @@
 """The record of a request's discarded attempts, which passes between a lane and the relay. Pure.
 
 It has the words `SERVER=REASON`, each possibly after `#FOUND`. The words of an `Advice` may follow the last one:
-`>SERVER ^LANE HEAD`."""
+`>SERVER ^LANE HEAD ~HASH`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from nodegate.common.model.call_stats import RetryReason
 
 _WORD = re.compile(rf"(?:#(\d+) )?([^ =]+)=({'|'.join(RetryReason)})\b")
-_ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))? ?$")
+_ADVICE = re.compile(r"(?: >([^ =]+))?(?: \^([^ =]+))?(?: (\d+))?(?: ~(\w+))? ?$")
 
 
 class Attempt(NamedTuple):
@@ -25,11 +25,27 @@ class Attempt(NamedTuple):
 
 class Advice(NamedTuple):
     """For the next attempt: its `server`, and its `lane` if that is not the request's own. With `head`, a log range up to
-    `latest` was discarded, because its node had reached this block since its check."""
+    `latest` was discarded, because its node had reached this block since its check. `head_hash` is the beginning of its hash."""
 
     server: str = ""
     lane: str = ""
     head: int = 0
+    head_hash: str = ""
+
+
+class Responder(NamedTuple):
+    """The header `ANSWERED`: the id and the name of the server whose response it is, and the record of the earlier attempts."""
+
+    id: int
+    server: str
+    tried: str
+
+
+def parse_responder(header: str) -> Responder:
+    """Its `server` is empty if no node has responded."""
+    number, _, rest = header.partition(" ")
+    server, _, tried = rest.partition(" ")
+    return Responder(int(number) if number.isdecimal() else 0, server, tried)
 
 
 def parse_attempts(text: str) -> tuple[Attempt, ...]:
@@ -44,10 +60,10 @@ def format_attempts(attempts: Iterable[Attempt]) -> str:
 def parse_advice(text: str) -> Advice:
     match = _ADVICE.search(text)
     assert match is not None  # every part is optional
-    return Advice(match[1] or "", match[2] or "", int(match[3] or 0))
+    return Advice(match[1] or "", match[2] or "", int(match[3] or 0), match[4] or "")
 
 
 def format_advice(advice: Advice) -> str:
     """The text to append to the attempts."""
-    words = (advice.server and f" >{advice.server}", advice.lane and f" ^{advice.lane}")
-    return "".join(words) + (f" {advice.head}" if advice.head else "")
+    words = zip((">", "^", "", "~"), advice, strict=True)
+    return "".join(f" {mark}{value}" for mark, value in words if value)

@@ -8,7 +8,7 @@ from http import HTTPStatus
 from msgspec import Struct
 
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, parse_attempts
+from nodegate.haproxy.contract.attempts import Advice, Attempt, parse_advice, parse_attempts, parse_responder
 from nodegate.haproxy.contract.headers import ANSWERED, RULE, TRIED
 
 MAX_SENDS = 6
@@ -49,8 +49,7 @@ def rejection_of(
         found = RetryReason.FAILED
     if found is None:
         return None
-    _, _, answered = headers.get(ANSWERED, "").partition(" ")
-    server, _, tried = answered.partition(" ")
+    _, server, tried = parse_responder(headers.get(ANSWERED, ""))
     if not server:
         return Rejection()
     earlier = parse_attempts(tried)

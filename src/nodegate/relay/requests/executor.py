@@ -31,6 +31,8 @@ from nodegate.relay.requests.bodies import MAX_HELD_BYTES, HttpResponse, Read, h
 from nodegate.relay.requests.ranges import ending_at
 from nodegate.relay.requests.scanner import is_array
 
+NO_ADVICE = Advice()
+
 _GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 
 
@@ -75,18 +77,21 @@ class Executor:
         self._has_receipt = False
         self._lanes_decision = ""  # the header, for a job that has none
 
-    async def run(self, job: Job, clock: Callable[[], float] = time.monotonic) -> HttpResponse:
-        """The accepted response, or else the last one. Raises OverBudget, and OSError if there is none."""
+    async def run(
+        self, job: Job, advice: Advice = NO_ADVICE, clock: Callable[[], float] = time.monotonic
+    ) -> HttpResponse:
+        """The accepted response, or else the last one. The `advice` is for the first attempt. Raises OverBudget, and OSError if
+        there is no response."""
         started = clock()
         spent = Spent()
-        response, rejection = await self._attempt(job)
+        response, rejection = await self._attempt(_ending_at_head(job, advice))
         try:
             while rejection:
                 spent = spent.after_attempt(clock() - started, is_lost=response is None)
                 if (repeat := self._repeat(job, rejection, spent)) is None:
                     break
                 job = repeat
-                following, rejection = await self._attempt(job)
+                following, rejection = await self._attempt(_ending_at_head(job, rejection.advice))
                 if following and PICK in following.headers:  # the lane has no further node
                     following.close()
                     break
@@ -155,8 +160,8 @@ class Executor:
             if rejection.may_have_arrived:
                 headers[RESENT] = transaction
         if rejection.advice.lane:  # HAProxy would validate the job again, and return it to its own lane
-            job = replace(job, decision=decision)
-        return self._free(advised(job, rejection.advice), headers)
+            job = replace(job, decision=decision.in_lane(rejection.advice.lane))
+        return self._free(job, headers)
 
     def _free(self, job: Job, headers: dict[str, str]) -> Job:
         """The job with these headers, and without its cost. An API key's receipt comes only with a reply."""
@@ -172,18 +177,17 @@ class Executor:
 
 
 def tried_header(attempts: Sequence[Attempt], advice: Advice) -> dict[str, str]:
-    return {TRIED: format_attempts(attempts) + format_advice(Advice(advice.server))} if attempts else {}
+    """The lane gets the part of the advice that the job does not carry out."""
+    rest = Advice(advice.server, head_hash=advice.head_hash)
+    return {TRIED: format_attempts(attempts) + format_advice(rest)} if attempts else {}
 
 
-def advised(job: Job, advice: Advice) -> Job:
-    """The job in the advised lane. On a fast chain, each repeat of a range up to `latest` could end in another unchecked
-    block, so it ends at the advised head."""
-    decision = job.decision
-    if advice.lane and decision:
-        decision = decision.in_lane(advice.lane)
+def _ending_at_head(job: Job, advice: Advice) -> Job:
+    """On a fast chain, each repeat of a range up to `latest` could end in another unchecked block, so it ends at the advised
+    head. That holds for one attempt: if it fails, a reorg may have replaced the head."""
     if not advice.head or (body := ending_at(job.body, advice.head)) is None:
-        return replace(job, decision=decision)
-    return replace(job, body=body, decision=decision and decision.requiring(advice.head))
+        return job
+    return replace(job, body=body, decision=job.decision and job.decision.requiring(advice.head))
 
 
 def inflated(body: bytes | bytearray, max_bytes: int) -> bytes:

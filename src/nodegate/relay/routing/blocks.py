@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+from nodegate.relay.routing import faults
 from nodegate.relay.routing.case import LOOK_DEADLINE, LOOK_DELAYS, Case, Unavailable
 from nodegate.relay.routing.record import Node
 
@@ -13,7 +14,8 @@ def no_block(height: int | None) -> str:
 
 
 def lane_nodes(case: Case) -> list[Node]:
-    """The nodes that may serve the request, which are backups only if there is no other. The client's own comes first."""
+    """The nodes that may serve the request, which are backups only if there is no other. The client's own comes first.
+    One that has returned an error does not count, or the request would not wait for the others."""
     record = case.record
     own = record.nodes.get(case.own.server) if case.own else None
     pinned = case.referral.pinned  # a quorum read has chosen its node
@@ -24,7 +26,8 @@ def lane_nodes(case: Case) -> list[Node]:
         if own is None or node.server != own.server
     ]
     preferred = [own] if own and own.is_up else []
-    return (preferred + [node for node in others if node.is_preferred]) or others
+    nodes = (preferred + [node for node in others if node.is_preferred]) or others
+    return [node for node in nodes if not faults.has_refused(case, node.server)] or nodes
 
 
 async def await_block(case: Case) -> None:
@@ -56,7 +59,11 @@ async def await_block(case: Case) -> None:
 def _known_server(case: Case, nodes: list[Node], suggested: str) -> str:
     """A node that is known to have the block: the one that the lane has suggested, else the client's last one."""
     having = {node.id: node.server for node in nodes if case.has_block(node.server)}
-    if suggested in case.record.nodes and case.has_block(suggested):
+    if (
+        suggested in case.record.nodes
+        and case.has_block(suggested)
+        and not faults.has_refused(case, suggested)
+    ):
         return suggested
     last = case.own.id if case.own else case.record.text.home_id
     if last in having and (case.own or case.referral.affinity):

@@ -148,8 +148,11 @@ class Case:
         node = self.record.nodes.get(server) or self.members.get(server)
         return node is not None and node.has(Flag.HAS_BLOCK)
 
+    def offers_method(self, server: str) -> bool:
+        return not self.serving or server in self.serving
+
     def can_serve(self, server: str) -> bool:
-        return self.has_block(server) and (not self.serving or server in self.serving)
+        return self.has_block(server) and self.offers_method(server)
 
     # The record
 

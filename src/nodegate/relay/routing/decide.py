@@ -58,6 +58,8 @@ async def _after_fault(case: Case) -> Instruction | None:
     fault = RetryReason(case.referral.fault)
     if node := faults.node_after(case, fault):
         return await steps.take(case, Step(fault, Advice(node.server)))
+    if faults.is_worth_waiting(case, fault):
+        return await steps.take(case, Step(fault))
     return await history.await_history(case) if fault is RetryReason.PRUNED else None
 
 

@@ -62,14 +62,32 @@ def has_discarded_response(attempts: Iterable[Attempt]) -> bool:
 def candidates(case: Case, *, may_return: bool = False, takes_third_party: bool = False) -> list[Node]:
     """The untried nodes that load balancing may choose and that can serve the request, best first. A third party could
     invent a result where correct nodes fail. With `may_return`, a node that was only behind counts as untried."""
-    nodes = [
+    nodes = _others(case, may_return=may_return, takes_third_party=takes_third_party)
+    return sorted(
+        (node for node in nodes if case.has_block(node.server)), key=lambda node: not node.has_floor
+    )
+
+
+def is_worth_waiting(case: Case, fault: RetryReason) -> bool:
+    """True if a node could get the attempt after this fault, once it is found to have the range's last block and its logs."""
+    return may_retry(case, fault) and bool(_others(case, may_return=fault not in BLAMELESS))
+
+
+def has_refused(case: Case, server: str) -> bool:
+    """True if the server has failed the request, and not merely lost its connection."""
+    return case.has_failed(server) and has_discarded_response(
+        each for each in case.attempts if each.server == server
+    )
+
+
+def _others(case: Case, *, may_return: bool, takes_third_party: bool = False) -> list[Node]:
+    return [
         node
         for node in case.members.values()
-        if node.has(Flag.BALANCED) and node.server != case.referral.server and case.can_serve(node.server)
+        if node.has(Flag.BALANCED) and node.server != case.referral.server and case.offers_method(node.server)
         if node.is_trusted or takes_third_party
         if not (case.has_failed(node.server) if may_return else case.is_tried(node.server))
     ]
-    return sorted(nodes, key=lambda node: not node.has_floor)
 
 
 def node_after(case: Case, fault: RetryReason) -> Node | None:

@@ -10,6 +10,7 @@ from nodegate.common.model.call_stats import CallOutcome
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.trust import Trust
 from nodegate.haproxy.contract import referrals
+from nodegate.haproxy.contract.attempts import Advice, parse_responder
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.headers import ANSWERED, CLIENT, LOG_INDEX, PICK, POOL, REFERRAL
 from nodegate.haproxy.contract.paths import Paths
@@ -97,11 +98,11 @@ class HaproxyGateway:
             server: NodeIndex(IndexState(state), int(height), name) for state, height, name, server in lines
         }
 
-    async def execute(self, referral: Referral, job: Job) -> Response | None:
+    async def execute(self, referral: Referral, job: Job, advice: Advice) -> Response | None:
         with self._budget.reserve(referral.client) as reservation, Bill(referral.pool) as bill:
             executor = Executor(self._calls, reservation, bill, lambda: self._guards.for_pool(referral.pool))
             try:
-                response = await executor.run(job)
+                response = await executor.run(job, advice)
             except (OSError, OverBudget):
                 return None
             with response:
@@ -138,5 +139,5 @@ async def _exchange(client: Client, method: str, target: str, fields: Fields, bo
 
 
 def _response(status: int, headers: Mapping[str, str], start: bytes, *, is_whole: bool) -> Response:
-    number, server, *_ = [*headers.get(ANSWERED, "").split(" "), ""]
-    return Response(status, headers, start, is_whole, int(number) if number.isdecimal() else 0, server)
+    number, server, _ = parse_responder(headers.get(ANSWERED, ""))
+    return Response(status, headers, start, is_whole, number, server)

@@ -11,8 +11,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from nodegate.haproxy.contract.attempts import Advice
+from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.relay.block_ids import LATEST
+from nodegate.relay.requests.sender import parse_heights
 from nodegate.relay.routing import floors
 from nodegate.relay.routing.blocks import lane_nodes
 from nodegate.relay.routing.case import Case, Unavailable
@@ -25,6 +26,9 @@ RECENT_BLOCKS, RECENT_FINAL_BLOCKS = 128, 16
 """Older blocks count as indexed."""
 
 MAX_NODES = 16
+
+HASH_CHARACTERS = 18
+"""Of a hash in an advice."""
 
 RETRY_DELAYS = (0.1, 0.1, 0.2, 0.2, 0.4, 0.5, 0.5, 0.5)
 DEADLINE = 2.5
@@ -84,10 +88,13 @@ def _last_block(case: Case) -> tuple[str, str] | None:
     is_open = case.decision.is_batch and (b'"blockHash"' in body or _OPEN_RANGE.search(body))
     if height is None or is_open:
         return LATEST, _block_hash(case) or NEW
-    head, *_, final, _, _ = map(int, case.referral.heights.split("|"))
-    if height <= head - (RECENT_FINAL_BLOCKS if height <= final else RECENT_BLOCKS):
+    heights = parse_heights(case.referral.heights)
+    is_final = heights.final is not None and height <= heights.final
+    if heights.head is not None and height <= heights.head - (
+        RECENT_FINAL_BLOCKS if is_final else RECENT_BLOCKS
+    ):
         return None
-    return hex(height), FIXED if height <= final else _block_hash(case) or REORG
+    return hex(height), FIXED if is_final else _block_hash(case) or REORG
 
 
 def _block_hash(case: Case) -> str:
@@ -221,11 +228,10 @@ async def _index_at_response(case: Case, check: Check) -> NodeIndex | None:
             index = NodeIndex(IndexState.ABSENT)
     # A retry may reach a node that was not checked, and one that lacked the block may have imported it since.
     if index is None or index.state is IndexState.ABSENT:
-        can_repeat = _is_first_of_executor(case) or (index is not None and _has_executor(case))
         if (states := await _states(case, block, [server])) is None:
             return None
         index = states.get(server, NodeIndex(IndexState.SLOW))
-        if index.state is IndexState.INDEXED and can_repeat:  # perhaps only since its response
+        if index.state is IndexState.INDEXED and _has_executor(case):  # perhaps only since its response
             return None
     if index.state is IndexState.SLOW and not _has_late_nodes(case):
         await _states(case, block, [server])  # the check may be about to find the first late node
@@ -235,13 +241,22 @@ async def _index_at_response(case: Case, check: Check) -> NodeIndex | None:
 async def _gap_since(case: Case, check: Check, index: NodeIndex) -> Advice | None:
     server = case.referral.server
     if index.state is not IndexState.INDEXED:
-        is_doubted = server in case.unindexed or (index.state is IndexState.SLOW and _has_late_nodes(case))
+        is_unchecked = server not in check.states and bool(_indexed(case, check.states))
+        is_doubted = (
+            is_unchecked
+            or server in case.unindexed
+            or (index.state is IndexState.SLOW and _has_late_nodes(case))
+        )
         is_complete = index.state is IndexState.UNKNOWN or (
             index.state is not IndexState.LATE and not is_doubted
         )
         return None if is_complete else Advice()
     if check.end == FIXED or _is_hash(check.end) or index.hash == "-":
         return None
+    if check.end != NEW and not index.hash.startswith(parse_advice(case.referral.tried).head_hash):
+        return (
+            Advice()
+        )  # the range was meant to end at a head, but a reorg has replaced that with an inner block
     if check.end == NEW:
         if gap := await _late_new_block(case, index.height):
             return gap
@@ -274,11 +289,15 @@ async def _late_new_block(case: Case, height: int) -> Advice | None:
         return None
     if (states := await _states(case, LATEST, [server])) is None:
         return Advice()  # the relay has died, perhaps before it could find the first late node
-    head = states[server].height if server in states else 0
+    _, head, head_hash = states.get(server, NodeIndex(IndexState.SLOW))
     # The first late index may be complete again by now, and so stay unknown.
     if head == height or not (_has_late_nodes(case) or _is_first_of_executor(case)):
         return None
-    return Advice(head=head if head >= seen else 0)
+    return (
+        Advice(head=head, head_hash=head_hash[:HASH_CHARACTERS])
+        if head >= seen and _is_hash(head_hash)
+        else Advice()
+    )
 
 
 def _newest_in_response(case: Case) -> int | None:

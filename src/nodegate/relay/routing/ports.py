@@ -7,6 +7,7 @@ from typing import NamedTuple, Protocol
 
 from nodegate.common.model.node_errors import Classification
 from nodegate.common.model.trust import Trust
+from nodegate.haproxy.contract.attempts import Advice
 from nodegate.haproxy.contract.decision import BatchCall
 from nodegate.haproxy.contract.referrals import RecordQuery, RecordText, Referral
 from nodegate.relay.requests.executor import Job
@@ -56,7 +57,7 @@ class Gateway(Protocol):
     async def log_states(self, pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex] | None:
         """As `LogIndex.states`. None if the relay's main process, which makes the checks, does not respond."""
 
-    async def execute(self, referral: Referral, job: Job) -> Response | None:
+    async def execute(self, referral: Referral, job: Job, advice: Advice) -> Response | None:
         """Run the executor for the referred request. None if no node has responded."""
 
     def classify(self, pool: str, status: int, body: bytes) -> Classification: ...

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from multidict import CIMultiDict
 
 from nodegate.common.model.call_stats import RetryReason
-from nodegate.haproxy.contract.attempts import Advice, format_advice, format_attempts
+from nodegate.haproxy.contract.attempts import Advice, format_advice, format_attempts, parse_responder
 from nodegate.haproxy.contract.decision import SECOND_TRIP, AccountLimits
 from nodegate.haproxy.contract.headers import (
     ANSWERED,
@@ -31,7 +31,7 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.haproxy.guard import receipts
-from nodegate.relay.requests.executor import Job, advised, tried_header
+from nodegate.relay.requests.executor import Job, tried_header
 from nodegate.relay.requests.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
 from nodegate.relay.routing.case import Case
@@ -94,6 +94,8 @@ async def execute(case: Case, advice: Advice, body: bytes | None = None, **heade
     if referral.body is None or not referral.is_repeatable:
         return None
     decision = case.decision.admitted(rates_counted=True).without_cost()
+    if advice.lane:
+        decision = decision.in_lane(advice.lane)
     fields = _request_headers(case) | tried_header(case.attempts, advice) | headers
     if referral.transaction and (referral.doubtful or referral.resent):
         fields[RESENT] = referral.transaction
@@ -104,7 +106,7 @@ async def execute(case: Case, advice: Advice, body: bytes | None = None, **heade
         body=referral.body if body is None else body,
         decision=replace(decision, limits=_UNLIMITED),
     )
-    return await case.gateway.execute(referral, advised(job, advice))
+    return await case.gateway.execute(referral, job, advice)
 
 
 def is_result(response: Response) -> bool:
@@ -162,7 +164,7 @@ def _respond(case: Case, response: Response) -> Instruction:
     lines = (f"{name}: {text}\n" for name, text in fields if _is_for_client(name))
     answered = response.headers.get(ANSWERED, "")
     # The lane names the attempts of the executor too.
-    _, _, further = answered.partition(" ")[2].partition(" ")
+    further = parse_responder(answered).tried
     return Instruction(
         action=Action.RESPOND,
         status=response.status,

@@ -157,3 +157,11 @@ async def test_the_repeat_of_a_range_up_to_latest_ends_at_the_block_that_its_nod
     assert json.loads(lane.bodies[1]) == {**call, "params": [{"topics": [], **criteria, "toBlock": end}]}
     required = Decision.parse(base64.b64decode(lane.sent[1][DECISION]).decode()).allowed.newest_block
     assert required == (REQUIRED_BLOCK + 9 if end == "0x9" else 0)
+
+
+async def test_only_the_next_attempt_ends_at_that_block_and_its_lane_gets_the_hash() -> None:
+    call = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [{"fromBlock": "0x5"}]}
+    lane = Lane([reply({TRIED: "a=older 9 ~0xab"}), reply({TRIED: "a=older a=older"}), reply({})])
+    await lane.run(body=json.dumps(call).encode())
+    assert [json.loads(body)["params"][0].get("toBlock") for body in lane.bodies] == [None, "0x9", None]
+    assert [each.get(TRIED) for each in lane.sent] == [None, "a=older ~0xab", "a=older a=older"]

@@ -115,5 +115,43 @@ async def test_a_range_up_to_latest_is_repeated_up_to_a_block_that_arrived_after
     instruction = await lane.refer(
         Cause.RANGE, server="n0", indexed=checked.indexed, text=text, has_executor=True, **LOGS
     )
-    assert (instruction.action, instruction.advice) == (Action.REPEAT, f" {HEAD + 1}")
+    assert (instruction.action, instruction.advice) == (Action.REPEAT, f" {HEAD + 1} ~{hex(HEAD + 1)}")
     assert instruction.refusal == NOT_INDEXED
+
+
+@pytest.mark.parametrize(("head_hash", "action"), [(hex(HEAD), Action.PROCEED), ("0xabc", Action.REPEAT)])
+async def test_such_a_repeat_must_not_end_inside_a_branch_that_has_replaced_the_block(
+    head_hash: str, action: Action
+) -> None:
+    lane = lane_of(NEVER, required=HEAD)
+    fields = {"tried": f"n0=older ~{head_hash}", "has_executor": True, **LOGS}
+    checked = await lane.refer(Cause.UNDECIDED, **fields)
+    instruction = await lane.refer(Cause.RANGE, server="n0", indexed=checked.indexed, **fields)
+    assert (instruction.action, instruction.advice) == (action, "")
+
+
+@pytest.mark.parametrize("tried", ["", "n0=older"])
+async def test_logs_from_a_node_that_was_not_checked_before_its_response_are_read_again(tried: str) -> None:
+    lane = lane_of(NEVER, required=HEAD)
+    fields = {"tried": tried, "has_executor": True, **LOGS}
+    checked = await lane.refer(Cause.UNDECIDED, **fields)
+    lane.nodes.append(SimulatedNode("returned", indexes_at=1.0))
+    lane.time = 1.0
+    instruction = await lane.refer(Cause.RANGE, server="returned", indexed=checked.indexed, **fields)
+    assert instruction.action is Action.REPEAT
+
+
+@pytest.mark.parametrize("late", [{"imports_at": 0.5}, {"imports_at": 0, "indexes_at": 0.5}])
+async def test_after_the_only_node_with_a_range_has_failed_it_waits_for_another(
+    late: dict[str, float],
+) -> None:
+    lane = LaneDouble(
+        [SimulatedNode("n0", 0, known=HEAD + 1), SimulatedNode("n1", **late)], required=HEAD + 1
+    )
+    fields = {"has_executor": True, **LOGS}
+    first = await lane.refer(Cause.UNDECIDED, **fields)
+    assert first.ahead == "n0"
+    failed = await lane.refer(Cause.FAULT, server="n0", fault="internal", unindexed=first.unindexed, **fields)
+    assert failed.action is Action.REPEAT
+    assert (await lane.refer(Cause.UNDECIDED, tried=failed.tried, ahead="n0", **fields)).ahead == "n1"
+    assert lane.time >= 0.5
