@@ -56,6 +56,18 @@ async def test_a_recent_block_that_breaks_off_late_comes_from_another_node(call:
         assert (await pool.call(call, Cache_Control="no-cache"))["result"] == BLOCK["result"]
 
 
+async def test_an_error_after_a_large_block_fails_over_in_a_batch_that_the_head_cache_could_serve() -> None:
+    calls = [rpc("eth_getBlockByNumber", "latest", True, call_id=1), rpc("eth_blockNumber", call_id=2)]
+    async with rpc_pool() as pool:
+        driver = pool.rig.driver
+        await driver.set_heights({"main": Heights(head=1000)})
+        await driver.set_pools({"main": PoolSnapshot(view=PoolView(pool="main", height=1000), level=True)})
+        pool.reset(responding(lambda call: BLOCK if call["id"] == 1 else MISSING), CORRECT, CORRECT)
+        response = await pool.rig.ask(encoded(calls))
+        assert [each.get("result") for each in response.json] == [BLOCK["result"]] * 2
+        assert (response.headers["x-cache"], pool.reached[0]) == ("miss", 1)
+
+
 async def test_it_is_served_while_the_relay_is_full_or_down(monkeypatch: pytest.MonkeyPatch) -> None:
     async with rpc_pool(size=1) as pool:
         pool.reset(CORRECT)

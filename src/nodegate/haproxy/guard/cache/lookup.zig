@@ -171,15 +171,12 @@ const Request = struct {
         for (self.calls) |call| if (call.method.height != null) return true;
         return false;
     }
-
-    /// A single call's method and length, which predict the size of its response. A REST response that takes the `fill`
-    /// route gets the gateway's headers, and could not be cached.
-    fn shape(self: *const Request, form: policies.Form, pool: []const u8) ?u64 {
-        if (self.calls.len != 1 or form == .rest) return null;
-        const call = self.calls[0];
-        return std.hash.Wyhash.hash(std.hash.Wyhash.hash(call.key.len, pool), call.method.name);
-    }
 };
+
+/// A call's method and length, which predict the size of its result.
+fn shapeOf(pool: []const u8, call: *const keys.Call) u64 {
+    return std.hash.Wyhash.hash(std.hash.Wyhash.hash(call.key.len, pool), call.method.name);
+}
 
 pub const Route = @import("miss.zig").Route;
 
@@ -244,10 +241,14 @@ pub const Cache = struct {
     }
 
     fn routeOf(self: *const Cache, store: *const storage.Store, pool: []const u8, request: Request) Route {
-        const shape = request.shape(self.policy.form, pool) orelse return .lane;
-        // Until a result has shown otherwise, expect a block with whole transactions to be large.
-        const is_large = store.large_shapes.get(shape) orelse std.mem.endsWith(u8, request.calls[0].key, ",true]");
-        return if (is_large) .fill else .lane;
+        // A REST response that takes the `fill` route gets the gateway's headers, and could not be cached.
+        if (self.policy.form == .rest) return .lane;
+        for (request.calls) |*call| {
+            // Until a result has shown otherwise, expect a block with whole transactions to be large.
+            const is_large = store.large_shapes.get(shapeOf(pool, call)) orelse std.mem.endsWith(u8, call.key, ",true]");
+            if (is_large) return .fill;
+        }
+        return .lane;
     }
 
     /// Write 1 or 0 for each call of a batch: cached or not. Writes nothing if the batch should be forwarded whole,
@@ -488,7 +489,8 @@ pub const Cache = struct {
         const store = lock();
         defer unlock();
         var hand_over = false;
-        if (request.shape(self.policy.form, miss.pool)) |shape| {
+        if (request.calls.len == 1 and self.policy.form != .rest) {
+            const shape = shapeOf(miss.pool, &request.calls[0]);
             const room = @as(usize, @intCast(self.policy.room)) - header_bytes;
             const is_truncated = route == .lane and response == null and body.len > room / 2;
             if (has_result or is_truncated) store.setLarge(shape, is_truncated or plain.len > room);
