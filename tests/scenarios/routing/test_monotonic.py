@@ -649,6 +649,16 @@ async def test_a_filters_block_from_before_a_rewind_counts_only_if_a_node_still_
         assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == result
 
 
+async def test_after_a_rewind_a_height_that_no_node_has_proved_causes_no_error() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 3
+        await pool.reorganise(pool.own, "a")
+        await announce_block(
+            pool.rig.driver.paths.reads_socket, "main", height=9, hashes="", clients=["192.0.2.2"]
+        )
+        assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == "3a"
+
+
 async def test_a_node_that_is_found_late_to_have_followed_a_rewind_takes_no_client_back() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 8

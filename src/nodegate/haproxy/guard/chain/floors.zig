@@ -59,9 +59,10 @@ pub const Floor = struct {
         }
     }
 
-    /// False if only a third party has shown a block of this height.
+    /// False if only a third party has shown a block of this height, or if it is a guess that may predate a rewind.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
-        if (pool.trust.includes(self.node)) return true;
+        const is_doubtful_guess = self.node == 0 and self.block.hash == 0 and pool.hasRecentRewind(now);
+        if (pool.trust.includes(self.node) and !is_doubtful_guess) return true;
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
     }
 

@@ -233,6 +233,10 @@ pub const Pool = struct {
         return block.hash != 0 or !self.isForked(now);
     }
 
+    pub fn hasRecentRewind(self: *const Pool, now: i64) bool {
+        return self.rewound_at > block_history.stampAt(now -| fork_ms);
+    }
+
     /// True if `level` and `common` may be too high, because the probes have yet to see a rewind.
     pub fn hasUnprobedRewind(self: *const Pool) bool {
         return self.oldest_probe < self.rewound_at;
@@ -250,8 +254,7 @@ pub const Pool = struct {
     /// That keeps the 64 blocks below the new head, and later ones, out of the persistent cache for at least 15 s.
     pub fn usableHeights(self: *Pool, now: i64) Heights {
         var usable = self.heights;
-        const is_recent = self.rewound_at > block_history.stampAt(now -| fork_ms);
-        if (!is_recent and !self.hasUnprobedRewind()) return usable;
+        if (!self.hasRecentRewind(now) and !self.hasUnprobedRewind()) return usable;
         const stable = std.math.lossyCast(i64, self.rewound_to -| reorg_blocks);
         usable.final = @min(usable.final, stable);
         usable.cacheable = @min(usable.cacheable, stable);
@@ -781,8 +784,7 @@ pub fn reportReorg(name: []const u8, id: u64, block: Block, now: i64) void {
 fn hasSeenReorg(pool: *const Pool, node: *const Node, block: Block, now: i64) bool {
     if (block.hash == 0 or node.history.reorg_at == 0) return false;
     if (node.history.contained(block, pool.last_stamp)) return true;
-    const is_rewind_recent = pool.rewound_at > block_history.stampAt(now -| fork_ms);
-    const has_followed = is_rewind_recent and node.history.reorg_at >= pool.rewound_at;
+    const has_followed = pool.hasRecentRewind(now) and node.history.reorg_at >= pool.rewound_at;
     return has_followed and node.history.top().height > block.height and !pool.branches.isNewRival(block);
 }
 

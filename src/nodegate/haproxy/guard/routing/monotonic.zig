@@ -29,7 +29,7 @@ const eql = std.mem.eql;
 
 /// How long a client gets errors instead of older results, from when it last saw a block that no node has now.
 const hold_ms = 5000;
-/// The same for a block that a third party may have invented. A request waits longer, so it gets no error.
+/// The same for a block that may not exist: see `Floor.isConfirmed`. A request waits longer, so it gets no error.
 const unconfirmed_hold_ms = 1400;
 /// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
 const ask_interval_ms = 100;
