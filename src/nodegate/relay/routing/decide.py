@@ -93,6 +93,9 @@ async def _after_older(case: Case) -> Instruction:
         case.own = OwnNode(case.responder.id, 0, referral.server)  # load balancing has chosen it
     if lookups.has_found_more(case):
         return await lookups.settle_branches(case)
+    if case.unindexed and floors.best_node(case) is None:
+        # The nodes that were slow or late at the check of their logs may have the floor, so they are checked again.
+        return await steps.take(case, Step(RetryReason.OLDER, refusal=floors.no_floor(case)))
     node = await (
         floors.await_floor(case, HURRIED_LOOKS) if referral.is_hurried else floors.await_floor(case)
     )

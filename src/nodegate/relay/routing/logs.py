@@ -240,6 +240,8 @@ async def _index_at_response(case: Case, check: Check) -> NodeIndex | None:
 
 async def _gap_since(case: Case, check: Check, index: NodeIndex) -> Advice | None:
     server = case.referral.server
+    if check.end != NEW and not index.hash.startswith(parse_advice(case.referral.tried).head_hash):
+        return Advice()  # the range was meant to end at a head, which a reorg or a rewind has removed
     if index.state is not IndexState.INDEXED:
         is_unchecked = server not in check.states and bool(_indexed(case, check.states))
         is_doubted = (
@@ -253,10 +255,6 @@ async def _gap_since(case: Case, check: Check, index: NodeIndex) -> Advice | Non
         return None if is_complete else Advice()
     if check.end == FIXED or _is_hash(check.end) or index.hash == "-":
         return None
-    if check.end != NEW and not index.hash.startswith(parse_advice(case.referral.tried).head_hash):
-        return (
-            Advice()
-        )  # the range was meant to end at a head, but a reorg has replaced that with an inner block
     if check.end == NEW:
         if gap := await _late_new_block(case, index.height):
             return gap

@@ -155,3 +155,11 @@ async def test_after_the_only_node_with_a_range_has_failed_it_waits_for_another(
     assert failed.action is Action.REPEAT
     assert (await lane.refer(Cause.UNDECIDED, tried=failed.tried, ahead="n0", **fields)).ahead == "n1"
     assert lane.time >= 0.5
+
+
+async def test_a_node_that_was_late_at_the_first_check_serves_if_only_it_has_the_clients_block() -> None:
+    lane = lane_of(NEVER, 0, floor=HEAD + 1, required=HEAD)
+    fields = {"has_executor": True, **LOGS}
+    older = await lane.refer(Cause.OLDER, server="n0", unindexed=" n1 ", **fields)
+    assert (older.action, older.tried, lane.time) == (Action.REPEAT, " n0=older", 0)
+    assert (await lane.refer(Cause.UNDECIDED, tried=older.tried, **fields)).ahead == "n1"
