@@ -48,6 +48,9 @@ TAKEOVER_SECONDS = 5.0
 
 MAX_NAMED_NODES = 5
 
+LOST_SESSION = "the WebSocket or the filter ended with the killed relay"
+"""The rule of those avoidable errors. They count like any other."""
+
 _OUTDATED = "result lacks what a seen block has"
 
 NO_TIME_LIMITS = Limits(max_age=math.inf, ejection=math.inf, stream_delay=math.inf, detection=math.inf)
@@ -290,7 +293,13 @@ def _check_error(operation: Operation, own: _Seen, truth: Truth) -> Iterator[Vio
             nodes.discard(fault.node)
     if len(nodes) >= operation.needed_nodes:
         lines = (describe(operation, truth), f"{_names(sorted(nodes))} could have served it")
-        yield Violation(Harm.AVOIDABLE_ERROR, operation.error, lines)
+        rule = LOST_SESSION if _has_lost_session(operation, truth) else operation.error
+        yield Violation(Harm.AVOIDABLE_ERROR, rule, lines)
+
+
+def _has_lost_session(operation: Operation, truth: Truth) -> bool:
+    since = operation.session_since
+    return since is not None and any(since <= at <= operation.completed for at in truth.relay_deaths)
 
 
 def check_ejections(

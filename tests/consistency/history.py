@@ -90,6 +90,8 @@ class Operation:
     """The client that sent `missing_write`; None stands for this one."""
     defect: Defect | None = None
     expiry: Expiry | None = None
+    session_since: float | None = None
+    """When the WebSocket or the filter that the call uses was opened; None if it uses neither."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -242,7 +242,9 @@ class Nodegate(Target):
     async def _kill_relay(self, _: Random) -> AsyncIterator[None]:
         """Only the daemon restarts the relay, so it is left running meanwhile."""
         async with self._daemon_lock:
-            for process in await asyncio.to_thread(self._processes):
+            processes = await asyncio.to_thread(self._processes)
+            self.run.truth.relay_deaths.append(self.run.now())
+            for process in processes:
                 if any(word.startswith("nodegate.relay") for word in process.info["cmdline"]):
                     with suppress(psutil.NoSuchProcess):
                         process.kill()

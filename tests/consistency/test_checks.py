@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from consistency.checks import Limits, check_ejections, check_reads, count_exempt
+from consistency.checks import LOST_SESSION, Limits, check_ejections, check_reads, count_exempt
 from consistency.history import Defect, Ejection, Guarantee, Harm, Operation, Read, Violation
 from consistency.truth import Condition, GatewayDeath, NodeFault, Truth
 
@@ -79,6 +79,14 @@ def test_an_error_is_avoidable_if_a_node_in_service_has_the_data_and_the_clients
     assert broken(truth, failed) == [Harm.AVOIDABLE_ERROR]
     assert broken(truth, seen, call(7, error="no node")) == []
     assert broken(truth, seen, call(12, error="no node")) == [Harm.AVOIDABLE_ERROR]
+
+
+def test_an_error_on_a_session_that_the_killed_relay_held_is_named_but_still_counts(truth: Truth) -> None:
+    truth.relay_deaths.append(4)
+    calls = [call(5, error="reset", session_since=since) for since in (3, 4.5, None)]
+    found = list(check_reads(calls, truth, LIMITS))
+    assert guarantees(found) == [Harm.AVOIDABLE_ERROR] * 3
+    assert [each.rule for each in found] == [LOST_SESSION, "reset", "reset"]
 
 
 def test_a_failed_quorum_read_is_avoidable_only_if_enough_nodes_could_have_voted(truth: Truth) -> None:

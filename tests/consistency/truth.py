@@ -63,6 +63,7 @@ class Truth:
         """When each version began. No node has it earlier."""
         self.faults: list[NodeFault] = []
         self.gateway_deaths: list[GatewayDeath] = []
+        self.relay_deaths: list[float] = []
         self.writes: dict[str, tuple[str, float]] = {}
         """The node that first accepted each write, and when."""
         self.finalized_height = -1

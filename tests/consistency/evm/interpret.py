@@ -47,6 +47,7 @@ class Interpreter:
                 via=exchange.via,
                 error=exchange.error,
                 able_nodes=exchange.able_nodes,
+                session_since=exchange.session_since,
                 needed_nodes=QUORUM if (exchange.error or "").startswith("no quorum") else 1,
             )
             if exchange.error is None:

@@ -39,6 +39,8 @@ class Exchange:
     error: str | None = None
     able_nodes: frozenset[str] | None = None
     """See `Operation.able_nodes`."""
+    session_since: float | None = None
+    """See `Operation.session_since`."""
 
 
 class Transport:
@@ -62,6 +64,8 @@ class Transport:
         self._socket: aiohttp.ClientWebSocketResponse | None = None
         self._reader: asyncio.Task[None] | None = None
         self._waiting: dict[int, asyncio.Future[Any]] = {}
+        self._connected_at = 0.0
+        self._filters_since: dict[str, float] = {}
 
     @property
     def is_connected(self) -> bool:
@@ -70,6 +74,7 @@ class Transport:
     async def connect(self, notified: Callable[[Exchange], None]) -> None:
         """Open a WebSocket. A failure is recorded as an error, and leaves `is_connected` false."""
         await self.disconnect()
+        self._connected_at = self._now()
         try:
             self._socket = await self._session.ws_connect(self._url)
         except _FAILURES as error:
@@ -139,12 +144,20 @@ class Transport:
             exchange = Exchange(self._client, request["method"], request["params"], invoked, completed, via)
             if "result" in response:
                 exchange.result = response["result"]
+                if exchange.method in {"eth_newFilter", "eth_newBlockFilter"}:
+                    self._filters_since[exchange.result] = invoked
             else:
                 exchange.error = _error_text(response)
+                exchange.session_since = self._session_since(exchange)
                 self._failed(exchange)
             exchanges.append(exchange)
         self.exchanges += exchanges
         return exchanges
+
+    def _session_since(self, exchange: Exchange) -> float | None:
+        if exchange.method == "eth_getFilterChanges":
+            return self._filters_since.get(exchange.params[0])
+        return self._connected_at if exchange.via.startswith("ws") else None
 
     async def _post(self, body: bytes) -> tuple[Any, str | None]:
         """The response, and its node and cache status as the gateway names them."""
