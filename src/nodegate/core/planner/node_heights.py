@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from nodegate.common.model import Instant, Observation, Reading, Routing, Server, ServerState
+from nodegate.common.model import Instant, Node, Observation, Reading, Routing, Server, ServerState
 from nodegate.common.model.consensus import Check
 from nodegate.common.model.lanes import ONCE_LANE, Lanes, backend_name
 from nodegate.common.model.node_heights import NodeHeight, PoolHeights, ProbedHead
@@ -37,7 +37,7 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
                     head=_probed_head(facts.observations.get(node.id)),
                 )
             )
-        elif Check.FORK in health.rules:
+        elif _has_proven_fork(node, facts):
             forked[node.pool].append(replace(server, sessions=0))
     return {
         pool: PoolHeights(
@@ -46,6 +46,11 @@ def node_heights(facts: ReconcileFacts, lanes: Lanes, outcome: Routing) -> dict[
         for pool, each in nodes.items()
         if (view := facts.health.pools.get(pool)) is not None and view.height is not None
     }
+
+
+def _has_proven_fork(node: Node, facts: ReconcileFacts) -> bool:
+    mismatches = facts.consensus_of(node.pool).mismatches.get(node.id, ())
+    return any(each.decided and each.check is Check.FORK for each in mismatches)
 
 
 def _probed_head(observation: Observation | None) -> ProbedHead | None:
