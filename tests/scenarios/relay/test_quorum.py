@@ -68,6 +68,15 @@ async def test_two_nodes_make_a_quorum_at_the_moment_when_the_third_dies() -> No
         assert [each.get("result") for each in responses] == ["0x1"] * 15
 
 
+async def test_a_voter_that_closes_its_connection_is_asked_again_if_no_other_can_replace_it() -> None:
+    def closing_once(_: Request) -> None:
+        pool.nodes[0].answer = returning("0x1")[0]
+
+    async with rpc_pool(TWO, size=2) as pool:
+        pool.reset(closing_once)
+        assert (await pool.call(BALANCE)).get("result") == "0x1"
+
+
 async def test_a_node_that_fails_or_hangs_is_replaced_and_a_revert_is_a_result() -> None:
     async with rpc_pool(TWO) as pool:
         pool.reset(responding(MISSING))
@@ -85,20 +94,23 @@ async def test_a_node_that_fails_or_hangs_is_replaced_and_a_revert_is_a_result()
         assert (await pool.call(BALANCE))["error"] in errors
 
 
-async def test_nodes_at_different_heights_are_compared_at_the_newest_block_that_enough_of_them_have() -> None:
-    def at(height: int) -> Answer:
+@pytest.mark.parametrize(("is_forked", "result"), [(False, 101), (True, 100)])
+async def test_nodes_at_different_heights_are_compared_at_the_newest_block_that_enough_of_them_have(
+    is_forked: bool, result: int
+) -> None:
+    def at(height: int, error: int = 0) -> Answer:
         def respond(call: dict[str, Any]) -> dict[str, object]:
             if call["method"] == "eth_getBlockByNumber":
                 return {"result": {"number": hex(height), "hash": f"0x{height:064x}"}}
             block = height if call["params"][1] == "latest" else int(call["params"][1], 16)
-            return {"result": hex(block)} if block <= height else MISSING
+            return {"result": hex(block + error)} if block <= height else MISSING
 
         return responding(respond)
 
     async with rpc_pool(TWO) as pool:
         await pool.rig.driver.set_heights({"main": Heights(head=90)})
-        pool.reset(at(100), at(101), at(102))
-        assert (await pool.call(BALANCE))["result"] == hex(101)
+        pool.reset(at(100), at(101), at(102, error=1000 * is_forked))
+        assert (await pool.call(BALANCE))["result"] == hex(result)
 
 
 async def test_nodes_on_rival_branches_are_compared_again_once_one_branch_has_won() -> None:

@@ -55,6 +55,8 @@ _CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
 _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """Bitcoin nodes return status 500 for a client's mistake."""
 
+_LOST_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
+
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
 
@@ -62,7 +64,7 @@ _EVM_METHODS = ("eth_", "debug_", "trace_")
 class _Round:
     """`groups` are the ids of the nodes by their vote, and `responses` has one for each vote. `picks` has the `PICK` of
     each node. `refusal` is the gateway's response to one of the calls, if it has refused any for a limit. The round
-    `has_duplicate` if two picks have led to one node."""
+    `has_lost_node` if a call has got no response, or has reached another pick's node."""
 
     needed: int
     trust: Trust
@@ -70,7 +72,7 @@ class _Round:
     responses: dict[bytes, HttpResponse] = field(default_factory=dict)
     picks: dict[str, str] = field(default_factory=dict)
     refusal: HttpResponse | None = None
-    has_duplicate: bool = False
+    has_lost_node: bool = False
 
     @property
     def voters(self) -> int:
@@ -103,7 +105,7 @@ class _Round:
     def add(self, node: str, pick: str, vote: bytes, response: HttpResponse) -> None:
         # HAProxy goes on to another node if the chosen one refuses the connection.
         if node in self.picks:
-            self.has_duplicate = True
+            self.has_lost_node = True
             return
         self.picks[node] = pick
         self.groups.setdefault(vote, []).append(node)
@@ -162,17 +164,19 @@ async def _decide(
     picks = _picks(members, 2 * needed - 1 + SPARE_NODES)
     votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     decision = decision.without_cost()
-    if votes.winner is None and votes.has_duplicate and votes.refusal is None:
+    if votes.winner is None and votes.has_lost_node and votes.refusal is None:
         # A node has died meanwhile. That renumbers the others, so the picks may have missed one.
         votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     voters = list(votes.picks.values())
-    for _ in range(MAX_REPEATS):
+    for repeat in range(MAX_REPEATS):
         if votes.winner is not None or len(votes.groups) < 2:
             break
         heads = await _heads(sender, decision, voters) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(REPEAT_DELAY)
-        repeated, able = _at_common_block(call, heads, needed) or (call, picks)
+        # If the highest nodes still disagree, one of them may be on a fork. The block that all have lets the others decide.
+        wanted = max(needed, len(heads)) if repeat else needed
+        repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
         votes = await _vote(sender, decision, repeated.text, _Round(needed, members.trust), able)
         if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
             break
@@ -252,6 +256,7 @@ async def _vote(
             for call in done:
                 pick = calls.pop(call)
                 if (response := call.result()) is None:
+                    votes.has_lost_node = True
                     continue
                 if response.headers.get(RULE, "").startswith(_CLIENT_LIMITS):
                     votes.refusal = response
@@ -278,6 +283,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     start = bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
+    votes.has_lost_node |= response.status in _LOST_STATUSES
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return
     if sender.guard.classify(response.status, start).outcome.is_fault:
