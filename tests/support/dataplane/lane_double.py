@@ -44,6 +44,7 @@ class SimulatedNode:
     known: int = HEAD
     is_trusted: bool = True
     is_balanced: bool = True
+    is_preferred: bool = True
     is_least_pruned: bool = False
     is_dead: bool = False
     hangs: bool = False
@@ -114,7 +115,7 @@ class LaneDouble:
             flags |= {"p": node.is_least_pruned, "u": True, "m": not node.is_dead}
             servers.append(f"{number} {node.name} {''.join(flag for flag in flags if flags[flag])}\n")
             states = (
-                1,
+                node.is_preferred,
                 node.known >= self.floor,
                 node.name in self.open_reads,
                 number == 1,
@@ -122,7 +123,7 @@ class LaneDouble:
                 0,
             )
             by_floor.append(f"{number} {' '.join(str(int(each)) for each in states)} {node.name}\n")
-            by_block.append(f"{number} 1 0 {node.name}\n")
+            by_block.append(f"{number} {node.is_preferred:d} 0 {node.name}\n")
         summary = f"{self.floor} {self.time < HOLD_SECONDS:d} {self.is_writing:d}"
         return RecordText(
             floor=f"ticket at {self.time:g}\n{summary}\n{''.join(by_floor)}",

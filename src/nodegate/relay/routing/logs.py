@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from nodegate.common.model.call_stats import RetryReason
 from nodegate.haproxy.contract.attempts import Advice, parse_advice
 from nodegate.relay.block_ids import LATEST
 from nodegate.relay.requests.sender import parse_heights
@@ -109,7 +110,7 @@ def _block_hash(case: Case) -> str:
 
 async def _route(case: Case, block: str, end: str) -> str | None:
     """None if the request can go; otherwise the block to wait for, since `LATEST` moves on."""
-    servers = [node.server for node in lane_nodes(case)]
+    servers = _servers_to_check(case)
     if not servers or await _stays_with_own_node(case, block, end):
         return None
     states = await _check(case, block, end, servers[:MAX_NODES])
@@ -129,6 +130,17 @@ async def _route(case: Case, block: str, end: str) -> str | None:
     if late := [index.height for index in states.values() if index.state is IndexState.LATE]:
         return hex(max(late)) if block == LATEST else block
     return block if _has_slow_node(states) and _has_late_nodes(case) else None
+
+
+def _servers_to_check(case: Case) -> list[str]:
+    """A node that is not preferred may get the request too, if only it has the client's floor."""
+    chosen = {case.ahead, *(each.server for each in case.attempts if each.reason is RetryReason.OLDER)}
+    further = [
+        node.server
+        for node in case.record.by_block
+        if node.server in chosen and node.is_up and node.is_trusted and not node.is_preferred
+    ]
+    return list(dict.fromkeys([*further, *(node.server for node in lane_nodes(case))]))
 
 
 async def _stays_with_own_node(case: Case, block: str, end: str) -> bool:

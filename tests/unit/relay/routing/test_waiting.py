@@ -163,3 +163,13 @@ async def test_a_node_that_was_late_at_the_first_check_serves_if_only_it_has_the
     older = await lane.refer(Cause.OLDER, server="n0", unindexed=" n1 ", **fields)
     assert (older.action, older.tried, lane.time) == (Action.REPEAT, " n0=older", 0)
     assert (await lane.refer(Cause.UNDECIDED, tried=older.tried, **fields)).ahead == "n1"
+
+
+@pytest.mark.parametrize("tried", ["", "n1=older"])
+async def test_a_node_in_reserve_is_checked_before_it_serves_for_having_the_clients_block(tried: str) -> None:
+    lane = LaneDouble([SimulatedNode("n0"), SimulatedNode("n1", 0, is_preferred=False)], floor=HEAD + 1)
+    fields = {"tried": tried, "has_executor": True, **LOGS}
+    checked = await lane.refer(Cause.UNDECIDED, **fields)
+    assert checked.ahead == "n1"
+    instruction = await lane.refer(Cause.RANGE, server="n1", indexed=checked.indexed, text=b"[]", **fields)
+    assert instruction.action is Action.PROCEED

@@ -11,6 +11,7 @@ local referrals = { NOT_INDEXED = "the logs of the newest blocks are not availab
 do
   local RELAY_TIMEOUT_MS = 10 * 1000 -- the first referral may start the relay, which takes seconds on a busy machine
   local RELAY_DELAYS_MS = { 0, 20, 100 } -- the daemon listens in place of a dead relay within that time
+  local LOG_CHECK_DELAYS_MS = { 0, 20, 100, 300, 600 } -- without the relay, the call fails, so it outwaits a busy daemon
   local RELAY_IS_FULL, NO_SUCH_NODE = 429, 404
   local RECENT_BLOCKS = 128 -- as in relay/routing/logs.py
 
@@ -71,7 +72,7 @@ do
     describe_request(txn, lane, referral)
     local timeout = RELAY_TIMEOUT_MS + (referral.server and tonumber(guard.cut(referral.decision, "timeout")) or 0)
     local needs_members = referral.tried or (referral.server and referral.cause ~= "range")
-    for _, delay in ipairs(RELAY_DELAYS_MS) do
+    for _, delay in ipairs(referral.logs_method and LOG_CHECK_DELAYS_MS or RELAY_DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
       record.write(txn.f, referral, referral, needs_members)
       local started = now_ms()
