@@ -18,7 +18,7 @@ from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.syntax import Backend, Config, Frontend, Words, words
 from nodegate.haproxy.config.pools import other_lanes
 from nodegate.haproxy.config.providers import key_mask, quotas, rewriting
-from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import events, finalized, grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.config.service_routes import access, rules
 
 HEADER_BYTES = 17_408
@@ -68,6 +68,7 @@ def _frontends(gateway: GatewaySpec) -> Iterator[Frontend]:
     yield from subscriptions.reads(gateway)
     if gateway.policies:
         yield finalized.evidence_frontend(gateway)
+        yield restarts.frontend(gateway)
     yield rewriting.frontend(gateway)
     yield listeners.exporter(gateway)
     yield from health.frontends(gateway)
@@ -90,6 +91,7 @@ def _backends(gateway: GatewaySpec) -> Iterator[Backend]:
     yield from large_bodies.backends(gateway)
     if gateway.policies:
         yield finalized.reports_backend()
+        yield restarts.backend(gateway)
     yield from rewriting.backends(gateway)
     for name in gateway.pools:
         for lane in (MAIN_LANE, *other_lanes(gateway.guarded, name)):

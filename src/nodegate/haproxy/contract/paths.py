@@ -81,6 +81,8 @@ class Paths:
     """Where that socket is created, to replace the previous one atomically."""
     ready_socket = _File("ready.sock")
     """A link to `requests_socket` for requests with a fallback. It is missing while a relay restarts, so they do not wait."""
+    restart_socket = _File("restart.sock")
+    """HTTP on a UNIX socket: where requests without a fallback wait while a relay restarts."""
     reads_socket = _File("reads.sock")
     """HTTP on a UNIX socket: the relay's own requests to nodes."""
     evidence_socket = _File("evidence.sock")

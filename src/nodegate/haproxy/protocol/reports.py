@@ -19,7 +19,7 @@ from nodegate.haproxy.config.firewall.refusals import refusals_name
 from nodegate.haproxy.config.firewall.sharing import Sharing, gateway_number
 from nodegate.haproxy.config.frontend import acme, health, registration
 from nodegate.haproxy.config.providers import rewriting
-from nodegate.haproxy.config.relay import grpc, large_bodies, subscriptions
+from nodegate.haproxy.config.relay import grpc, large_bodies, restarts, subscriptions
 from nodegate.haproxy.protocol.wire import check_reply
 
 Key = tuple[str, str]
@@ -36,6 +36,7 @@ _NON_NODE_BACKENDS = (
     peers_port.BACKEND,
     subscriptions.BACKEND,
     large_bodies.BACKEND,
+    restarts.BACKEND,
     grpc.BACKEND,
     rewriting.BACKEND,
     cache.FILL_BACKEND,

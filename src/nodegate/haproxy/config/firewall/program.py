@@ -40,6 +40,7 @@ PARTS = (
     ("nodegate.haproxy.guard", "latency/binding.lua"),
     ("nodegate.haproxy.config.firewall", "provider_terms.lua"),
     ("nodegate.haproxy.config.relay", "audits.lua"),
+    ("nodegate.haproxy.config.relay", "restarts.lua"),
     ("nodegate.haproxy.config.cluster", "forwarding.lua"),
 )
 

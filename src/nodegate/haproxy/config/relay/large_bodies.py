@@ -13,7 +13,7 @@ from nodegate.haproxy.config.firewall.policies import EnforcedPolicy
 from nodegate.haproxy.config.gateway import GatewaySpec
 from nodegate.haproxy.config.language.conditions import cond, from_guard
 from nodegate.haproxy.config.language.syntax import Backend, words
-from nodegate.haproxy.config.relay import finalized
+from nodegate.haproxy.config.relay import finalized, restarts
 from nodegate.haproxy.config.relay.handover import relay_backend
 from nodegate.haproxy.config.retries import failover
 from nodegate.haproxy.contract.decision import Outcome, Part
@@ -42,7 +42,10 @@ _SERVER_TIMEOUT = "2h"
 def backends(gateway: GatewaySpec) -> tuple[Backend, ...]:
     plain = [_backend(gateway, policy) for policy in gateway.policies]
     pairs = zip(gateway.policies, plain, strict=True)
-    return (*plain, *(finalized.with_fallback(gateway, policy, relay) for policy, relay in pairs))
+    return (
+        *(restarts.outlasting(gateway, relay, repeats_reads=True) for relay in plain),
+        *(finalized.with_fallback(gateway, policy, relay) for policy, relay in pairs),
+    )
 
 
 def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:

@@ -25,6 +25,7 @@ from nodegate.haproxy.config.language.conditions import (
     set_var,
 )
 from nodegate.haproxy.config.language.syntax import Backend, Frontend, words
+from nodegate.haproxy.config.relay import restarts
 from nodegate.haproxy.config.relay.handover import relay_backend, stopping_lines
 from nodegate.haproxy.config.retries.referrals import record_line
 from nodegate.haproxy.contract import compat
@@ -103,7 +104,9 @@ def _backend(gateway: GatewaySpec, policy: EnforcedPolicy) -> Backend:
         words("http-request", "set-header", POLICY_VERSION, version, "if", *if_outcome(Outcome.UPGRADE)),
         *error_responses.http_errors(policy.style, policy=policy.name),
     )
-    return relay_backend(BACKEND + policy.name, gateway, headers, *lines)
+    relay = relay_backend(BACKEND + policy.name, gateway, headers, *lines)
+    # A dead relay's filters are gone. If it lives, a repeated poll would silently skip the changes that the first one took.
+    return restarts.outlasting(gateway, relay, repeats_reads=False)
 
 
 def reads(gateway: GatewaySpec) -> Iterable[Frontend]:

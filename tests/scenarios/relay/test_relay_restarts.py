@@ -1,0 +1,136 @@
+"""Requests that only the relay can serve outlast its death."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import aiohttp
+import pytest
+
+from nodegate.common.model import Node as NodeRecord
+from nodegate.gateway.relay.process import KNOWN_MODULES
+from nodegate.haproxy.config.relay import restarts
+from nodegate.haproxy.contract.paths import Paths
+from nodegate.haproxy.runtime.alive import find_processes
+from nodegate.haproxy.runtime.socket import RuntimeSocket
+from scenarios.keys.test_api_keys import respond
+from support import freeze, until
+from support.clients.keys import add_key, calls_by_method
+from support.dataplane.dataplane_support import Node, Request, read_request
+from support.dataplane.rpc_nodes import ADDRESS, NONCE, encoded, rpc, rpc_pool
+from support.gateway import Gateway
+
+pytestmark = pytest.mark.scenario
+
+BALANCE = rpc("eth_getBalance", ADDRESS, "0x1388", call_id=2)
+DENIED = rpc("admin_peers", call_id="denied")
+"""Makes the relay split a batch."""
+WRITE = rpc("eth_sendRawTransaction", "0x02" + "ab" * 100, call_id=3)
+NEW_FILTER = rpc("eth_newBlockFilter")
+QUORUM = "[methods.eth_getBalance]\nquorum = 2\n"
+
+
+async def test_reads_outlast_a_killed_relay_and_are_billed_once() -> None:
+    is_holding = True
+    held: list[Request] = []
+
+    def holding(request: Request) -> bytes:
+        if is_holding and ADDRESS.encode() in request.body:
+            held.append(request)
+            return b""
+        return respond(request)
+
+    nodes = [await Node(name, holding).start() for name in ("one", "two")]
+    records = [NodeRecord(id=each.name, url=f"http://127.0.0.1:{each.port}", kind="evm") for each in nodes]
+    try:
+        async with (
+            Gateway(records, policy=f'kind = "evm"\n{QUORUM}') as gateway,
+            aiohttp.ClientSession() as session,
+        ):
+            await gateway.until_serving("one", "two")
+            url = await add_key(gateway, "acme")
+            paths = Paths(directory=gateway.state / "haproxy")
+
+            async def ask(body: object) -> Any:
+                async with session.post(url, json=body) as response:
+                    return await response.json()
+
+            async def all_wait() -> bool:
+                assert [each.result() for each in asked if each.done()] == []
+                stat = await RuntimeSocket(paths.runtime_socket).ask("show stat -1 1 -1")
+                return f"\n{restarts.FRONTEND},FRONTEND,,,{len(asked)}," in stat
+
+            asked = [asyncio.create_task(ask(body)) for body in (BALANCE, [NONCE, DENIED])]
+            await until(lambda: len(held) >= 3, what="the nodes have the calls")
+            is_holding = False
+            assert gateway.process is not None
+            freeze(gateway.process.pid)  # so that nothing listens in the relay's place
+            try:
+                for relay in find_processes(KNOWN_MODULES, paths.directory):
+                    os.kill(relay, signal.SIGKILL)
+                await until(all_wait, what="the lost requests wait")
+                asked += (asyncio.create_task(ask(body)) for body in (BALANCE, NEW_FILTER))
+                await until(all_wait, what="new requests wait too")
+            finally:
+                os.kill(gateway.process.pid, signal.SIGCONT)
+
+            lost, (nonce, denied), new, new_filter = await asyncio.gather(*asked)
+            assert [each["result"] for each in (lost, nonce, new)] == ["0x1"] * 3
+            assert "error" in denied
+            assert "result" in new_filter
+            billed = {BALANCE["method"]: 2, NONCE["method"]: 1, NEW_FILTER["method"]: 1}
+            assert await calls_by_method(gateway) == billed
+    finally:
+        for node in nodes:
+            await node.stop()
+        await asyncio.sleep(0)  # their connections end
+
+
+@asynccontextmanager
+async def dying_relay(paths: Paths) -> AsyncIterator[list[bytes]]:
+    """Stands for relays that every call kills. Yields the bodies that they have got."""
+    bodies: list[bytes] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        request = await read_request(reader)
+        if request is not None and request.method == "GET":
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
+        elif request is not None:
+            bodies.append(request.body)
+        writer.close()
+
+    async with (
+        await asyncio.start_unix_server(serve, paths.requests_socket),
+        await asyncio.start_unix_server(serve, paths.subscriptions_socket),
+    ):
+        yield bodies
+
+
+async def test_only_reads_are_repeated_and_only_once() -> None:
+    async with rpc_pool(QUORUM, size=2) as pool:
+        await pool.rig.stop_relay()
+        cases: list[tuple[Any, int]] = [
+            (BALANCE, 2),
+            ([NONCE, DENIED], 2),
+            ([NONCE, WRITE, DENIED], 1),
+            ([NONCE, {**WRITE, "params": []}], 1),  # most refusals may not apply to all clients
+            ({key: value for key, value in WRITE.items() if key != "id"}, 1),
+            (rpc("eth_getFilterChanges", "0x1"), 1),
+        ]
+        async with dying_relay(pool.rig.driver.paths) as bodies:
+            for body, attempts in cases:
+                bodies.clear()
+                response = await pool.rig.ask(encoded(body))
+                assert (response.status, bodies) == (502, [encoded(body)] * attempts)
+                assert response.headers["x-nodegate-rule"] == "node-failed"
+
+        # Nobody replaces this relay.
+        response = await pool.rig.ask(encoded([NONCE, DENIED]))
+        assert response.status == 503
+        assert "retry-after" in response.headers
+        assert [each["id"] for each in response.json] == [NONCE["id"], DENIED["id"]]
