@@ -136,9 +136,8 @@ async def test_calls_in_flight_are_not_billed_if_their_client_the_relay_or_hapro
         url = await add_key(gateway, "acme", calls_per_month=1)
         split = await add_key(gateway, "split", methods=["eth_*"])
 
-        write = rpc(
-            "eth_sendRawTransaction", "0x02" + "ab" * 100, call_id=3
-        )  # or the next relay would serve it
+        # Without a write, the next relay would serve the batch.
+        write = rpc("eth_sendRawTransaction", "0x02" + "ab" * 100, call_id=3)
         await now.get_stuck(split, [NONCE, balance(STUCK), write])
         for relay in find_processes(KNOWN_MODULES, gateway.state / "haproxy"):
             psutil.Process(relay).kill()

@@ -235,6 +235,20 @@ async def test_without_the_relay_a_client_is_served_by_its_node_and_gets_nothing
         assert rule(await pool.send(*NONCE)) == "block-unavailable"
 
 
+@pytest.mark.parametrize("is_in_flight", [False, True])
+async def test_without_the_relay_a_client_that_has_read_state_leaves_its_dead_node(
+    is_in_flight: bool,
+) -> None:
+    async with two_nodes() as pool:
+        await pool.rig.stop_relay()
+        assert await pool.read(*NONCE) == "5a"
+        if is_in_flight:
+            pool.own_node.answer = lambda _: None
+        else:
+            await pool.own_node.stop()
+        assert [(await pool.send(*NONCE)).json.get("result") for _ in range(3)] == ["5a"] * 3
+
+
 async def test_after_a_reorg_to_a_lower_height_a_client_gets_no_state_of_the_longer_orphaned_branch() -> None:
     async with two_nodes() as pool:
         await pool.read(*LATEST)

@@ -38,6 +38,15 @@ do
     return ranks, all_have_it
   end
 
+  -- Only the relay asks nodes for their heads, so without it a client's reads at a dead node would stay open.
+  function failover.close_lost_reads(txn)
+    local ticket, backend = txn:get_var(Var.FLOOR), txn.f:be_name()
+    local _, tried = attempts.of(txn)
+    for name in string.gmatch(ticket and record.floor(backend, ticket, "", false) or "", "\n%d+ %d %d 1 %d %d %d ([^\n]+)") do
+      if TRANSPORT[tried[name]] or not servers.is_up(txn.f, backend, name) then guard.report_unreachable(txn:get_var(Var.POOL), name) end
+    end
+  end
+
   -- An untried server that can serve the request, if there is one. A third party could invent a result where correct nodes fail,
   -- so it serves only if `takes_third_party`. One that is known to have the client's floor comes first.
   function failover.next_server(txn, takes_third_party)

@@ -116,6 +116,7 @@ do
   local function select_without_relay(txn, logs_method)
     local has_late_nodes, has_checked_logs = guard.log_checks(txn:get_var(Var.POOL))
     if logs_method and (has_late_nodes or has_checked_logs) then return { refusal = referrals.NOT_INDEXED } end
+    failover.close_lost_reads(txn)
     local server, has_floor = failover.next_server(txn, false)
     local is_better = server and (has_floor or txn:get_var(Var.REQUIRED) or txn:get_var(Var.TRIED))
     return { ahead = is_better and not txn:get_var(Var.PINNED) and server.name }

@@ -91,6 +91,10 @@ do
   -- A plain retry can replace most responses. Without one, those that may be wrong are refused.
   local function review_without_relay(txn, referral)
     local cause = referral.cause
+    if cause == "older" then
+      failover.close_lost_reads(txn)
+      if not is_older(txn) then return { action = "proceed" } end
+    end
     local is_miss = cause == "lookup" and not referral.is_usable and not referral.lacks_old_item
     local is_worth_retry = cause == "older" or ((cause == "fault" or is_miss) and not failover.has_discarded_response(txn))
     local server = referral.can_retry and is_worth_retry and failover.next_server(txn, false)
