@@ -38,6 +38,7 @@ POLICY = f"{BEHIND}[methods.eth_call]\ncache = 600\n[methods.eth_blockNumber]\nc
 CALL = ("eth_call", {"to": ADDRESS}, "latest")
 NONCE = ("eth_getTransactionCount", ADDRESS, "latest")
 LATEST = ("eth_getBlockByNumber", "latest", False)
+BLOCK_6 = ("eth_getBlockByNumber", "0x6", False)
 RECEIPT = ("eth_getTransactionReceipt", TRANSACTION)
 
 
@@ -67,12 +68,16 @@ class Chain:
             height = self.height + self.preconfirms
             block_hash = "0x" + "f" * 64 if self.preconfirms else self.hash(height)
             return {"blockHash": block_hash, "blockNumber": hex(height), "transactionHash": params[0]}
+        if method == "eth_getUncleByBlockNumberAndIndex":
+            return None
         return f"{self.height}{self.branch}"
 
     def respond(self, request: Request) -> bytes:
-        call = json.loads(request.body)
-        result = self.result(call["method"], call["params"])
-        body = json.dumps({"jsonrpc": "2.0", "id": call["id"], "result": result}).encode()
+        def reply(call: Any) -> object:
+            return {"jsonrpc": "2.0", "id": call["id"], "result": self.result(call["method"], call["params"])}
+
+        calls = json.loads(request.body)
+        body = json.dumps(list(map(reply, calls)) if isinstance(calls, list) else reply(calls)).encode()
         if self.compresses:
             return gzipped(body)
         return http(body)
@@ -836,6 +841,39 @@ async def test_a_block_that_a_provider_may_have_shown_through_state_is_not_null_
         pool.own.height = 6
         pool.other.height = 7
         assert await pool.read("eth_getBlockByNumber", "0x7", False) is not None
+
+
+async def test_a_block_that_a_provider_has_shown_by_number_is_not_null_after_it_has_shown_a_newer_one() -> (
+    None
+):
+    async with at_a_provider() as pool:
+        pool.own.height = pool.other.height = 7
+        assert await pool.read("eth_blockNumber") == "0x7"
+        pool.own.height = 5
+        assert await pool.read(*BLOCK_6) == {"hash": pool.other.hash(6), "number": "0x6"}
+
+
+async def read_batch(pool: Pool, *calls: tuple[Any, ...]) -> list[Any]:
+    batch = [
+        {"jsonrpc": "2.0", "id": index, "method": method, "params": params}
+        for index, (method, *params) in enumerate(calls)
+    ]
+    return [each["result"] for each in (await pool.rig.ask(json.dumps(batch).encode())).json]
+
+
+@pytest.mark.parametrize("compresses", [False, True])
+async def test_a_batch_in_which_a_providers_backend_lacks_a_seen_block_is_replaced(compresses: bool) -> None:
+    async with at_a_provider() as pool:
+        pool.own.compresses = compresses
+        pool.own.height = 5
+        assert await read_batch(pool, BLOCK_6, NONCE) == [{"hash": pool.other.hash(6), "number": "0x6"}, "6a"]
+
+
+async def test_a_batch_whose_null_has_another_reason_gets_no_error_from_a_provider() -> None:
+    async with at_a_provider() as pool:
+        await pool.other_node.stop()
+        uncle = ("eth_getUncleByBlockNumberAndIndex", "0x6", "0x0")
+        assert await read_batch(pool, uncle, ("eth_call", {"to": ADDRESS}, "0x6")) == [None, "6a"]
 
 
 async def test_a_probe_of_a_providers_lagging_backend_lowers_no_floor() -> None:

@@ -189,6 +189,12 @@ pub const History = struct {
         return false;
     }
 
+    /// True if the node has shown a block of exactly this height, with or without its hash.
+    pub fn hasHeight(self: *const History, height: u64) bool {
+        for (self.records()) |record| if (record.block.height == height) return true;
+        return false;
+    }
+
     /// True if the node had shown a block above `height` before `at`, regardless of the ceiling.
     pub fn wasAbove(self: *const History, height: u64, at: Stamp) bool {
         for (self.records()) |record| if (record.block.height > height and record.since < at) return true;

@@ -100,6 +100,8 @@ pub const BatchBlocks = struct {
     /// The highest block with a hash, and another of its height: one of them may be an orphan that was found by its
     /// hash. Unused slots have hash 0.
     hashed: [2]history.Block = @splat(.{}),
+    /// The result of some call is null.
+    has_null: bool = false,
 
     /// The height up to which lookups are worth retrying on the node. The nodes that have a rival of one of its blocks
     /// may be behind. That is no proof of a reorg: the block may be an uncle, or simulated.
@@ -125,7 +127,10 @@ pub fn readBatch(text: []const u8, limit: u64) BatchBlocks {
         const is_in_block = endsWith(u8, key, "\"blockNumber\"");
         if (!is_block and !is_in_block and !endsWith(u8, key, "\"result\"")) continue;
         const value = std.mem.trimStart(u8, text[colon + 1 .. @min(text.len, colon + max_number_bytes)], " ");
-        const height = number(value) orelse continue;
+        const height = number(value) orelse {
+            if (!is_block and !is_in_block and startsWith(u8, value, "null")) found.has_null = true;
+            continue;
+        };
         if (height > limit) continue;
         found.height = @max(found.height, height);
         const is_recent = limit - height <= max_hashed_depth and height >= found.hashed[0].height;

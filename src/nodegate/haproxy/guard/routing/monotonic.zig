@@ -44,6 +44,9 @@ const reorg_blocks = node_heights.reorg_blocks;
 const max_null_bytes = 256;
 /// A number in a batch's response that leads its node's known height by more is not taken for a height.
 const max_batch_lead = 16;
+/// How often a batch is repeated for a null result from a node with backends. It must be below `MAX_OLDER` in
+/// relay/routing/faults.py.
+const max_batch_repeats = 2;
 
 /// Who chooses a request's node.
 const Route = enum {
@@ -169,10 +172,16 @@ const Ticket = struct {
 
     /// The greatest height that a node can have whose result is null; null if the result does not show that. The
     /// named block must be known to exist, because some chains skip heights.
-    fn heightAfterNull(self: *const Ticket, seen: floors.Floor, pool: *const node_heights.Pool) ?u64 {
-        if (!self.options().null_lacks_block or !self.options().reads_named_only or self.named == 0) return null;
-        const exists = self.named == seen.block.height or pool.branches.winnerAt(self.named).hash != 0;
-        return if (exists) self.named - 1 else null;
+    fn heightAfterNull(
+        self: *const Ticket,
+        seen: floors.Floor,
+        pool: *const node_heights.Pool,
+        node: *const node_heights.Node,
+    ) ?u64 {
+        const names_block = self.options().reads_named_only or self.options().has_batched_lookups;
+        if (!self.options().null_lacks_block or !names_block or self.named == 0) return null;
+        const is_shown = self.named == seen.block.height or node.history.hasHeight(self.named);
+        return if (is_shown or pool.branches.winnerAt(self.named).hash != 0) self.named - 1 else null;
     }
 
     /// True if the client has an open read at another node than this one.
@@ -491,6 +500,8 @@ const Response = struct {
     is_home: bool,
     is_retried_lookup: bool,
     is_after_pruned: bool,
+    /// See `checkInput`.
+    detour: []const u8,
     body: []const u8,
 };
 
@@ -556,7 +567,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
         if (node.has_backends) {
             const seen = ticket.floorAtBackends(floor, pool, node);
-            const limit = if (head) |block| block.height else if (is_null) ticket.heightAfterNull(seen, pool) else null;
+            const lacks_named = is_null or (in_batch != null and batchLacksNamed(ticket, in_batch.?, response));
+            const after_null = if (lacks_named) ticket.heightAfterNull(seen, pool, node) else null;
+            const limit = if (head) |block| block.height else after_null;
             if (limit != null and seen.isAboveBackend(pool, id, limit.?)) {
                 if (seen.block.height > floor.block.height) client.floor.advance(pool, seen);
                 pool.learnLag(node, limit.?, now);
@@ -575,6 +588,13 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     }
     client.record(pool, read, shown, options.is_sticky and !pool.identifies(head, now));
     return true;
+}
+
+/// True if a batch's response has a null result, and does not show the newest block that the batch names. The null may
+/// have another reason, such as an index beyond a block's transactions. So it must not use up the request's attempts.
+fn batchLacksNamed(ticket: *const Ticket, found: shown_block.BatchBlocks, response: Response) bool {
+    if (!found.has_null or found.height >= ticket.named) return false;
+    return std.mem.count(u8, response.detour, "=older") < max_batch_repeats;
 }
 
 /// Shared: lookups of a head block and its transactions must not go to a lane that lacks the node which has shown it.
@@ -641,6 +661,7 @@ fn checkInput(input: []const u8, server: []const u8, body: []const u8, now: i64,
         .is_home = fields.detour.len == 0,
         .is_retried_lookup = classify.contains(fields.detour, "=behind"),
         .is_after_pruned = classify.contains(fields.detour, "=pruned"),
+        .detour = fields.detour,
         .body = body,
     };
     if (!check(&ticket, response, now)) try out.writeAll("older");
