@@ -853,6 +853,15 @@ async def test_a_block_that_a_provider_has_shown_by_number_is_not_null_after_it_
         assert await pool.read(*BLOCK_6) == {"hash": pool.other.hash(6), "number": "0x6"}
 
 
+async def test_a_block_that_a_provider_has_returned_by_its_number_is_not_null_at_another_backend() -> None:
+    async with at_a_provider() as pool:
+        pool.own.height = pool.other.height = 7
+        block = await pool.read("eth_getBlockByNumber", "0x7", False)
+        assert block["number"] == "0x7"
+        pool.own.height = 6
+        assert await pool.read("eth_getBlockByNumber", "0x7", False) == block
+
+
 async def read_batch(pool: Pool, *calls: tuple[Any, ...]) -> list[Any]:
     batch = [
         {"jsonrpc": "2.0", "id": index, "method": method, "params": params}

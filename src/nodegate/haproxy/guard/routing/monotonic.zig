@@ -170,6 +170,15 @@ const Ticket = struct {
         return advanced;
     }
 
+    /// True if `block` is new for the node, and is its result for the policy's call for a block by its number. Unlike a
+    /// receipt, that is not preconfirmed. Providers are rarely asked for their heads, so it may be the only proof.
+    fn provesBlock(self: *const Ticket, block: history.Block, node: *const node_heights.Node) bool {
+        if (!self.options().reads_named_only or !self.options().null_lacks_block) return false;
+        if (block.height != self.named or block.height <= node.history.top().height) return false;
+        const call = (pools.policyOf(self.pool) orelse return false).policy.block_call orelse return false;
+        return eql(u8, self.fields, call.height);
+    }
+
     /// The greatest height that a node can have whose result is null; null if the result does not show that. The
     /// named block must be known to exist, because some chains skip heights.
     fn heightAfterNull(
@@ -566,6 +575,9 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     if (options.is_checked and !is_same_everywhere and !is_pending and !cannot_be_orphan and !is_history) {
         const floor = ticket.floorFor(id, pool, now) orelse return false;
         if (node.has_backends) {
+            if (shown != null and ticket.provesBlock(shown.?.block, node)) {
+                pool.learn(node, .{ .block = shown.?.block, .evidence = .present }, ticket.started, now);
+            }
             const seen = ticket.floorAtBackends(floor, pool, node);
             const lacks_named = is_null or (in_batch != null and batchLacksNamed(ticket, in_batch.?, response));
             const after_null = if (lacks_named) ticket.heightAfterNull(seen, pool, node) else null;
