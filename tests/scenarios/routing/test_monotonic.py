@@ -51,6 +51,8 @@ class Chain:
     compresses: bool = False
     preconfirms: bool = False
     has_backends: bool = False
+    lagging_calls: int = 0
+    """This many of the next calls for logs fail, as at a backend without their block."""
 
     def hash(self, height: int) -> str:
         return "0x" + f"{height}{self.branch}".ljust(64, "0")
@@ -74,6 +76,10 @@ class Chain:
 
     def respond(self, request: Request) -> bytes:
         def reply(call: Any) -> object:
+            if self.lagging_calls and call["method"] == "eth_getLogs":
+                self.lagging_calls -= 1
+                error = {"code": -32602, "message": "block range extends beyond current head block"}
+                return {"jsonrpc": "2.0", "id": call["id"], "error": error}
             return {"jsonrpc": "2.0", "id": call["id"], "result": self.result(call["method"], call["params"])}
 
         calls = json.loads(request.body)
@@ -883,6 +889,14 @@ async def test_a_batch_whose_null_has_another_reason_gets_no_error_from_a_provid
         await pool.other_node.stop()
         uncle = ("eth_getUncleByBlockNumberAndIndex", "0x6", "0x0")
         assert await read_batch(pool, uncle, ("eth_call", {"to": ADDRESS}, "0x6")) == [None, "6a"]
+
+
+async def test_a_range_with_a_seen_block_is_repeated_if_a_providers_backend_says_that_it_lacks_it() -> None:
+    async with at_a_provider() as pool:
+        await pool.other_node.stop()
+        pool.own.lagging_calls = 1
+        assert await pool.read("eth_getLogs", {"fromBlock": "0x6", "toBlock": "0x6"}) == "6a"
+        assert pool.own.lagging_calls == 0
 
 
 async def test_a_probe_of_a_providers_lagging_backend_lowers_no_floor() -> None:

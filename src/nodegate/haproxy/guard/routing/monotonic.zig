@@ -44,9 +44,9 @@ const reorg_blocks = node_heights.reorg_blocks;
 const max_null_bytes = 256;
 /// A number in a batch's response that leads its node's known height by more is not taken for a height.
 const max_batch_lead = 16;
-/// How often a batch is repeated for a null result from a node with backends. It must be below `MAX_OLDER` in
-/// relay/routing/faults.py.
-const max_batch_repeats = 2;
+/// How often a request is repeated because of `mayLackNamed`. It must be below `MAX_OLDER` in relay/routing/faults.py.
+const max_unsure_repeats = 2;
+const ok_status = 200;
 
 /// Who chooses a request's node.
 const Route = enum {
@@ -179,7 +179,7 @@ const Ticket = struct {
         return eql(u8, self.fields, call.height);
     }
 
-    /// The greatest height that a node can have whose result is null; null if the result does not show that. The
+    /// The greatest height that a node can have which has not found the named block; null if that shows nothing. The
     /// named block must be known to exist, because some chains skip heights.
     fn heightAfterNull(
         self: *const Ticket,
@@ -187,8 +187,10 @@ const Ticket = struct {
         pool: *const node_heights.Pool,
         node: *const node_heights.Node,
     ) ?u64 {
-        const names_block = self.options().reads_named_only or self.options().has_batched_lookups;
-        if (!self.options().null_lacks_block or !names_block or self.named == 0) return null;
+        const kind = self.options();
+        const is_range = kind.requires_named and !kind.is_batch;
+        const names_block = kind.reads_named_only or kind.has_batched_lookups or is_range;
+        if (!kind.null_lacks_block or !names_block or self.named == 0) return null;
         const is_shown = self.named == seen.block.height or node.history.hasHeight(self.named);
         return if (is_shown or pool.branches.winnerAt(self.named).hash != 0) self.named - 1 else null;
     }
@@ -579,7 +581,8 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
                 pool.learn(node, .{ .block = shown.?.block, .evidence = .present }, ticket.started, now);
             }
             const seen = ticket.floorAtBackends(floor, pool, node);
-            const lacks_named = is_null or (in_batch != null and batchLacksNamed(ticket, in_batch.?, response));
+            const may_show_lack = is_error or in_batch != null;
+            const lacks_named = is_null or (may_show_lack and mayLackNamed(ticket, in_batch, response));
             const after_null = if (lacks_named) ticket.heightAfterNull(seen, pool, node) else null;
             const limit = if (head) |block| block.height else after_null;
             if (limit != null and seen.isAboveBackend(pool, id, limit.?)) {
@@ -602,11 +605,14 @@ fn check(ticket: *const Ticket, response: Response, now: i64) bool {
     return true;
 }
 
-/// True if a batch's response has a null result, and does not show the newest block that the batch names. The null may
-/// have another reason, such as an index beyond a block's transactions. So it must not use up the request's attempts.
-fn batchLacksNamed(ticket: *const Ticket, found: shown_block.BatchBlocks, response: Response) bool {
-    if (!found.has_null or found.height >= ticket.named) return false;
-    return std.mem.count(u8, response.detour, "=older") < max_batch_repeats;
+/// True for an error that says that a block is missing, and for a batch with a null result that does not show its
+/// newest named block. Either may have another reason, such as an index beyond a block's transactions. So it must not
+/// use up the request's attempts.
+fn mayLackNamed(ticket: *const Ticket, in_batch: ?shown_block.BatchBlocks, response: Response) bool {
+    if (std.mem.count(u8, response.detour, "=older") >= max_unsure_repeats) return false;
+    if (in_batch) |found| return found.has_null and found.height < ticket.named;
+    const loaded = pools.policyOf(ticket.pool) orelse return false;
+    return classify.read(loaded.policy.errors, ok_status, response.body).class == .missing;
 }
 
 /// Shared: lookups of a head block and its transactions must not go to a lane that lacks the node which has shown it.
