@@ -899,6 +899,69 @@ async def test_a_range_with_a_seen_block_is_repeated_if_a_providers_backend_says
         assert pool.own.lagging_calls == 0
 
 
+async def show_lag(pool: Pool) -> None:
+    """The provider shows a new block, and then one of its backends lacks that. The other node has it."""
+    height = pool.own.height = pool.other.height = pool.other.height + 1
+    await pool.reorganise(pool.own, "a")
+    pool.own.height = height - 1
+    await pool.reorganise(pool.own, "a")
+    pool.own.height = height
+    await pool.reorganise(pool.own, "a")
+
+
+async def test_a_client_leaves_a_provider_whose_backends_have_lagged_twice() -> None:
+    async with at_a_provider() as pool:
+        await show_lag(pool)
+        assert (await pool.send(*NONCE)).headers["x-nodegate-node"] == pool.own_node.name
+        await show_lag(pool)
+        pool.own.height = 9  # only one backend has it
+        calls = len(pool.own_node.requests)
+        assert await pool.read(*NONCE) == "8a"
+        pool.own.height = 8
+        assert await pool.read("eth_getBlockByNumber", "0x8", False) is not None
+        assert await pool.read(*NONCE) == "8a"
+        assert len(pool.own_node.requests) == calls
+
+
+async def test_a_client_leaves_a_lagging_provider_only_for_a_node_with_what_state_has_revealed() -> None:
+    async with at_a_provider() as pool:
+        await show_lag(pool)
+        await show_lag(pool)
+        pool.own.height = 9
+        await pool.read("eth_sendRawTransaction", "0x02f8")
+        assert await pool.read("eth_getTransactionCount", ADDRESS, "pending") == "9a"
+        calls = len(pool.own_node.requests)
+        started = time.monotonic()
+        reads = 20
+        for _ in range(reads):
+            assert await pool.read(*NONCE) == "9a"
+        assert len(pool.own_node.requests) - calls <= reads + 1 + (time.monotonic() - started) / 0.1
+        pool.other.height = 9
+        await pool.reorganise(pool.own, "a")
+        await pool.read("eth_getTransactionCount", ADDRESS, "pending")
+
+        async def has_left() -> bool:
+            return (await pool.send(*NONCE)).headers["x-nodegate-node"] == pool.other_node.name
+
+        await until(has_left, within=30, what="the client reads from the other node")
+
+
+@pytest.mark.parametrize("other", ["provider", "dead"])
+async def test_a_lagging_provider_keeps_its_clients_if_no_other_node_is_better(other: str) -> None:
+    async with at_a_provider() as pool:
+        pool.other.has_backends = other == "provider"
+        await show_lag(pool)
+        await show_lag(pool)
+        if other == "dead":
+            await pool.other_node.stop()
+        for _ in range(3):
+            response = await pool.send(*NONCE)
+            assert (response.headers["x-nodegate-node"], response.json["result"]) == (
+                pool.own_node.name,
+                "8a",
+            )
+
+
 async def test_a_probe_of_a_providers_lagging_backend_lowers_no_floor() -> None:
     async with at_a_provider() as pool:
         pool.own.height = 5

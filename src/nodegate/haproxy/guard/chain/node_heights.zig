@@ -34,6 +34,8 @@ const fork_ms = 15_000;
 pub const unreachable_ms = 2000;
 /// How long a node with backends must stay below a block that it has shown, until that counts as a rewind.
 const backend_lag_ms = 5000;
+/// How long a lagging backend is remembered, and how long clients avoid a node whose backends have lagged twice.
+const lag_memory_ms = 600_000;
 /// Instead of the daemon's report: the pool has grown too large for any more.
 const no_report = "none";
 
@@ -70,6 +72,12 @@ pub const Node = struct {
     has_backends: bool = false,
     /// It is out of service, because the daemon has proved that it is on a fork.
     is_ejected_fork: bool = false,
+    /// Until then, it counts that one of its backends has lacked a block which another had shown.
+    lag_known_until: i64 = 0,
+    /// Until then, its clients prefer a node without backends. See `leaveBackends` in `monotonic.zig`.
+    avoided_until: i64 = 0,
+    /// Until then, it is not asked for its head again only so that a client can leave it.
+    next_ask_at: i64 = 0,
     listed: bool = false,
     listed_at: i64 = 0,
     probed: u64 = 0,
@@ -148,6 +156,17 @@ pub const Node = struct {
         const named = if (shown) |each| each.block.height else 0;
         const had = @max(named, self.history.highest(read.started).height);
         return read.started >= self.history.reorg_at and self.mayHave(now) <= had;
+    }
+
+    /// One lag may be an accident, so only a second one makes clients avoid the node.
+    fn recordLag(self: *Node, now: i64) void {
+        if (now < self.lag_known_until and now >= self.avoided_until) self.avoided_until = now +| lag_memory_ms;
+        self.lag_known_until = now +| lag_memory_ms;
+    }
+
+    /// For how long its clients have avoided it.
+    pub fn avoidedFor(self: *const Node, now: i64) i64 {
+        return now -| (self.avoided_until -| lag_memory_ms);
     }
 
     pub fn isReachable(self: *const Node, now: i64) bool {
@@ -362,6 +381,8 @@ pub const Pool = struct {
     pub fn learnLag(self: *Pool, node: *Node, height: u64, now: i64) void {
         if (height >= node.history.ceiling) return;
         self.lagged_at = self.stamp(now);
+        // A node that has not shown a higher block may be behind as a whole.
+        if (node.history.top().height > height) node.recordLag(now);
         node.history.doubtAbove(height, self.lagged_at);
     }
 

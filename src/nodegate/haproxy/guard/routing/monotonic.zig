@@ -33,6 +33,8 @@ const hold_ms = 5000;
 const unconfirmed_hold_ms = 1400;
 /// Between two requests of a pool that have nodes asked for a floor. Others go to a node that is known to have it.
 const ask_interval_ms = 100;
+/// The longest time between two calls for a provider's head that only let its clients leave it.
+const max_leave_interval_ms = 10_000;
 /// How long after a write a client's reads wait for its node rather than go to another. The write is in a block by
 /// then.
 const write_hold_ms = 10_000;
@@ -193,6 +195,12 @@ const Ticket = struct {
         if (!kind.null_lacks_block or !names_block or self.named == 0) return null;
         const is_shown = self.named == seen.block.height or node.history.hasHeight(self.named);
         return if (is_shown or pool.branches.winnerAt(self.named).hash != 0) self.named - 1 else null;
+    }
+
+    /// The newest block that the lookups of a batch may be about.
+    fn heightForBatch(self: *const Ticket, pool: *node_heights.Pool, now: i64) u64 {
+        const newest = pool.greatestClaimedHeight(now);
+        return if (self.named == 0) newest else @min(self.named, newest);
     }
 
     /// True if the client has an open read at another node than this one.
@@ -430,16 +438,15 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
     const home_id = client.homeIn(ticket.options().in_partial_lane).*;
     const home = if (ticket.options().is_sticky) pool.byId(home_id) else null;
     const is_home_known = home != null and home.?.listed;
+    if (is_home_known and now < home.?.avoided_until and leaveBackends(ticket, pool, client, home.?, now)) return;
     if (is_home_known and ticket.allowsNode(pool, home_id, now)) {
         if (ticket.isOpenElsewhere(home_id)) ticket.route = .ask;
         return;
     }
     // `block_routing.zig` finds a node for a newer block than the floor.
     if (ticket.options().reads_named_only and ticket.named > ticket.height and open_reads == 0) return;
-    if (ticket.options().has_batched_lookups) {
-        const newest = pool.greatestClaimedHeight(now);
-        const needed = if (ticket.named == 0) newest else @min(ticket.named, newest);
-        if (needed > @max(ticket.height, pool.level)) return;
+    if (ticket.options().has_batched_lookups and ticket.heightForBatch(pool, now) > @max(ticket.height, pool.level)) {
+        return;
     }
     const all_have_it = !is_home_known and allHaveFloor(ticket, pool, now);
     if (all_have_it and open_reads == 0) return;
@@ -454,6 +461,49 @@ fn chooseRoute(ticket: *Ticket, pool: *node_heights.Pool, client: *floors.Client
         ticket.route = .ask;
     }
 }
+
+/// Route the request to a node without backends that has the floor, in place of the client's own node, whose backends
+/// differ. Most responses do not show that they are from a lagging one. False if the request stays.
+fn leaveBackends(
+    ticket: *Ticket,
+    pool: *node_heights.Pool,
+    client: *const floors.Client,
+    home: *node_heights.Node,
+    now: i64,
+) bool {
+    if (now < client.writing_until) return false;
+    var needs_head = false;
+    var last: ?*const node_heights.Node = null;
+    for (ticket.openReads()) |*open| {
+        const node = pool.byId(open.parse().node) orelse return false;
+        if (node == home) needs_head = true else last = node;
+    }
+    if (needs_head and now < home.next_ask_at) return false;
+    const steady: SteadyDetour = .{ .detour = .{ .ticket = ticket, .pool = pool, .now = now } };
+    const stays = last != null and steady.accepts(last.?);
+    const node = (if (stays) last else pool.table.choose(ticket.client, steady)) orelse return false;
+    if (needs_head) {
+        // The response is accepted only once the provider has been asked for its head. That costs a call, and is in
+        // vain while the provider is ahead. So the intervals grow.
+        const interval = @divFloor(home.avoidedFor(now), 2);
+        home.next_ask_at = now +| std.math.clamp(interval, ask_interval_ms, max_leave_interval_ms);
+    }
+    ticket.route = .use;
+    ticket.server = node.name();
+    return true;
+}
+
+/// Like `Detour`, among the nodes without backends.
+const SteadyDetour = struct {
+    detour: Detour,
+
+    pub fn accepts(self: SteadyDetour, node: *const node_heights.Node) bool {
+        const detour = self.detour;
+        if (node.has_backends or !detour.accepts(node)) return false;
+        if (!detour.ticket.options().has_batched_lookups) return true;
+        return node.mayHave(detour.now) >= detour.ticket.heightForBatch(detour.pool, detour.now);
+    }
+};
 
 /// True if any node that load balancing may choose has the floor. A busy client needs this for each request, so a large
 /// pool remembers the result until the daemon's next report, or a sign that a node has gone back.
