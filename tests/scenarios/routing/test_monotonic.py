@@ -962,6 +962,26 @@ async def test_a_lagging_provider_keeps_its_clients_if_no_other_node_is_better(o
             )
 
 
+@pytest.mark.parametrize("in_batch", [False, True])
+async def test_what_a_lagging_provider_has_not_found_is_looked_up_at_a_node_of_its_height(
+    in_batch: bool,
+) -> None:
+    async with at_a_provider() as pool:
+        await show_lag(pool)
+        block = await pool.read(*LATEST)
+        pool.own.height = 6
+        lookup = ("eth_getBlockByHash", block["hash"], False)
+        assert ((await read_batch(pool, lookup, NONCE))[0] if in_batch else await pool.read(*lookup)) == block
+
+
+async def test_a_poll_at_a_lagging_provider_is_repeated_at_another_node_once_per_block() -> None:
+    async with at_a_provider() as pool:
+        await show_lag(pool)
+        for _ in range(3):
+            assert await pool.read("eth_getBlockByHash", TRANSACTION, False) is None
+        assert sum(TRANSACTION.encode() in each.body for each in pool.other_node.requests) == 1
+
+
 async def test_a_probe_of_a_providers_lagging_backend_lowers_no_floor() -> None:
     async with at_a_provider() as pool:
         pool.own.height = 5

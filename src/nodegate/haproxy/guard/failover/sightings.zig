@@ -94,6 +94,9 @@ pub const Response = struct {
     fn recordAbsent(self: Response, sighting: *Sighting) void {
         const own = self.ownNode() orelse return;
         if (self.hasAdvanced(own) or !self.wasOnNewestBranch(own)) return;
+        if (self.now < own.lag_known_until) {
+            for (self.pool.nodes()) |*node| if (self.mayLeadBackend(node, own)) return; // that node's response counts
+        }
         sighting.absent_at = @max(sighting.absent_at, own.height(self.now));
         sighting.absent_since = self.pool.reorg_at;
     }
@@ -169,7 +172,8 @@ pub const Response = struct {
         for ([_][]Node{ nodes[start..], nodes[0..start] }) |part| for (part) |*node| {
             if (node == own) continue;
             const is_untried = was_on_old_branch or node.mayHave(self.now) > floor;
-            if (!(is_untried and self.isAhead(node, own)) and !self.mayHaveOtherBranch(node, own)) continue;
+            const may_have_more = is_untried and (self.isAhead(node, own) or self.mayLeadBackend(node, own));
+            if (!may_have_more and !self.mayHaveOtherBranch(node, own)) continue;
             if (!self.pool.trust.includes(node.id)) continue;
             var position = best.items.len;
             while (position > 0 and self.isBetter(node, best.items[position - 1])) position -= 1;
@@ -213,6 +217,12 @@ pub const Response = struct {
         const others_height = other.height(self.now) -| @intFromBool(self.hasAdvanced(other));
         if (node.shownHeight(self.now) > others_height) return true;
         return !self.is_paid and height > others_height +| self.blocksBetween(other.changed_at, node.changed_at);
+    }
+
+    /// Whether `node` is sure to have a block that a backend of `other` may lack, because one has lagged lately.
+    fn mayLeadBackend(self: Response, node: *const Node, other: *const Node) bool {
+        if (self.now >= other.lag_known_until or node.has_backends or !node.listed or !node.preferred) return false;
+        return node.height(self.now) >= other.height(self.now) and self.pool.trust.includes(node.id);
     }
 
     /// Whether `node` may have gone through a reorg that `other` had missed when it got the request.
