@@ -684,6 +684,20 @@ async def test_after_a_rewind_a_height_that_no_node_has_proved_causes_no_error()
         assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == "3a"
 
 
+async def test_a_client_follows_a_rewind_that_its_dead_node_has_missed() -> None:
+    async with two_nodes() as pool:
+        await pool.read(*LATEST)
+        await pool.own_node.stop()
+        pool.other.height = 3
+        await asyncio.sleep(2 * CLOCK_MARGIN)
+        head = ProbedHead(height=3, hash=pool.other.hash(3), started=Instant(time.time()))
+        other = NodeHeight(server=server(pool.other_node), height=3, preferred=True, head=head)
+        await pool.rig.driver.set_node_heights(
+            {"main": PoolHeights(height=3, block_time=None, nodes=(other,))}
+        )
+        assert (await pool.send(*NONCE)).json.get("result") == "3a"
+
+
 async def test_a_node_that_is_found_late_to_have_followed_a_rewind_takes_no_client_back() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 8

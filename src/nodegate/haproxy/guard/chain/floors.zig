@@ -59,11 +59,18 @@ pub const Floor = struct {
         }
     }
 
-    /// False if only a third party has shown a block of this height, or if it is a guess that may predate a rewind.
+    /// False if only a third party has shown a block of this height, or if the nodes may have gone back below it.
     pub fn isConfirmed(self: Floor, pool: *Pool, now: i64) bool {
-        const is_doubtful_guess = self.node == 0 and self.block.hash == 0 and pool.hasRecentRewind(now);
-        if (pool.trust.includes(self.node) and !is_doubtful_guess) return true;
+        if (self.mayPredateRewind(pool, now)) return pool.greatestReachableHeight(now) >= self.block.height;
+        if (pool.trust.includes(self.node)) return true;
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
+    }
+
+    /// True if no head can tell whether a recent rewind has removed the block: it is a guess, or its node is gone.
+    fn mayPredateRewind(self: Floor, pool: *Pool, now: i64) bool {
+        if (!pool.hasRecentRewind(now)) return false;
+        if (self.node == 0) return self.block.hash == 0;
+        return self.at <= pool.rewound_at and !self.hasLiveSource(pool, now);
     }
 
     fn moveTo(self: *Floor, other: Floor) void {
