@@ -176,6 +176,8 @@ class LaneDouble:
     async def log_states(self, _pool: str, block: str, servers: Sequence[str]) -> dict[str, NodeIndex]:
         def index_of(node: SimulatedNode) -> NodeIndex:
             height = self.height_of(node) if block == "latest" else int(block, 16)
+            if height > self.height_of(node):
+                return NodeIndex(IndexState.ABSENT)
             state = IndexState.INDEXED if self.time >= node.indexes_at else IndexState.LATE
             return NodeIndex(state, height, hex(height))
 

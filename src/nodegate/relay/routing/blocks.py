@@ -13,9 +13,9 @@ def no_block(height: int | None) -> str:
     return f"block {height} is not available yet, try again soon"
 
 
-def lane_nodes(case: Case) -> list[Node]:
-    """The nodes that may serve the request, which are backups only if there is no other. The client's own comes first.
-    One that has returned an error does not count, or the request would not wait for the others."""
+def lane_nodes(case: Case, *, takes_any: bool = False) -> list[Node]:
+    """The nodes that may serve the request, the client's own first. Backups count only with `takes_any`, or if there is
+    no other. One that has returned an error does not count, or the request would not wait for the others."""
     record = case.record
     own = record.nodes.get(case.own.server) if case.own else None
     pinned = case.referral.pinned  # a quorum read has chosen its node
@@ -26,7 +26,7 @@ def lane_nodes(case: Case) -> list[Node]:
         if own is None or node.server != own.server
     ]
     preferred = [own] if own and own.is_up else []
-    nodes = (preferred + [node for node in others if node.is_preferred]) or others
+    nodes = (preferred + [node for node in others if node.is_preferred or takes_any]) or others
     return [node for node in nodes if not faults.has_refused(case, node.server)] or nodes
 
 
@@ -53,7 +53,9 @@ async def await_block(case: Case) -> None:
         if await case.probe(server, case.required_block):
             case.ahead = server
             return
-    raise Unavailable(no_block(case.required_block))
+    case.ahead = _known_server(case, lane_nodes(case, takes_any=True), "")
+    if not case.ahead:
+        raise Unavailable(no_block(case.required_block))
 
 
 def _known_server(case: Case, nodes: list[Node], suggested: str) -> str:

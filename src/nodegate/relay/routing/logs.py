@@ -32,6 +32,9 @@ HASH_CHARACTERS = 18
 """Of a hash in an advice."""
 
 RETRY_DELAYS = (0.1, 0.1, 0.2, 0.2, 0.4, 0.5, 0.5, 0.5)
+PREFERRED_LOOKS = 3
+"""Until nodes in reserve and backups are checked too: 0.4 s."""
+
 DEADLINE = 2.5
 NODE_TIMEOUT = 2.0
 
@@ -72,8 +75,8 @@ async def await_logs(case: Case) -> None:
     block, end = last
     deadline = case.gateway.now() + DEADLINE
     await case.find_own_node()
-    for delay in RETRY_DELAYS:
-        if (awaited := await _route(case, block, end)) is None:
+    for look, delay in enumerate(RETRY_DELAYS):
+        if (awaited := await _route(case, block, end, takes_any=look >= PREFERRED_LOOKS)) is None:
             return
         block = awaited
         if case.gateway.now() + delay > deadline:
@@ -108,16 +111,16 @@ def _block_hash(case: Case) -> str:
     return found[1].decode() if found else ""
 
 
-async def _route(case: Case, block: str, end: str) -> str | None:
+async def _route(case: Case, block: str, end: str, *, takes_any: bool) -> str | None:
     """None if the request can go; otherwise the block to wait for, since `LATEST` moves on."""
-    servers = _servers_to_check(case)
+    servers = _servers_to_check(case, takes_any=takes_any)
     if not servers or await _stays_with_own_node(case, block, end):
         return None
     states = await _check(case, block, end, servers[:MAX_NODES])
     if states is None:
         return block if _has_late_nodes(case) or case.record.text.has_checked_logs else None
     if block == LATEST and _is_hash(end) and (_has_late_nodes(case) or case.attempts or _is_new(states, end)):
-        return await _route(case, end, end)
+        return await _route(case, end, end, takes_any=takes_any)
     _keep(case, Check(block, end, states))
     others = [server for server, index in states.items() if index.state not in _USABLE]
     if not others and not _has_unchecked_nodes(case):
@@ -132,15 +135,13 @@ async def _route(case: Case, block: str, end: str) -> str | None:
     return block if _has_slow_node(states) and _has_late_nodes(case) else None
 
 
-def _servers_to_check(case: Case) -> list[str]:
-    """A node that is not preferred may get the request too, if only it has the client's floor."""
+def _servers_to_check(case: Case, *, takes_any: bool) -> list[str]:
+    """A node that is not preferred may get the request too, if only it has the logs or the client's floor."""
     chosen = {case.ahead, *(each.server for each in case.attempts if each.reason is RetryReason.OLDER)}
-    further = [
-        node.server
-        for node in case.record.by_block
-        if node.server in chosen and node.is_up and node.is_trusted and not node.is_preferred
-    ]
-    return list(dict.fromkeys([*further, *(node.server for node in lane_nodes(case))]))
+    preferred = [node.server for node in lane_nodes(case)]
+    others = (node.server for node in lane_nodes(case, takes_any=True) if node.server not in preferred)
+    further = [server for server in others if takes_any or server in chosen][: MAX_NODES // 2]
+    return [*further, *preferred]
 
 
 async def _stays_with_own_node(case: Case, block: str, end: str) -> bool:

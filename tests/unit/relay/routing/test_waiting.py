@@ -173,3 +173,19 @@ async def test_a_node_in_reserve_is_checked_before_it_serves_for_having_the_clie
     assert checked.ahead == "n1"
     instruction = await lane.refer(Cause.RANGE, server="n1", indexed=checked.indexed, text=b"[]", **fields)
     assert instruction.action is Action.PROCEED
+
+
+@pytest.mark.parametrize(
+    ("preferred", "ahead"),
+    [
+        ({"imports_at": 0, "indexes_at": NEVER}, "n1"),
+        ({}, "n1"),
+        ({"imports_at": 0, "indexes_at": 0.2}, "n0"),
+    ],
+)
+async def test_a_node_in_reserve_serves_a_range_that_the_preferred_ones_lack_for_long(
+    preferred: dict[str, float], ahead: str
+) -> None:
+    reserve = SimulatedNode("n1", 0, known=HEAD + 1, is_preferred=False)
+    lane = LaneDouble([SimulatedNode("n0", **preferred), reserve], required=HEAD + 1)
+    assert (await lane.refer(Cause.UNDECIDED, **LOGS)).ahead == ahead
