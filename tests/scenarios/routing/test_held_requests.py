@@ -57,7 +57,7 @@ async def test_a_recent_block_that_breaks_off_late_comes_from_another_node(call:
 
 
 async def test_an_error_after_a_large_block_fails_over_in_a_batch_that_the_head_cache_could_serve() -> None:
-    calls = [rpc("eth_getBlockByNumber", "latest", True, call_id=1), rpc("eth_blockNumber", call_id=2)]
+    calls = [rpc("eth_getBlockByNumber", "latest", False, call_id=1), rpc("eth_blockNumber", call_id=2)]
     async with rpc_pool() as pool:
         driver = pool.rig.driver
         await driver.set_heights({"main": Heights(head=1000)})

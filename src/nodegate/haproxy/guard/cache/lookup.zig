@@ -244,9 +244,11 @@ pub const Cache = struct {
         // A REST response that takes the `fill` route gets the gateway's headers, and could not be cached.
         if (self.policy.form == .rest) return .lane;
         for (request.calls) |*call| {
+            // An error after a batch's first buffer would go unnoticed, and small blocks add up.
+            if (request.calls.len > 1 and call.method.isChainData()) return .fill;
             // Until a result has shown otherwise, expect a block with whole transactions to be large.
-            const is_large = store.large_shapes.get(shapeOf(pool, call)) orelse std.mem.endsWith(u8, call.key, ",true]");
-            if (is_large) return .fill;
+            const has_transactions = std.mem.endsWith(u8, call.key, ",true]");
+            if (store.large_shapes.get(shapeOf(pool, call)) orelse has_transactions) return .fill;
         }
         return .lane;
     }

@@ -115,6 +115,11 @@ pub const Method = struct {
     /// List arguments, each with the maximum length for which HAProxy can fetch missing items from other nodes.
     gaps: []const Price,
     rest: ?Rest,
+
+    /// True if it returns blocks, transactions, receipts or logs.
+    pub fn isChainData(self: *const Method) bool {
+        return self.persist != null and self.height != null;
+    }
 };
 pub const Header = struct {
     name: []const u8,

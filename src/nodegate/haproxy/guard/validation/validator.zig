@@ -398,8 +398,7 @@ pub const Validator = struct {
         totals.any_cached = totals.any_cached or cached;
         totals.ms = @max(totals.ms, method.ms);
         totals.finalized = totals.finalized or call.finalized;
-        const is_chain_data = method.persist != null and method.height != null;
-        totals.may_be_large = totals.may_be_large or is_chain_data or eql(method.class, "heavy");
+        totals.may_be_large = totals.may_be_large or method.isChainData() or eql(method.class, "heavy");
         totals.blocks.newest = @max(totals.blocks.newest, call.blocks.newest);
         if (call.blocks.lane) |lane| {
             const needs_archive = totals.blocks.lane != null and eql(totals.blocks.lane.?, self.policy.archive_lane);
