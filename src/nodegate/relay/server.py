@@ -160,10 +160,13 @@ class Server:
             await request.respond(HTTPStatus.UPGRADE_REQUIRED, {})
         elif request.method == "PUT":
             await self._auditor.handle(request)
-        elif request.path == "/clients":
-            await request.respond(HTTPStatus.OK, _JSON, to_bytes(self.clients()))
         else:
-            await request.respond(HTTPStatus.OK, _JSON, to_bytes(self.state()))
+            await request.respond(HTTPStatus.OK, _JSON, to_bytes(self._document(request.path)))
+
+    def _document(self, path: str) -> object:
+        if path == "/alive":  # it precedes each WebSocket, so it must not count the open ones
+            return {}
+        return self.clients() if path == "/clients" else self.state()
 
     def _take_over(self, request: Request) -> asyncio.Protocol | None:
         """aiohttp serves WebSockets and gRPC, for which HAProxy uses connections of their own."""

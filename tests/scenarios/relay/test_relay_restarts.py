@@ -76,9 +76,12 @@ async def test_reads_outlast_a_killed_relay_and_are_billed_once() -> None:
                 await until(all_wait, what="the lost requests wait")
                 asked += (asyncio.create_task(ask(body)) for body in (BALANCE, NEW_FILTER))
                 await until(all_wait, what="new requests wait too")
+                connecting = asyncio.ensure_future(session.ws_connect(url))
+                assert not (await asyncio.wait([connecting], timeout=0.1))[0]
             finally:
                 os.kill(gateway.process.pid, signal.SIGCONT)
 
+            await (await connecting).close()
             lost, (nonce, denied), new, new_filter = await asyncio.gather(*asked)
             assert [each["result"] for each in (lost, nonce, new)] == ["0x1"] * 3
             assert "error" in denied

@@ -17,7 +17,7 @@ do
   core.register_action("nodegate_await_relay", { "http-req" }, function(_, socket)
     for _, delay in ipairs(DELAYS_MS) do
       if delay > 0 then core.msleep(delay) end
-      local response = core.httpclient():get({ url = "http://relay/", dst = "unix@" .. socket, timeout = START_TIMEOUT_MS })
+      local response = core.httpclient():get({ url = "http://relay/alive", dst = "unix@" .. socket, timeout = START_TIMEOUT_MS })
       if response and (response.status == 200 or response.status == TIMED_OUT) then return end
     end
   end, 1)

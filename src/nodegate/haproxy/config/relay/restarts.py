@@ -35,11 +35,13 @@ def outlasting(gateway: GatewaySpec, relay: Backend, *, repeats_reads: bool) -> 
     """The `relay` backend, whose requests wait for a new relay if none listens. With `repeats_reads`, so does a read that
     the relay has left without a response."""
     has_failed = cond(f"res.hdr({RULE})", "-m", "str", _FAILED)
+    is_upgrade = cond("req.hdr(upgrade)", "-m", "found")
     lines = (
         words("balance", "first"),
         words("retries", 1),  # the request may be what has killed the relay
-        # A WebSocket would keep the detour, and its second connection, for as long as it is open.
-        words("force-persist", "if", *cond("req.hdr(upgrade)", "-m", "found")),
+        # A WebSocket would keep the detour, and its second connection, for as long as it is open. So it waits here.
+        words("force-persist", "if", *is_upgrade),
+        (*_await_relay(gateway), "if", *is_upgrade),
         *(_repeat_lines() if repeats_reads else ()),
         # Only this backend knows the client's protocol.
         *(
@@ -50,6 +52,10 @@ def outlasting(gateway: GatewaySpec, relay: Backend, *, repeats_reads: bool) -> 
         words("server-template", FRONTEND, 1, f"unix@{gateway.paths.restart_socket}"),
     )
     return replace(relay, lines=lines)
+
+
+def _await_relay(gateway: GatewaySpec) -> Words:
+    return words("http-request", "lua.nodegate_await_relay", gateway.paths.subscriptions_socket)
 
 
 def _repeat_lines() -> tuple[Words, ...]:
@@ -76,7 +82,7 @@ def frontend(gateway: GatewaySpec) -> Frontend:
             words("bind", gateway.paths.restart_socket, "mode", "600"),
             words("maxconn", gateway.settings.gateway.maxconn),
             words("timeout", "client", _TIMEOUT),
-            words("http-request", "lua.nodegate_await_relay", gateway.paths.subscriptions_socket),
+            _await_relay(gateway),
             words("default_backend", BACKEND),
         ),
     )
