@@ -159,8 +159,9 @@ async def _decide(
     """The last round of votes, and the newest block that its winner may show. Raises OverBudget."""
     is_evm = decision.call.method.startswith(_EVM_METHODS)
     at_latest = is_evm and reads_latest(call)
+    floor = floor_of(sender.request)
     if is_evm:
-        decision = _no_older_than(decision, floor_of(sender.request), at_latest=at_latest)
+        decision = _no_older_than(decision, floor, at_latest=at_latest)
     picks = _picks(members, 2 * needed - 1 + SPARE_NODES)
     votes = await _vote(sender, decision, call.text, _Round(needed, members.trust), picks)
     decision = decision.without_cost()
@@ -174,8 +175,11 @@ async def _decide(
         heads = await _heads(sender, decision, voters) if at_latest else {}
         if len({head.height for head in heads.values()}) <= 1:
             await asyncio.sleep(REPEAT_DELAY)
-        # If the highest nodes still disagree, one of them may be on a fork. The block that all have lets the others decide.
-        wanted = max(needed, len(heads)) if repeat else needed
+        # If the highest nodes still disagree, one may be on a fork, so the lower ones vote too. A third party could
+        # then choose an old block.
+        wanted = needed
+        if repeat and not members.trust.owners:
+            wanted = max(needed, sum(head.height >= floor for head in heads.values()))
         repeated, able = _at_common_block(call, heads, wanted) or (call, picks)
         votes = await _vote(sender, decision, repeated.text, _Round(needed, members.trust), able)
         if len(set(heads.values())) <= 1:  # no new block or reorg explains a further disagreement
@@ -283,7 +287,8 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     start = bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
-    votes.has_lost_node |= response.status in _LOST_STATUSES
+    if response.status in _LOST_STATUSES and response.headers.get(RULE) != "queue":
+        votes.has_lost_node = True
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return
     if sender.guard.classify(response.status, start).outcome.is_fault:

@@ -61,11 +61,8 @@ async def await_block(case: Case) -> None:
 def _known_server(case: Case, nodes: list[Node], suggested: str) -> str:
     """A node that is known to have the block: the one that the lane has suggested, else the client's last one."""
     having = {node.id: node.server for node in nodes if case.has_block(node.server)}
-    if (
-        suggested in case.record.nodes
-        and case.has_block(suggested)
-        and not faults.has_refused(case, suggested)
-    ):
+    is_usable = suggested in case.record.nodes and not faults.has_refused(case, suggested)
+    if is_usable and case.has_block(suggested):
         return suggested
     last = case.own.id if case.own else case.record.text.home_id
     if last in having and (case.own or case.referral.affinity):

@@ -304,11 +304,9 @@ async def _late_new_block(case: Case, height: int) -> Advice | None:
     # The first late index may be complete again by now, and so stay unknown.
     if head == height or not (_has_late_nodes(case) or _is_first_of_executor(case)):
         return None
-    return (
-        Advice(head=head, head_hash=head_hash[:HASH_CHARACTERS])
-        if head >= seen and _is_hash(head_hash)
-        else Advice()
-    )
+    if head < seen or not _is_hash(head_hash):
+        return Advice()
+    return Advice(head=head, head_hash=head_hash[:HASH_CHARACTERS])
 
 
 def _newest_in_response(case: Case) -> int | None:

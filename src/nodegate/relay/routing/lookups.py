@@ -92,9 +92,8 @@ def _may_leave_lane(case: Case) -> bool:
 
 
 async def _replace_if_better(case: Case, node: Node) -> Instruction | None:
-    if (
-        case.referral.is_usable
-    ):  # a real receipt has the grade of a preconfirmed one until its node has shown the block
+    # A real receipt has the grade of a preconfirmed one until its node has shown the block.
+    if case.referral.is_usable:
         await case.ask(node.server)
     advice = Advice(node.server, "" if node.is_up else HEAVY_LANE)
     case.discard(RetryReason.BEHIND)

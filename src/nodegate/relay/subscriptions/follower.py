@@ -228,9 +228,8 @@ class Follower:
         try:
             for _ in range(2 * MAX_TRACED_DEPTH):
                 old, new = removed[-1], added[-1]
-                if (
-                    old.parent == new.hash
-                ):  # heights are skipped, so the last step has reached the common ancestor
+                # Where heights are skipped, the last step may have reached the common ancestor itself.
+                if old.parent == new.hash:
                     added.pop()
                 if old.parent in (new.parent, new.hash) or new.number <= lowest:
                     break
