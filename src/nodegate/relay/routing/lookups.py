@@ -74,8 +74,9 @@ def _is_worth_comparing(case: Case, node: Node) -> bool:
         or not case.can_serve(node.server)
     ):
         return False
+    # A response that was discarded as older may well have had the item.
     reasons = [each.reason for each in case.attempts if each.server == node.server]
-    if reasons:
+    if set(reasons) - {RetryReason.OLDER}:
         return reasons == [RetryReason.BEHIND] and case.decision.is_batch
     return case.referral.is_usable if node.is_up else _may_leave_lane(case)
 

@@ -130,6 +130,14 @@ async def test_a_usable_response_is_replaced_only_by_one_that_has_more_and_lacks
     assert instruction.action is (Action.RESPOND if is_replaced else Action.PROCEED)
 
 
+async def test_a_pending_transaction_is_compared_with_a_node_whose_response_was_discarded_as_older() -> None:
+    lane = lane_of(2)
+    lane.node("n1").grades = "3"
+    fields = {"alternatives": "2", "grades": "1", "is_usable": True}
+    instruction = await lane.refer(Cause.LOOKUP, server="n0", tried="#3 n1=older", **fields)
+    assert (instruction.action, lane.executed) == (Action.RESPOND, ["n1"])
+
+
 @pytest.mark.parametrize(
     ("result", "action"), [(b'{"result":1}', Action.RESPOND), (LARGE, Action.RETRY), (NULL, Action.PROCEED)]
 )
