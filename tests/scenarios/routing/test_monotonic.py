@@ -698,6 +698,26 @@ async def test_a_client_follows_a_rewind_that_its_dead_node_has_missed() -> None
         assert (await pool.send(*NONCE)).json.get("result") == "3a"
 
 
+async def test_a_head_from_after_a_rewind_does_not_excuse_an_older_response_from_before_it() -> None:
+    async with two_nodes() as pool:
+        pool.own.height = pool.other.height = 6
+        await pool.probe()
+        pool.own.height = 7
+        assert await pool.read(*NONCE) == "7a"
+
+        def dropping_once(_: Request) -> None:
+            pool.own_node.answer = pool.own.respond
+
+        def rewinding_afterwards(request: Request) -> bytes:
+            response = pool.other.respond(request)
+            pool.own.height = pool.other.height = 5
+            return response
+
+        pool.own_node.answer = dropping_once
+        pool.other_node.answer = rewinding_afterwards
+        assert await pool.read(*NONCE) == "5a"
+
+
 async def test_a_node_that_is_found_late_to_have_followed_a_rewind_takes_no_client_back() -> None:
     async with two_nodes() as pool:
         pool.own.height = pool.other.height = 8

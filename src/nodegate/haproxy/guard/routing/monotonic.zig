@@ -105,7 +105,10 @@ const Ticket = struct {
         var advanced = self.floor();
         for (self.openReads()) |*open| {
             const read = open.parse();
-            if (read.node != node and !advanced.close(pool, read, now)) return null;
+            if (read.node == node) continue;
+            // A head from after a rewind does not bound the read, and the response may be from before it.
+            const has_gone_back = if (pool.byId(read.node)) |other| other.history.rewound_at > self.routed else false;
+            if (has_gone_back or !advanced.close(pool, read, now)) return null;
         }
         return advanced;
     }
