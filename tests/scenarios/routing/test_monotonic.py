@@ -679,7 +679,7 @@ async def test_after_a_rewind_a_height_that_no_node_has_proved_causes_no_error()
         pool.own.height = pool.other.height = 3
         await pool.reorganise(pool.own, "a")
         await announce_block(
-            pool.rig.driver.paths.reads_socket, "main", height=9, hashes="", clients=["192.0.2.2"]
+            pool.rig.driver.paths.reads_socket, "main", height=9, hashes="0" * 12, clients=["192.0.2.2"]
         )
         assert (await pool.rig.ask(encoded(rpc(*NONCE)), by="192.0.2.2")).json.get("result") == "3a"
 
