@@ -70,6 +70,9 @@ def candidates(case: Case, *, may_return: bool = False, takes_third_party: bool 
 
 def is_worth_waiting(case: Case, fault: RetryReason) -> bool:
     """True if a node could get the attempt after this fault, once it is found to have the range's last block and its logs."""
+    # This may be a provider's lagging backend. The check for older responses then repeats the request at the same node.
+    if fault is RetryReason.MISSING:
+        return False
     return may_retry(case, fault) and bool(_others(case, may_return=fault not in BLAMELESS))
 
 

@@ -189,3 +189,9 @@ async def test_a_node_in_reserve_serves_a_range_that_the_preferred_ones_lack_for
     reserve = SimulatedNode("n1", 0, known=HEAD + 1, is_preferred=False)
     lane = LaneDouble([SimulatedNode("n0", **preferred), reserve], required=HEAD + 1)
     assert (await lane.refer(Cause.UNDECIDED, **LOGS)).ahead == ahead
+
+
+async def test_a_missing_block_that_no_other_node_has_is_left_to_the_check_for_older_responses() -> None:
+    lane = LaneDouble([SimulatedNode("n0", 0, known=HEAD + 1), SimulatedNode("n1")], required=HEAD + 1)
+    instruction = await lane.refer(Cause.FAULT, server="n0", fault="missing", has_executor=True, **LOGS)
+    assert instruction.action is Action.PROCEED
