@@ -18,7 +18,7 @@ STALL_SECONDS = 1.0
 MAX_STALLS = 2
 """Nodes that took that long over the request, and then were lost. The request may be what freezes or crashes them."""
 
-_UNAVAILABLE = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
+UNAVAILABLE_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
 _POOL_WIDE_RULES = frozenset({"queue", "no-node", "block-unavailable"})
 """HAProxy's rules that apply to all nodes, so that a repeat cannot help."""
@@ -45,7 +45,7 @@ def rejection_of(
     HAProxy cannot retry a request that `is_unbuffered`."""
     if tried := headers.get(TRIED):
         return Rejection(parse_attempts(tried), parse_advice(tried))
-    if is_unbuffered and status in _UNAVAILABLE and headers.get(RULE) not in _POOL_WIDE_RULES:
+    if is_unbuffered and status in UNAVAILABLE_STATUSES and headers.get(RULE) not in _POOL_WIDE_RULES:
         found = RetryReason.FAILED
     if found is None:
         return None

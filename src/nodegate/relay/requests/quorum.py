@@ -20,6 +20,7 @@ from nodegate.relay.block_ids import LATEST
 from nodegate.relay.jsonrpc import OVER_BUDGET, Call, error_object, error_responses, hash_prefix, parsed_size
 from nodegate.relay.members import Members, MembersFile
 from nodegate.relay.memory.budget import OverBudget
+from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.blocks import block_in_response, fetch_block, floor_of
 from nodegate.relay.requests.bodies import CHUNK_BYTES, BodyWriter, HttpResponse
 from nodegate.relay.requests.parsed import ParsedRequest, admitted
@@ -54,8 +55,6 @@ _CLIENT_LIMITS = ("key-quota-", "budget-", "address-")
 
 _VOTING_STATUSES = frozenset({HTTPStatus.OK, HTTPStatus.INTERNAL_SERVER_ERROR})
 """Bitcoin nodes return status 500 for a client's mistake."""
-
-_LOST_STATUSES = frozenset({HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE})
 
 _EVM_METHODS = ("eth_", "debug_", "trace_")
 
@@ -287,7 +286,7 @@ async def _count(votes: _Round, pick: str, response: HttpResponse, sender: Sende
     start = bytes(response.body[:CHUNK_BYTES])
     if node is None and response.status == HTTPStatus.TOO_MANY_REQUESTS:
         votes.refusal = response
-    if response.status in _LOST_STATUSES and response.headers.get(RULE) != "queue":
+    if response.status in UNAVAILABLE_STATUSES and response.headers.get(RULE) != "queue":
         votes.has_lost_node = True
     if node is None or response.status not in _VOTING_STATUSES or RULE in response.headers:
         return

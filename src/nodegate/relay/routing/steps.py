@@ -5,7 +5,6 @@ responded. The executor reaches any node, but Lua can pass on only one buffer of
 
 from __future__ import annotations
 
-from http import HTTPStatus
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -31,6 +30,7 @@ from nodegate.haproxy.contract.headers import (
 )
 from nodegate.haproxy.contract.referrals import Action, Flag, Instruction
 from nodegate.haproxy.guard import receipts
+from nodegate.relay.requests.acceptance import UNAVAILABLE_STATUSES
 from nodegate.relay.requests.executor import Job, tried_header
 from nodegate.relay.requests.sender import HOP_HEADERS, call_headers
 from nodegate.relay.routing import faults
@@ -111,10 +111,7 @@ async def execute(case: Case, advice: Advice, body: bytes | None = None, **heade
 
 def is_result(response: Response) -> bool:
     """False for the gateway's own errors, and for a node that is unavailable."""
-    return RULE not in response.headers and response.status not in {
-        HTTPStatus.BAD_GATEWAY,
-        HTTPStatus.SERVICE_UNAVAILABLE,
-    }
+    return RULE not in response.headers and response.status not in UNAVAILABLE_STATUSES
 
 
 def refuse(message: str) -> Instruction:
