@@ -46,7 +46,7 @@ RunningIds = Mapping[tuple[str, str | None], int]
 def encode(pool: PoolHeights, nodes: Sequence[NodeHeight], ids: Mapping[str, int]) -> list[str]:
     """The records of a report on these `nodes` of the pool: `HEIGHT,BLOCK_MS,LEVEL,COMMON,COMPLETE`, then
     `ID,HEIGHT,PREFERRED,SERVER` for each. The ids of those with backends follow COMPLETE, where an older guard ignores
-    them. So do those of forked nodes, each after a `!`. `ids` are by node id."""
+    them. Those of forked nodes come last, each after a `!`, which an older guard may refuse. `ids` are by node id."""
     block_ms = 0 if pool.block_time is None else max(1, round(pool.block_time * 1000))
     with_backends = (ids[node.server.name] for node in nodes if node.has_backends)
     header = (

@@ -66,7 +66,7 @@ pub const Floor = struct {
         return self.block.height <= (pool.height orelse 0) or pool.hasReached(self.block.height, now);
     }
 
-    /// True if no head can tell whether a recent rewind has removed the block: it is a guess, or its node is gone.
+    /// True if no head reveals whether a recent rewind has removed the block: it is a guess, or its node is gone.
     fn mayPredateRewind(self: Floor, pool: *Pool, now: i64) bool {
         if (!pool.hasRecentRewind(now)) return false;
         if (self.node == 0) return self.block.hash == 0;
